@@ -1,7 +1,7 @@
 //! Memory that can be lent to the kernel. It is aligned, has a fixed address, and belongs to one side at a
 //! time.
 //!
-//! Owns: aligned blocks, and the list through which pooled blocks return.
+//! Owns: aligned blocks, and the free list of pooled blocks.
 //! Takes: blocks that were lent.
 //! Gives: [`AlignedBuffer`]s to write from, and [`ReceivedBytes`] to read.
 //! Always true: a block is in a pool, with the kernel, or in exactly one buffer value. Dropping that value
@@ -18,7 +18,7 @@ use std::rc::Rc;
 use super::system;
 use etchd_stdx::limits::log::BLOCK_BYTES;
 
-/// Memory of zeros, aligned to [`BLOCK_BYTES`] or more, which is freed when the block is dropped.
+/// An owned, zero-initialized allocation, aligned to at least [`BLOCK_BYTES`].
 pub(crate) struct Block {
     address: NonNull<u8>,
     bytes: usize,
@@ -37,9 +37,8 @@ impl Block {
         Block::aligned(bytes, BLOCK_BYTES)
     }
 
-    /// Allocates a block whose address is a multiple of `alignment`, a power of two. The kernel shares some
-    /// structures only if they begin with a page of memory, and a page may be larger than a block of the
-    /// disk.
+    /// Allocates a block whose address is a multiple of `alignment`, a power of two. Some structures that are
+    /// shared with the kernel must be page-aligned, and a page may be larger than a disk block.
     pub(crate) fn aligned(bytes: usize, alignment: usize) -> Block {
         let (bytes, alignment) = (bytes.max(1).next_multiple_of(BLOCK_BYTES), alignment.max(BLOCK_BYTES));
         let layout = Block::layout(bytes, alignment);
@@ -49,8 +48,7 @@ impl Block {
         Block { address, bytes, alignment, is_mapped: false }
     }
 
-    /// Maps a block that lives long and may never be used. Its pages take memory only when they are first
-    /// written to.
+    /// Maps a long-lived block that may never be used. Its pages take memory only once they are written to.
     pub(crate) fn untouched(bytes: usize) -> Block {
         let bytes = bytes.max(1).next_multiple_of(BLOCK_BYTES);
         let Some(address) = system::map_pages(bytes) else {
@@ -103,12 +101,12 @@ impl DerefMut for Block {
     }
 }
 
-/// The dropped buffers of a pool, which can be taken again. Only one thread uses it.
+/// A pool's free list. Only one thread uses it.
 #[derive(Clone, Default)]
 pub(crate) struct Home(Rc<RefCell<Vec<(u16, Block)>>>);
 
 impl Home {
-    /// Returns a block that was returned, with its number in the pool.
+    /// Takes a free block, with its number in the pool.
     pub(crate) fn take(&self) -> Option<(u16, Block)> {
         self.0.borrow_mut().pop()
     }
@@ -122,8 +120,7 @@ impl Home {
     }
 }
 
-/// A bounded number of buffers of one size. They are made when they are first needed. The one that was
-/// returned last is used next.
+/// A bounded LIFO pool of equally sized buffers, which are allocated on first use.
 pub(crate) struct Pool {
     home: Home,
     made: u16,
@@ -132,7 +129,7 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// Makes a pool of at most `count` buffers of `bytes` bytes.
+    /// Creates a pool of at most `count` buffers of `bytes` bytes.
     pub(crate) fn new(count: u16, bytes: usize) -> Pool {
         Pool { home: Home::default(), made: 0, count, bytes }
     }
@@ -160,7 +157,7 @@ impl Pool {
 /// A byte buffer of fixed capacity that is aligned for `O_DIRECT`. The bytes beyond its length are
 /// unspecified.
 pub struct AlignedBuffer {
-    /// `None` while the memory is lent to another thread, and while the buffer is taken apart.
+    /// `None` while the memory is lent to another thread, and during the drop.
     block: Option<Block>,
     length: usize,
     /// The pool of a pooled block, and the block's number there.
@@ -168,12 +165,12 @@ pub struct AlignedBuffer {
 }
 
 impl AlignedBuffer {
-    /// Makes a buffer that belongs to no pool.
+    /// Creates a buffer that belongs to no pool.
     pub fn new(capacity: usize) -> AlignedBuffer {
         AlignedBuffer { block: Some(Block::new(capacity)), length: 0, home: None }
     }
 
-    /// Makes a buffer that returns to its pool when it is dropped.
+    /// Creates a buffer that returns to its pool when it is dropped.
     pub(crate) fn pooled(block: Block, length: usize, home: Home, number: u16) -> AlignedBuffer {
         assert!(length <= block.bytes());
         AlignedBuffer { block: Some(block), length, home: Some((home, number)) }
@@ -208,7 +205,7 @@ impl AlignedBuffer {
         assert!(length <= self.capacity());
     }
 
-    /// Sets the length. New bytes have any content, and the caller has to write all of them.
+    /// Sets the length. New bytes are unspecified, and the caller must overwrite all of them.
     pub fn resize_for_overwrite(&mut self, length: usize) {
         assert!(length <= self.capacity());
         self.length = length;
@@ -231,8 +228,7 @@ impl AlignedBuffer {
         assert!(former.is_none(), "was lent");
     }
 
-    /// Returns the whole memory so that it can be written to. `set_length` then says how
-    /// much was written.
+    /// Returns the whole capacity, including any content, for writing. Call `set_length` afterwards.
     pub fn spare_capacity(&mut self) -> &mut [u8] {
         self.block_mut()
     }
@@ -292,7 +288,7 @@ impl fmt::Debug for AlignedBuffer {
 pub struct ReceivedBytes(AlignedBuffer);
 
 impl ReceivedBytes {
-    /// Copies bytes into a buffer of their own, for implementations that lend no buffers.
+    /// Copies bytes into a new buffer, for backends that lend no buffers.
     #[cfg(any(test, feature = "internals"))]
     pub fn copied(bytes: &[u8]) -> ReceivedBytes {
         let mut buffer = AlignedBuffer::new(bytes.len());

@@ -1,12 +1,11 @@
-//! The program's allocator: lists of freed blocks for the threads of the cores, in front of the system's
-//! allocator.
+//! The global allocator: per-thread free lists for the event loops, in front of the system allocator.
 //!
-//! A turn allocates a few small blocks for each of up to a thousand requests, and frees them together. glibc
-//! keeps only seven freed blocks of each size for a thread, and merges and splits all others. Its tunable for
-//! that number is read only from the environment with which a process begins.
+//! A turn allocates a few small blocks for each of up to a thousand requests, and frees them together. glibc's
+//! tcache keeps only seven freed blocks of each size per thread, and coalesces and splits all others. Its tunable
+//! for that number is read only from the environment at process start.
 //!
-//! Every small block comes from the system's allocator with the size of its class, so any thread may keep it
-//! or give it back. The blocks of the index come from the memory of the store instead.
+//! Every small block comes from the system allocator with the size of its class, so any thread may cache or free
+//! it. The index's blocks come from the store's memory instead.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -15,13 +14,13 @@ use std::ptr::{NonNull, null_mut};
 use crate::os::huge_pages;
 use etchd_stdx::limits::shard::{FREE_BLOCK_BYTES_MAX, FREE_BYTES_MAX};
 
-/// Bytes between the sizes of two classes, and the alignment of every block.
+/// The spacing of the size classes in bytes, and the alignment of every block.
 const STEP: usize = 16;
-/// A block of glibc has a header of this many bytes, and together they are a multiple of [`STEP`]. The
-/// classes have the sizes that it would give anyway.
+/// The size of glibc's chunk header. A block and its header together are a multiple of [`STEP`], so the classes
+/// have the sizes that glibc would allocate anyway.
 const HEADER_BYTES: usize = 8;
 const CLASSES: usize = FREE_BLOCK_BYTES_MAX / STEP + 1;
-/// Blocks that are given back at once when the lists are full.
+/// The number of blocks evicted at a time when the lists are full.
 const EVICTED_BLOCKS: usize = 64;
 /// The index allocates its nodes in blocks of this alignment. All but its first few blocks have more than
 /// this many bytes.
@@ -31,11 +30,11 @@ const NODES_BYTES_MIN: usize = 256 * 1024;
 /// The allocator.
 pub struct Heap;
 
-/// The freed blocks of one thread.
+/// The free lists of one thread.
 struct Lists {
-    /// The first block of each class. Each block begins with the address of the next one.
+    /// The head of each class's list. Each free block begins with the address of the next one.
     first: [Cell<*mut u8>; CLASSES],
-    /// Bytes that may still be added. It is 0 while the thread keeps no blocks.
+    /// The remaining capacity in bytes. It is 0 outside of [`with_free_lists`].
     space: Cell<usize>,
     is_kept: Cell<bool>,
     /// The class from which blocks were evicted last.
@@ -53,7 +52,7 @@ thread_local! {
     };
 }
 
-/// Runs `work`, during which this thread keeps up to [`FREE_BYTES_MAX`] bytes of the blocks that it frees.
+/// Runs `work`, during which this thread caches up to [`FREE_BYTES_MAX`] bytes of freed blocks.
 pub fn with_free_lists<T>(work: impl FnOnce() -> T) -> T {
     LISTS.with(|lists| {
         assert!(!lists.is_kept.replace(true), "a thread runs one loop at a time");
@@ -66,25 +65,25 @@ pub fn with_free_lists<T>(work: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Gives the blocks that this thread keeps back to the system's allocator.
+/// Returns this thread's cached blocks to the system allocator.
 pub fn empty_free_lists() {
     LISTS.with(|lists| (0..CLASSES).for_each(|class| lists.give_back(class, usize::MAX)));
 }
 
-/// The class of the blocks for a layout, or `None` if they are not kept.
+/// The size class of a layout, or `None` if such blocks are not cached.
 #[inline]
 fn class_of(layout: Layout) -> Option<usize> {
     let is_kept = layout.size() <= FREE_BLOCK_BYTES_MAX && layout.align() <= STEP;
     is_kept.then(|| (layout.size() + STEP - HEADER_BYTES - 1) / STEP)
 }
 
-/// True for a block of nodes of the index. It lives long and is read at random, like the rest of the store.
+/// True for a block of index nodes. It is long-lived and read at random, like the rest of the store.
 #[inline]
 fn is_for_nodes(layout: Layout) -> bool {
     layout.align() == NODES_ALIGNMENT && layout.size() >= NODES_BYTES_MIN
 }
 
-/// Allocates a block that no list has. It is not inlined, so that the fast path saves no registers.
+/// Allocates a block that is not in the free lists. It is not inlined, so that the fast path saves no registers.
 ///
 /// # Safety
 /// The layout is not empty.
@@ -104,7 +103,7 @@ fn bytes_of(class: usize) -> usize {
     class * STEP + HEADER_BYTES
 }
 
-/// The layout with which the system's allocator knows the block for a layout.
+/// The layout that is passed to the system allocator for `layout`.
 #[inline]
 fn outer(layout: Layout) -> Layout {
     class_of(layout).map_or(layout, layout_of)
@@ -126,7 +125,7 @@ impl Lists {
     }
 
     /// # Safety
-    /// The system's allocator has given the block for this class, and nobody uses it any more.
+    /// The block came from the system allocator with this class's layout, and is no longer in use.
     #[inline]
     unsafe fn keep(&self, class: usize, block: *mut u8) {
         let Some(space) = self.space.get().checked_sub(bytes_of(class)) else {
@@ -134,7 +133,7 @@ impl Lists {
             return unsafe { self.overflow(class, block) };
         };
         self.space.set(space);
-        // SAFETY: the smallest block has room for an address, and all are aligned for one.
+        // SAFETY: even the smallest block can hold a pointer, and all are aligned for one.
         unsafe { block.cast::<*mut u8>().write(self.first[class].replace(block)) };
     }
 
@@ -152,7 +151,7 @@ impl Lists {
         }
     }
 
-    /// Makes room. The classes take turns, so that those which are not needed any more are empty in the end.
+    /// Frees some cached blocks. It visits the classes round-robin, so that unused ones eventually drain.
     #[cold]
     fn evict(&self) {
         let mut classes = (1..=CLASSES).map(|step| (self.evicted.get() + step) % CLASSES);
@@ -164,15 +163,15 @@ impl Lists {
 
     fn give_back(&self, class: usize, blocks_max: usize) {
         for block in std::iter::from_fn(|| self.take(class)).take(blocks_max) {
-            // SAFETY: `keep` was promised that the block is of this class.
+            // SAFETY: the caller of `keep` guaranteed that the block is of this class.
             unsafe { System.dealloc(block, layout_of(class)) };
         }
     }
 }
 
-// SAFETY: a block of nodes is a mapping of zeros that begins with a page. Every other block comes from the
-// system's allocator with the layout `outer(layout)`, which is at least as large and as aligned as `layout`,
-// and goes back with the same one. A block is in at most one list, and only while nobody uses it.
+// SAFETY: a block of nodes is a zeroed, page-aligned mapping. Every other block comes from the system allocator
+// with the layout `outer(layout)`, which is at least as large and as aligned as `layout`, and is freed with the
+// same one. A block is in at most one list, and only while it is unused.
 unsafe impl GlobalAlloc for Heap {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -188,7 +187,7 @@ unsafe impl GlobalAlloc for Heap {
             // more.
             Some(class) => LISTS.with(|lists| unsafe { lists.keep(class, block) }),
             None if is_for_nodes(layout) => {
-                // SAFETY: such a layout was mapped by `huge_pages`, and the caller gives the block up.
+                // SAFETY: `huge_pages` mapped every block with such a layout, and the caller no longer uses it.
                 unsafe { huge_pages::unmap(NonNull::new(block).expect("it was allocated"), layout.size()) }
             }
             // SAFETY: the caller promises the same here.
@@ -209,7 +208,7 @@ unsafe impl GlobalAlloc for Heap {
         let wanted = unsafe { Layout::from_size_align_unchecked(size, layout.align()) };
         match (class_of(layout), class_of(wanted)) {
             _ if is_for_nodes(layout) || is_for_nodes(wanted) => {}
-            // SAFETY: the system's allocator knows the block by this layout.
+            // SAFETY: the block came from the system allocator with this layout.
             (None, None) => return unsafe { System.realloc(block, layout, size) },
             (before, after) if before == after => return block,
             _ => {}
@@ -219,7 +218,7 @@ unsafe impl GlobalAlloc for Heap {
         if !moved.is_null() {
             // SAFETY: both blocks are alive, so they do not overlap, and each has this many bytes.
             unsafe { block.copy_to_nonoverlapping(moved, layout.size().min(size)) };
-            // SAFETY: the caller gives the block up.
+            // SAFETY: the caller no longer uses the old block.
             unsafe { self.dealloc(block, layout) };
         }
         moved
@@ -237,7 +236,7 @@ mod tests {
     impl Filled {
         fn new(size: usize, align: usize, byte: u8) -> Filled {
             let layout = Layout::from_size_align(size, align).expect("is small");
-            // SAFETY: the tests ask for no empty block.
+            // SAFETY: the tests never request an empty block.
             Filled::fill(unsafe { Heap.alloc(layout) }, layout, byte)
         }
 
@@ -255,7 +254,7 @@ mod tests {
         }
 
         fn resize(self, size: usize) -> Filled {
-            // SAFETY: the block has this layout, and the tests ask for no empty block.
+            // SAFETY: the block has this layout, and the tests never request an empty block.
             let moved = Filled(unsafe { Heap.realloc(self.0, self.1, size) }, self.1, self.2);
             moved.check(size.min(self.1.size()));
             Filled::fill(moved.0, Layout::from_size_align(size, self.1.align()).expect("is small"), self.2)
@@ -268,7 +267,7 @@ mod tests {
         }
     }
 
-    /// The blocks of a class that this thread keeps.
+    /// The number of blocks of a class that this thread has cached.
     fn kept(class: usize) -> usize {
         let first = Some(LISTS.with(|lists| lists.first[class].get()));
         // SAFETY: each block in a list begins with the address of the next one.

@@ -1,19 +1,19 @@
 //! The memory of the store: its records, its entries and its index.
 //!
-//! Owns: for each thread, a region of huge pages from which its mappings are cut once the store is large.
-//! Always true: each mapping is unmapped on its own, also one that was cut from a region. What is left of a
-//! region is unmapped when its thread ends or stops loading.
-//! Not here: what lies in the memory.
+//! Owns: for each thread, a region of huge pages from which it carves its mappings once the store is large.
+//! Always true: each mapping is unmapped individually, even if it was carved from a region. The rest of a region
+//! is unmapped when its thread exits or stops loading.
+//! Not here: what is stored in the memory.
 //!
-//! Requests read a large store at random, and with small pages most of their time goes into walks through
-//! page tables. Most segments and all blocks are too small for huge pages of their own, so they lie side by
-//! side. Segments of updates are rarely read, and stay in small pages, which are cheaper to get.
+//! Requests read a large store at random, and with small pages most of their time goes into page table walks. Most
+//! segments and all blocks are too small for huge pages of their own, so they are packed side by side. Segments of
+//! updates are rarely read, and stay in small pages, which are cheaper to allocate.
 //!
-//! Getting pages from the kernel and giving them back takes up to milliseconds, so loops leave both to the
-//! background thread. It prepares memory a little ahead of its use, except for long records. A huge page can
-//! cost many times as much as its small pages: the kernel may have to compact memory for it, and a virtual
-//! machine may have given it back to its host. So a loop that has overtaken the background thread takes small
-//! pages, and a growing store pauses its use of huge pages after a slow one.
+//! Faulting pages in and unmapping them takes up to milliseconds, so loops leave both to the background thread. It
+//! prefaults memory a little ahead of its use, except for long records. A huge page can cost many times as much as
+//! its small pages: the kernel may have to compact memory for it, and a virtual machine may have returned it to
+//! its host. So a loop that has overtaken the background thread uses small pages, and a growing store pauses its
+//! use of huge pages after a slow fault.
 
 use std::cell::Cell;
 use std::ptr::NonNull;
@@ -26,20 +26,20 @@ use crate::os::system::{self, HUGE_PAGE_BYTES};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::limits::mvcc::HUGE_PAGES_FROM_BYTES;
 
-/// Bytes of addresses that a thread maps at a time for that. Larger segments get a mapping of their own.
+/// The size of a thread's region. Larger segments get their own mapping.
 const REGION_BYTES: usize = 128 << 20;
-/// Microseconds of CPU time that the fault of a huge page may take while the store grows. Clearing the page
-/// takes about a tenth of this, and the faults of its small pages about half. Beyond it the store grows in
-/// small pages for a while.
+/// The CPU time that a huge page fault may take while the store grows. Clearing the page takes about a tenth of
+/// this, and faulting its small pages about half. After a slower fault, the store grows in small pages for a
+/// while.
 const HUGE_FAULT_MICROSECONDS_MAX: u64 = 2_000;
 /// Bytes that are mapped in small pages after such a fault, before a huge page is tried again.
 const SMALL_BYTES_AFTER_SLOW_FAULT: usize = 64 << 20;
 
 /// The memory of a store.
-// SAFETY: `map` gives private memory of zeros that begins with a page. It gives each part of a region only
-// once, in whole pages, and the kernel unmaps any whole pages of a mapping. `map_small` gives what `map`
-// gives outside of a region, `shorten` keeps the pages that are in use, `prepare` and `populate` change no
-// byte, and `unmap_file` unmaps the same pages as `unmap`.
+// SAFETY: `map` returns private, zeroed, page-aligned memory. It returns each part of a region only once, in whole
+// pages, and the kernel can unmap any whole pages of a mapping. `map_small` is `map` without a region, `shorten`
+// keeps the pages that are in use, `prepare` and `populate` change no byte, and `unmap_file` unmaps the same pages
+// as `unmap`.
 pub const STORE_PAGES: PageSource = unsafe {
     PageSource::new(map, unmap)
         .with_shorten(shorten)
@@ -57,7 +57,7 @@ static LEAVING_BYTES: AtomicUsize = AtomicUsize::new(0);
 /// The bytes that are still to be mapped in small pages because a huge page was slow.
 static SMALL_BYTES_LEFT: AtomicUsize = AtomicUsize::new(0);
 
-/// Pages on their way to the background thread.
+/// A range of pages that can be sent to the background thread.
 #[derive(Clone, Copy)]
 struct Pages(NonNull<u8>, usize);
 
@@ -65,8 +65,8 @@ struct Pages(NonNull<u8>, usize);
 unsafe impl Send for Pages {}
 
 impl Pages {
-    /// Lets the kernel give memory to the pages, and returns the CPU time that this took. It does no harm if
-    /// they were unmapped meanwhile.
+    /// Prefaults the pages, and returns the CPU time that this took. It is harmless if they were unmapped
+    /// meanwhile.
     fn populate(self) -> Duration {
         let before = system::thread_cpu_time();
         system::populate(self.0, self.1);
@@ -81,7 +81,7 @@ impl Pages {
         let Pages(mut start, mut left) = self;
         while left > 0 {
             let step = left.min(HUGE_PAGE_BYTES - start.addr().get() % HUGE_PAGE_BYTES);
-            // SAFETY: the step lies within the pages that the caller gives up.
+            // SAFETY: the step is within the pages that the caller owns and no longer uses.
             unsafe { system::unmap_pages(start, step) };
             start = start.map_addr(|address| address.saturating_add(step));
             left -= step;
@@ -89,12 +89,11 @@ impl Pages {
     }
 }
 
-/// Mapped memory that was not given out yet.
+/// Mapped memory that has not been handed out yet.
 struct Region {
     start: NonNull<u8>,
     bytes: usize,
-    /// The addresses up to which the background thread was asked to prepare the region, and up to which it
-    /// has done so.
+    /// The addresses up to which prefaulting was requested from the background thread, and up to which it is done.
     requested_to: usize,
     prepared_to: Arc<AtomicUsize>,
 }
@@ -102,7 +101,7 @@ struct Region {
 impl Region {
     fn new() -> Option<Region> {
         let start = system::map_pages(REGION_BYTES)?;
-        // SAFETY: the memory was just mapped with this size, holds zeros, and is used by nobody else.
+        // SAFETY: the memory was just mapped with this size, is zeroed, and has no other user.
         system::prefer_huge_pages(unsafe { std::slice::from_raw_parts_mut(start.as_ptr(), REGION_BYTES) });
         Some(Region {
             start,
@@ -112,7 +111,7 @@ impl Region {
         })
     }
 
-    /// Has the huge pages prepared in which the next [`HUGE_PAGE_BYTES`] lie.
+    /// Has the background thread prefault the huge pages that cover the next [`HUGE_PAGE_BYTES`].
     fn prepare_ahead(&mut self) {
         let start = self.start.addr().get();
         let from = self.requested_to.max(start);
@@ -129,7 +128,7 @@ impl Region {
         });
     }
 
-    /// Cuts a mapping if it is prepared. Of one that is larger than a huge page, the beginning is enough.
+    /// Carves out a mapping if it is prefaulted, or at least its first [`HUGE_PAGE_BYTES`] are.
     fn cut_prepared(&mut self, bytes: usize) -> Option<NonNull<u8>> {
         self.prepare_ahead();
         let end = self.start.addr().get() + bytes.min(HUGE_PAGE_BYTES);
@@ -150,7 +149,7 @@ impl Drop for Region {
     fn drop(&mut self) {
         if self.bytes > 0 {
             let pages = Pages(self.start, self.bytes);
-            // SAFETY: this part of the region was never given out.
+            // SAFETY: this part of the region was never handed out.
             background::run(move || unsafe { pages.unmap() });
         }
     }
@@ -165,7 +164,7 @@ fn whole_pages(bytes: usize) -> usize {
     bytes.max(1).next_multiple_of(system::page_bytes())
 }
 
-/// Maps zeros that begin with a page, or returns `None` if there is no memory.
+/// Maps zeroed, page-aligned memory, or returns `None` if there is no memory.
 pub fn map(bytes: usize) -> Option<NonNull<u8>> {
     let (bytes, is_loading) = (whole_pages(bytes), IS_LOADING.get());
     let count_down = |left: usize| (left > 0).then(|| left.saturating_sub(bytes));
@@ -177,7 +176,7 @@ pub fn map(bytes: usize) -> Option<NonNull<u8>> {
     Some(start)
 }
 
-/// Pauses the use of huge pages if the kernel took long for one.
+/// Pauses the use of huge pages if the fault was slow.
 fn note_huge_fault(took: Duration) {
     if took > Duration::from_micros(HUGE_FAULT_MICROSECONDS_MAX) {
         SMALL_BYTES_LEFT.store(SMALL_BYTES_AFTER_SLOW_FAULT, Ordering::Relaxed);
@@ -189,27 +188,27 @@ fn prepare(start: NonNull<u8>, bytes: usize) {
     background::run(move || _ = pages.populate());
 }
 
-/// Maps such zeros without asking for huge pages.
+/// Like [`map`], but without requesting huge pages.
 fn map_small(bytes: usize) -> Option<NonNull<u8>> {
     let start = system::map_pages(whole_pages(bytes))?;
     MAPPED_BYTES.fetch_add(whole_pages(bytes), Ordering::Relaxed);
     Some(start)
 }
 
-/// Returns a mapping in huge pages, if there are some that can be used at once.
+/// Returns a mapping in huge pages, if some can be used at once.
 fn cut_from_region(bytes: usize, is_loading: bool) -> Option<NonNull<u8>> {
     let cut = |place: &Cell<Option<Region>>| {
         let mut region = place.take().filter(|region| region.bytes >= bytes).or_else(Region::new)?;
-        // No request waits for a load, and what it has loaded is read for a long time.
+        // No request waits for a load, and the loaded data is read for a long time, so take the faults here.
         let start = if is_loading { Some(region.cut(bytes)) } else { region.cut_prepared(bytes) };
         place.set(Some(region));
         start
     };
-    // A thread that is ending has no region any more.
+    // An exiting thread no longer has a region.
     REGION.try_with(cut).ok()?
 }
 
-/// Unmaps what [`map`] gave for as many bytes.
+/// Unmaps memory that [`map`] returned for the same `bytes`.
 ///
 /// # Safety
 /// The caller owns these pages, and they are never used again.
@@ -237,7 +236,7 @@ unsafe fn unmap_file(start: NonNull<u8>, bytes: usize) {
     background::run(move || unsafe { pages.unmap() });
 }
 
-/// Returns the bytes that are no longer in use, and that the kernel is about to get back.
+/// Returns the unused bytes that the background thread has yet to unmap.
 pub(super) fn leaving_bytes() -> u64 {
     LEAVING_BYTES.load(Ordering::Relaxed) as u64
 }
@@ -252,12 +251,12 @@ unsafe fn shorten(start: NonNull<u8>, bytes: usize, used: usize) -> usize {
     if kept >= bytes {
         return bytes;
     }
-    // SAFETY: the mapping has more than `kept` bytes, and the caller gives up the rest.
+    // SAFETY: the mapping has more than `kept` bytes, and the caller never uses the rest again.
     unsafe { unmap(start.add(kept), bytes - kept) };
     kept
 }
 
-/// Runs `load`, which loads a part of a large store, so that even its first mappings lie in huge pages.
+/// Runs `load`, which loads part of a large store, and puts even its first mappings in huge pages.
 pub(crate) fn load_into_huge_pages<T>(load: impl FnOnce() -> T) -> T {
     IS_LOADING.set(true);
     let loaded = load();
@@ -347,9 +346,9 @@ mod tests {
     #[test]
     fn a_byte_of_a_region_takes_no_more_memory_than_a_usual_huge_page() {
         let region = Region::new().expect("there is memory");
-        // SAFETY: the byte lies in the region, which nobody else uses.
+        // SAFETY: the byte is inside the region, which has no other user.
         unsafe { region.start.add(REGION_BYTES / 2).write_volatile(1) };
-        // The file has a word for each page, whose highest bit tells whether the page is in memory.
+        // The file has one word per page, whose highest bit is set if the page is resident.
         let file = std::fs::File::open("/proc/self/pagemap").expect("opens");
         let page = system::page_bytes();
         let mut words = vec![[0; 8]; REGION_BYTES / page];

@@ -1,8 +1,8 @@
-//! Files that are mapped in the place of memory: segments, and temporary copies of a long log.
+//! File mappings that replace anonymous memory: segments, and temporary copies of a long log.
 //!
 //! Owns: the number of such mappings, and what happens when one of them can't be read.
 //! Always true: a mapping that replaces memory has the same bytes at the same addresses, so readers notice
-//! nothing. The kernel reads no more of a file than is asked for.
+//! nothing. The kernel reads no more of a file than is requested.
 //! Not here: which segments are mapped (`sequencer::node`), and the threads that fetch their pages
 //! (`reactor::fetches`).
 
@@ -26,14 +26,14 @@ use etchd_store::files::FileName;
 /// The exit code when the data directory fails.
 pub const EXIT_DISK_FAILED: i32 = 74;
 
-/// What an operator can do about a damaged file.
+/// Advice for the operator about a corrupt file.
 pub const CORRUPTION_ADVICE: &str = "keep a copy of the data directory, and check the disk. If the other members have a \
                                   quorum, run `etchd member replace`. If only a minority is intact, run `etchd \
                                   recover` on its data. Otherwise, restore a backup, or export the readable data \
                                   with `etchd inspect DIR --export FILE`";
 
-/// The most bytes that one request for reading ahead is sure to cover. The kernel cuts a longer one to the
-/// disk's setting.
+/// The most bytes that one `MADV_WILLNEED` is sure to cover. The kernel truncates a longer range to the disk's
+/// read-ahead setting.
 const ANNOUNCED_BYTES_MAX: usize = 128 * 1024;
 
 static COUNT: AtomicUsize = AtomicUsize::new(0);
@@ -45,13 +45,12 @@ static COUNT_MAX: LazyLock<usize> = LazyLock::new(|| {
     allowed.trim().parse().unwrap_or(65_530) / 4 * 3
 });
 
-/// False under `SystemCallFilter=@system-service` of systemd. All bytes then count as absent, and a thread
-/// for fetches touches them first.
+/// False if `mincore` is blocked, as under systemd's `SystemCallFilter=@system-service`. All bytes then count as
+/// not resident, and a fetch thread touches them first.
 static MAY_REQUEST_PAGES: LazyLock<bool> =
     LazyLock::new(|| system::may_call(&[libc::SYS_mincore]) != Some(false));
 
-/// Finds out how mapped files can be read. That may take a child process, which is cheap only while this one
-/// is small.
+/// Probes whether `mincore` is allowed. That may fork, which is cheap only while this process is small.
 pub fn prepare() {
     LazyLock::force(&MAY_REQUEST_PAGES);
 }
@@ -133,7 +132,7 @@ impl Backing for Mapped {
     }
 }
 
-/// The present path of the file that is mapped at an address. The folder may have been renamed since it was
+/// The current path of the file that is mapped at an address. Its directory may have been renamed since it was
 /// opened.
 fn file_at(address: usize) -> Option<String> {
     std::fs::read_to_string("/proc/self/maps").ok()?.lines().find_map(|line| {
@@ -143,7 +142,7 @@ fn file_at(address: usize) -> Option<String> {
     })
 }
 
-/// Restarts or ends the process from any thread. The log has all that was acknowledged.
+/// Restarts or ends the process from any thread. The WAL holds everything that was acknowledged.
 fn fail(what: &str) -> ! {
     static REPORTED: Once = Once::new();
     REPORTED.call_once(|| {
@@ -155,16 +154,16 @@ fn fail(what: &str) -> ! {
             eprintln!("{what}: {CORRUPTION_ADVICE}");
         }
     });
-    // SAFETY: the call ends the process, and runs nothing of it before.
+    // SAFETY: `_exit` ends the process without running any more of its code.
     unsafe { libc::_exit(EXIT_DISK_FAILED) }
 }
 
-/// Has the process end with a message when the disk can't deliver a page.
+/// Installs a `SIGBUS` handler that calls [`fail`] when a mapped page can't be read from disk.
 fn catch_unreadable_pages() {
-    // The signal arises where a thread reads a mapped file, which is never inside of the allocator or the
-    // log. The handler may therefore use both.
+    // The signal is raised where a thread reads a mapped file, which is never inside the allocator or the logger.
+    // The handler may therefore use both.
     extern "C" fn handle(_: libc::c_int, info: &libc::siginfo_t, _: *mut libc::c_void) {
-        // SAFETY: the information about this signal has an address.
+        // SAFETY: the `siginfo_t` of `SIGBUS` has an address.
         let file = file_at(unsafe { info.si_addr() }.addr()).unwrap_or_else(|| "a mapped file".to_owned());
         fail(&format!("cannot read {file}: the disk has failed, or the file was truncated"));
     }
@@ -172,7 +171,7 @@ fn catch_unreadable_pages() {
     let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
     action.sa_sigaction = handle as *const () as libc::sighandler_t;
     action.sa_flags = libc::SA_SIGINFO;
-    // SAFETY: `action` lives through the call, and its handler has the signature that the flag asks for.
+    // SAFETY: `action` outlives the call, and its handler has the signature that `SA_SIGINFO` requires.
     unsafe { libc::sigaction(libc::SIGBUS, &raw const action, ptr::null_mut()) };
 }
 
@@ -180,7 +179,7 @@ fn catch_unreadable_pages() {
 fn map_anywhere(file: &File, bytes: usize) -> io::Result<NonNull<u8>> {
     static HANDLER: Once = Once::new();
     HANDLER.call_once(catch_unreadable_pages);
-    // SAFETY: the call asks for new memory at an address that the kernel chooses.
+    // SAFETY: this creates a new mapping at an address that the kernel chooses.
     let start =
         unsafe { libc::mmap(ptr::null_mut(), bytes, libc::PROT_READ, libc::MAP_SHARED, file.as_raw_fd(), 0) };
     match NonNull::new(start.cast()) {
@@ -201,7 +200,7 @@ fn map(file: &File, bytes: usize) -> Option<NonNull<u8>> {
     Some(start)
 }
 
-/// The address and the length of a mapped file that nobody can open.
+/// The address and length of a mapped, unnamed file.
 struct Temporary(NonNull<u8>, usize);
 
 // SAFETY: the pages never change, and are the same for all threads.
@@ -209,7 +208,7 @@ unsafe impl Send for Temporary {}
 
 impl AsRef<[u8]> for Temporary {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: the pages stay mapped until the drop, and nobody can write to their file.
+        // SAFETY: the pages stay mapped until the drop, and the unnamed file cannot be opened for writing.
         unsafe { std::slice::from_raw_parts(self.0.as_ptr(), self.1) }
     }
 }
@@ -221,23 +220,23 @@ impl Drop for Temporary {
     }
 }
 
-/// Returns a copy of the bytes that lies in a file without a name in this folder. The file ends with the last
-/// part of the copy.
+/// Copies the bytes to an unnamed file in `directory`, and returns its mapping. The file is deleted when the last
+/// slice of the result is dropped.
 ///
 /// # Errors
-/// The file system has no room or no such files, or `bytes` is empty.
+/// The file system is full or lacks `O_TMPFILE`, or `bytes` is empty.
 pub fn temporary_copy(directory: &Path, bytes: &[u8]) -> io::Result<Bytes> {
     let mut file =
         File::options().read(true).write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(directory)?;
     file.write_all(bytes)?;
-    // The kernel can take back only pages that are on the disk.
+    // The kernel can evict only clean pages.
     file.sync_data()?;
     Ok(Bytes::from_owner(Temporary(map_anywhere(&file, bytes.len())?, bytes.len())))
 }
 
-/// Makes a segment of a file with so many bytes, unless it can't be mapped.
+/// Maps the first `bytes` bytes of a file as a segment, or returns `None` if that fails.
 pub(crate) fn open(file: &File, name: FileName, bytes: usize) -> Option<Arc<AppendBuf>> {
-    // SAFETY: nobody writes to the files of a checkpoint, and this source unmaps any pages.
+    // SAFETY: checkpoint files are immutable, and `STORE_PAGES` can unmap any pages.
     let buffer = unsafe { AppendBuf::adopt(map(file, bytes)?, bytes, STORE_PAGES) };
     buffer.set_backing(Mapped::new(name));
     Some(Arc::new(buffer))
@@ -250,7 +249,7 @@ pub(crate) fn replace(image: &AppendBuf, file: &File, name: FileName) {
     image.set_backing(Mapped::new(name));
     huge_pages::forget(image.mapped_bytes());
     let (start, mut done) = (image.bytes().as_ptr(), 0);
-    // No thread of the process can map memory during a step.
+    // Work in small steps, because no thread of the process can map memory during one.
     while done < image.len() {
         let (from, to) = (mapped.as_ptr().wrapping_add(done), start.wrapping_add(done));
         let step = (image.len() - done).min(HUGE_PAGE_BYTES - to.addr() % HUGE_PAGE_BYTES);

@@ -1,9 +1,9 @@
-//! How much memory the process has, and how much it may have.
+//! The process's memory use and limits.
 //!
-//! Owns: how the figures of the machine and of control groups, in versions 1 and 2, are read.
-//! Always true: cached files do not count as used, because the kernel drops them. A limit that can't be read
-//! is ignored. What other processes take lowers only the budget, never a limit.
-//! Not here: what a member does when its memory is short (`sequencer::node`).
+//! Owns: reading the figures of the machine and of cgroups v1 and v2.
+//! Always true: the page cache does not count as used, because the kernel can evict it. An unreadable limit is
+//! ignored. Memory used by other processes lowers only the budget, never a limit.
+//! Not here: what a member does when it is low on memory (`sequencer::node`).
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -15,20 +15,19 @@ use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::memory::{EMPTY_MEMBER_BYTES, LIMIT_BYTES_MIN};
 use etchd_stdx::time::Monotonic;
 
-/// The least time between two readings of the limits, which can change while the process runs, and between
-/// two heap trims while the usage does not grow.
+/// The minimum interval between two readings of the limits, which can change at run time, and between two heap
+/// trims while usage does not grow.
 const REFRESH: Duration = Duration::from_secs(1);
 
 /// The value of `--memory-bytes`.
 static CHOSEN: OnceLock<u64> = OnceLock::new();
 
-/// Overrides the limits of the machine and of the control groups for the whole process. A limit that is lower
-/// still holds.
+/// Applies `--memory-bytes` to the whole process. A lower limit of the machine or a cgroup still holds.
 pub fn choose(bytes: u64) {
     CHOSEN.get_or_init(|| bytes);
 }
 
-/// The bytes of [`MemoryUse`] that do not depend on what the process uses.
+/// The parts of [`MemoryUse`] that do not depend on the process's usage, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Limits {
     hard: u64,
@@ -37,14 +36,14 @@ struct Limits {
 }
 
 impl Limits {
-    /// Reads those of the machine and of the control groups, and applies `--memory-bytes`.
+    /// Reads the limits of the machine and the cgroups, and applies `--memory-bytes`.
     fn read() -> Limits {
         let (root, chosen) = (Path::new("/"), CHOSEN.get().copied());
         let Limits { hard, soft, budget } = limits_in(root);
         let soft = soft.min(chosen.filter(|chosen| *chosen >= LIMIT_BYTES_MIN).unwrap_or(u64::MAX));
         let (budget, left_by_others) =
             (chosen.unwrap_or(budget), used_in(root).saturating_add(available_in(root)));
-        // The kernel's figures differ a little even for a process that is alone.
+        // Allow some slack: the kernel's figures differ a little even without other processes.
         Limits {
             hard,
             soft,
@@ -58,7 +57,7 @@ impl Limits {
     }
 }
 
-/// Measures the memory of a running member again and again.
+/// Measures a running member's memory periodically.
 #[derive(Default)]
 pub struct Gauge {
     /// The limits, and when they were read.
@@ -68,8 +67,8 @@ pub struct Gauge {
 }
 
 impl Gauge {
-    /// Measures the memory. If it is short, or if the member `is_rejecting` writes, what the allocator has
-    /// kept is given back first. A member needs more than its margin to take writes again.
+    /// Measures the memory. If it is low, or if the member `is_rejecting` writes, the allocator's cached memory is
+    /// released first. A member needs more than its margin to accept writes again.
     pub fn measure(&mut self, is_rejecting: bool, now: Monotonic) -> MemoryUse {
         let known = self.limit.filter(|(_, at)| now.since(*at) < REFRESH);
         let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (Limits::read(), now)));
@@ -79,7 +78,7 @@ impl Gauge {
         if !(is_rejecting || memory.is_short()) || !self.may_trim(memory, now) {
             return memory;
         }
-        // What the allocator keeps for later is no reason to refuse a request.
+        // Release the allocator's cached memory before rejecting a request.
         heap::empty_free_lists();
         system::return_freed_memory();
         let memory = measure();
@@ -94,11 +93,11 @@ impl Gauge {
             .is_none_or(|(used, at)| now.since(at) >= REFRESH || memory.used >= used + memory.margin() / 8)
     }
 
-    /// Measures the bytes that answers may still take.
+    /// Measures how many more bytes responses may use.
     pub fn response_budget(&mut self, now: Monotonic) -> u64 {
         match self.measure(false, now).response_budget() {
             0 => {
-                // The memory of an answer that was just given up may be enough for the others.
+                // Force a trim: the memory of a response that was just abandoned may be enough for the others.
                 self.trimmed = None;
                 self.measure(false, now).response_budget()
             }
@@ -107,7 +106,7 @@ impl Gauge {
     }
 }
 
-/// The bytes that the machine and the control groups allow, whatever `--memory-bytes` says.
+/// The limit that the machine and the cgroups impose, regardless of `--memory-bytes`.
 pub fn system_limit() -> u64 {
     limits_in(Path::new("/")).soft
 }
@@ -117,8 +116,8 @@ pub fn measure() -> MemoryUse {
     Limits::read().with(used_in(Path::new("/")))
 }
 
-/// Returns how many bytes this process may still take without harm to others. It considers the machine's
-/// memory and the limit of each control group that the process is in.
+/// Returns how many more bytes this process can use without harming others, given the machine's memory and the
+/// limit of each of its cgroups.
 pub fn available() -> u64 {
     available_in(Path::new("/"))
 }
@@ -142,14 +141,14 @@ fn free_if_shared_in(root: &Path) -> Option<u64> {
     (others >= EMPTY_MEMBER_BYTES).then(|| available.saturating_add(free_swap))
 }
 
-/// The folder of a control group.
+/// The directory of a cgroup.
 enum Group {
     V1(PathBuf),
     V2(PathBuf),
 }
 
-/// Returns the groups of this process and all above them. `root` has `proc` and `sys`; tests use another one
-/// than `/`.
+/// Returns this process's cgroups and their ancestors. `root` contains `proc` and `sys`; it is `/` except in
+/// tests.
 fn groups(root: &Path) -> Vec<Group> {
     let mut groups = Vec::new();
     for line in read(&root.join("proc/self/cgroup")).lines() {
@@ -173,7 +172,7 @@ fn limits_in(root: &Path) -> Limits {
     let mut swappiness = None;
     for group in groups(root) {
         match group {
-            // These figures cover the groups above, which a container may not see.
+            // The hierarchical figures cover ancestor cgroups, which a container may not see.
             Group::V1(directory) => {
                 let stat = read(&directory.join("memory.stat"));
                 let inherited = |name| field(&stat, name).unwrap_or(u64::MAX);
@@ -192,7 +191,7 @@ fn limits_in(root: &Path) -> Limits {
             }
         }
     }
-    // At the limit of a group, the kernel kills a process rather than to swap with a swappiness of 0.
+    // With a swappiness of 0, the kernel OOM-kills a process at a cgroup's limit instead of swapping.
     let shuns_swap = swappiness.or(number(&root.join("proc/sys/vm/swappiness"))) == Some(0);
     let is_locked = kilobytes(&read(&root.join("proc/self/status")), "VmLck:").is_some_and(|bytes| bytes > 0);
     let with_swap =
@@ -277,12 +276,12 @@ mod tests {
         write("proc/self/cgroup", "0::/../../kubepods/pod1/container\n");
         write("sys/fs/cgroup/memory.max", "209715200\n");
         assert_eq!(found(), (200, 200));
-        // Version 1 of control groups.
+        // cgroup v1.
         write("proc/self/cgroup", "12:cpu,cpuacct:/\n4:hugetlb,memory:/docker/1\n1:name=systemd:/\n");
         write("sys/fs/cgroup/memory/memory.limit_in_bytes", "104857600\n");
         write("sys/fs/cgroup/memory/memory.stat", "rss 1\ntotal_rss 10485760\n");
         assert_eq!(found(), (90, 100));
-        // A group above, which the container can't see.
+        // An ancestor cgroup, which the container can't see.
         write("sys/fs/cgroup/memory/memory.stat", "hierarchical_memory_limit 52428800\ntotal_rss 10485760\n");
         assert_eq!(found().1, 50);
     }

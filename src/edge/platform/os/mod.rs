@@ -1,6 +1,6 @@
 //! The memory, the clock and the signals of the process, and system calls that the standard library lacks.
 //!
-//! Owns: the allocator, mapped memory, and the actions for signals.
+//! Owns: the allocator, mapped memory, and the signal handlers.
 //! Always true: only `clock` reads time and entropy.
 //! Not here: sockets (`net`) and files (`disk`).
 

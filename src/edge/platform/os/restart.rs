@@ -1,5 +1,5 @@
-//! Replaces the process by a new run of the same program, so that its startup can repair corrupt data. Not every
-//! member has a supervisor, and some supervisors delete the data after a failure.
+//! Re-executes the program, so that its startup can repair corrupt data. Not every member has a supervisor, and
+//! some supervisors delete the data after a failure.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;

@@ -1,15 +1,15 @@
-//! A large buffer that is read once, and returns its memory meanwhile.
+//! A large buffer that is read once, and frees its memory as it is consumed.
 
 use std::cell::Cell;
 use std::ops::Range;
 
 use super::system::{self, HUGE_PAGE_BYTES};
 
-/// Whatever is built from the bytes gets the pages that they have just left. That halves the peak, and such
-/// pages are cheap: a virtual machine has not yet returned them to its host.
+/// Whatever is built from the bytes reuses the pages that were just freed. That halves peak memory, and such pages
+/// are cheap: a virtual machine has not yet returned them to its host.
 pub struct ShrinkingBuffer {
     bytes: Vec<u8>,
-    /// The bytes that are still needed of each huge page, from the one in which the buffer begins.
+    /// For each huge page that the buffer touches, the number of bytes not yet released.
     needed: Vec<Cell<usize>>,
 }
 
@@ -24,7 +24,7 @@ impl ShrinkingBuffer {
         &self.bytes
     }
 
-    /// Gives up a range that is never read or released again. Only whole huge pages are freed.
+    /// Releases a range, which must never be read or released again. Only whole huge pages are freed.
     pub(crate) fn release(&self, range: Range<usize>) {
         let skipped = self.bytes.as_ptr().addr() % HUGE_PAGE_BYTES;
         let (start, end) = (skipped + range.start, skipped + range.end);

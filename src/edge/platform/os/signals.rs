@@ -1,10 +1,10 @@
-//! Handles the signals of the operator.
+//! Handles the operator's signals.
 //!
-//! SIGTERM and SIGINT have a handler from the first moment on. The kernel ignores signals without a handler
-//! for process 1, and a server in a container is process 1. Until the server is ready, a signal ends the
-//! process at once. After that, the first signal makes an eventfd readable, which the loop handles like any
-//! other event. Further ones are ignored, because `timeout` and wrapper scripts deliver a signal twice. Only
-//! a SIGINT that comes a second or more later ends a server that hangs while it stops.
+//! SIGTERM and SIGINT have a handler from the very start, because the kernel ignores unhandled signals for PID 1,
+//! and a server in a container is PID 1. Until the server is ready, a signal ends the process at once. After that,
+//! the first signal makes an eventfd readable, which the loop handles like any other event. Further ones are
+//! ignored, because `timeout` and wrapper scripts deliver a signal twice. Only a SIGINT that arrives a second or
+//! more later ends a server that hangs during shutdown.
 //!
 //! All other signals are set up as Go's runtime does for etcd. SIGHUP keeps its default, because there is no
 //! reload.
@@ -19,7 +19,7 @@ use std::time::Duration;
 use super::clock::Clock;
 use etchd_stdx::time::Monotonic;
 
-/// The time after the start of a graceful stop from which SIGINT ends the process at once.
+/// Once a graceful stop has lasted this long, SIGINT ends the process at once.
 const FORCE_AFTER: Duration = Duration::from_secs(1);
 
 /// The signals that Go's runtime drops, besides the real-time ones and those that are ignored by default. A
@@ -37,7 +37,7 @@ const IGNORED: [i32; 10] = [
     libc::SIGPWR,
 ];
 
-/// A signal that asks the server to stop.
+/// A signal that requests a graceful stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signal {
     /// SIGINT, from a terminal.
@@ -66,17 +66,17 @@ impl Signal {
 /// The eventfd that the handler writes to, from the first [`Signals::install`] on. It is never closed,
 /// because a handler may run at any time.
 static EVENT: OnceLock<OwnedFd> = OnceLock::new();
-/// Number of the first signal that arrived; 0 before.
+/// The number of the first signal that arrived, or 0.
 static RECEIVED: AtomicI32 = AtomicI32::new(0);
-/// When a signal began a graceful stop, in nanoseconds of the monotonic clock; 0 before.
+/// When a signal began a graceful stop, in monotonic nanoseconds, or 0.
 static STOPPING_SINCE: AtomicU64 = AtomicU64::new(0);
-/// True if a signal asks the server to stop, instead of ending the process at once.
+/// True if a signal starts a graceful stop, instead of ending the process at once.
 static IS_AWAITED: AtomicBool = AtomicBool::new(false);
 /// True if a signal is a normal way to end this process, rather than an interruption.
 static IS_SERVER: AtomicBool = AtomicBool::new(false);
 
-/// The handling of signals for a server that is ready, of which there is one at a time. When this value is
-/// dropped, signals end the process at once again, unless it is already stopping.
+/// Graceful signal handling for a ready server. Only one exists at a time. When it is dropped, signals end the
+/// process at once again, unless it is already stopping.
 #[derive(Debug)]
 pub struct Signals {
     event: &'static OwnedFd,
@@ -84,7 +84,7 @@ pub struct Signals {
     thread: Option<JoinHandle<()>>,
 }
 
-/// The signal that has arrived while there were handlers, if one has.
+/// The first SIGTERM or SIGINT that was handled, if any.
 pub fn received() -> Option<Signal> {
     match RECEIVED.load(Ordering::SeqCst) {
         libc::SIGINT => Some(Signal::Interrupt),
@@ -94,11 +94,11 @@ pub fn received() -> Option<Signal> {
 }
 
 impl Signals {
-    /// From now on the first signal asks the server to stop. This has to be called when the member is ready.
-    /// Until then a signal ends the process at once, as with etcd.
+    /// Makes the next signal start a graceful stop. Call this when the member is ready. Until then a signal ends
+    /// the process at once, as with etcd.
     ///
     /// # Errors
-    /// Returns the kernel's error if there are too many open files.
+    /// There are too many open files.
     pub fn install() -> io::Result<Signals> {
         let event = match EVENT.get() {
             Some(event) => event,
@@ -116,10 +116,10 @@ impl Signals {
         Ok(Signals { event, thread: None })
     }
 
-    /// Calls `wake` from a thread of its own when a signal has arrived.
+    /// Calls `wake` from a dedicated thread when a signal arrives.
     ///
     /// # Errors
-    /// The kernel's, when it is out of threads or descriptors.
+    /// The process is out of threads or descriptors.
     pub fn on_signal(&mut self, wake: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let mut event = std::fs::File::from(self.event.try_clone()?);
         let wait = move || {
@@ -131,7 +131,7 @@ impl Signals {
         Ok(())
     }
 
-    /// Becomes readable, with 8 bytes, when a signal has arrived.
+    /// The eventfd, which becomes readable when a signal arrives.
     #[cfg(any(test, feature = "internals"))]
     pub fn descriptor(&self) -> std::os::fd::RawFd {
         self.event.as_raw_fd()
@@ -159,17 +159,17 @@ fn new_event() -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
 }
 
-/// Makes the eventfd readable. A handler may do it.
+/// Makes the eventfd readable. This is async-signal-safe.
 fn notify(event: &OwnedFd) {
     let one = 1u64;
     // SAFETY: the buffer is 8 bytes on this stack, the descriptor is never closed.
     let written = unsafe { libc::write(event.as_raw_fd(), (&raw const one).cast(), 8) };
-    // An eventfd takes 2^64 - 2 writes before it refuses one.
+    // An eventfd accepts 2^64 - 2 writes before it blocks.
     debug_assert!(written == 8 || written == -1);
 }
 
-/// Makes only calls that POSIX allows in a handler: atomics, clock_gettime, getpid, sigaction, raise, write and
-/// _exit.
+/// Makes only async-signal-safe calls: atomics, `clock_gettime`, `getpid`, `sigaction`, `raise`, `write` and
+/// `_exit`.
 extern "C" fn handle(signal: libc::c_int) {
     let is_first = RECEIVED.compare_exchange(0, signal, Ordering::SeqCst, Ordering::SeqCst).is_ok();
     if IS_AWAITED.load(Ordering::SeqCst) || STOPPING_SINCE.load(Ordering::SeqCst) != 0 {
@@ -202,12 +202,10 @@ extern "C" fn quit(_: libc::c_int) {
     }
 }
 
-/// Replaces the signal actions and the mask that the process has inherited. This has to be called first in a
-/// process, because threads inherit the mask.
+/// Replaces the inherited signal actions and mask. Call this first in a process, because threads inherit the mask.
 ///
-/// SIGTERM and SIGINT end the process at once, even if it is process 1, until a server calls
-/// [`Signals::install`]. Process 1 exits with 128 plus the signal's number, so that an interrupted command
-/// does not look successful.
+/// SIGTERM and SIGINT end the process at once, even as PID 1, until a server calls [`Signals::install`]. PID 1
+/// exits with 128 plus the signal's number, so that an interrupted command does not look successful.
 pub fn set_up() {
     for signal in IGNORED.into_iter().chain(libc::SIGRTMIN()..=libc::SIGRTMAX()) {
         // An emulator or a profiler may reserve real-time signals, which then cannot reach this process.
@@ -221,7 +219,7 @@ pub fn set_up() {
     if !is_ignored(libc::SIGINT) {
         set_handler(libc::SIGINT, handle);
     }
-    // SAFETY: all zeroes is the empty set, which lives through the call. The old mask is not asked for.
+    // SAFETY: all zeroes is the empty set, which outlives the call. The pointer for the old mask may be null.
     let result = unsafe {
         let empty: libc::sigset_t = std::mem::zeroed();
         libc::pthread_sigmask(libc::SIG_SETMASK, &raw const empty, std::ptr::null_mut())
@@ -229,13 +227,13 @@ pub fn set_up() {
     debug_assert_eq!(result, 0);
 }
 
-/// Makes process 1 exit with 0 at the first signal, as etcd's server does.
+/// Makes PID 1 exit with 0 at the first signal, as etcd's server does.
 pub fn exit_as_server() {
     IS_SERVER.store(true, Ordering::SeqCst);
 }
 
-/// Ends the process by `signal`, so that the parent sees by which one: a shell shows 143 or 130. The kernel
-/// spares process 1 from its own signals; there the exit code is 0.
+/// Ends the process with `signal`, so that the parent sees the cause: a shell shows 143 or 130. PID 1 cannot be
+/// killed by its own signals, so there this returns the exit code 0.
 pub fn end_by(signal: Signal) -> i32 {
     if std::process::id() == 1 {
         return 0;
@@ -244,7 +242,7 @@ pub fn end_by(signal: Signal) -> i32 {
     // SAFETY: raise takes no pointers.
     let raised = unsafe { libc::raise(signal.number()) };
     debug_assert_eq!(raised, 0);
-    // Reached only when somebody blocks the signal.
+    // Reached only if the signal is blocked.
     128 + signal.number()
 }
 
@@ -272,8 +270,8 @@ fn set_action(signal: i32, handler: libc::sighandler_t) -> io::Result<()> {
     let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
     action.sa_sigaction = handler;
     action.sa_flags = libc::SA_RESTART;
-    // SAFETY: `action` lives through the call; the old action is not asked for; a handler given here is
-    // `handle` or `quit`, which make only calls allowed in one.
+    // SAFETY: `action` outlives the call, and the pointer for the old action may be null. The only handlers are
+    // `handle` and `quit`, which are async-signal-safe.
     let result = unsafe { libc::sigaction(signal, &raw const action, std::ptr::null_mut()) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
@@ -284,7 +282,7 @@ mod tests {
 
     const CHILD: &str = "ETCHD_TEST_SIGNALS_CHILD";
 
-    /// Not a test of its own: what the tests below run in a process of its own.
+    /// Not a test: the child process of the tests below.
     #[test]
     fn child() {
         let Ok(behaviour) = std::env::var(CHILD) else { return };
@@ -334,7 +332,7 @@ mod tests {
         std::process::exit(end_by(Signal::Terminate));
     }
 
-    /// Starts [`child`], sends it `signals` one by one and gives the signal that ended it.
+    /// Starts [`child`], sends it `signals` one by one, and returns the signal that ended it.
     fn ended_by(behaviour: &str, signals: &[i32]) -> Option<i32> {
         use std::io::{BufRead, BufReader};
         use std::os::unix::process::ExitStatusExt;

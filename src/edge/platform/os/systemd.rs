@@ -1,4 +1,4 @@
-//! Sends messages to systemd, and lets it hold sockets from one process to the next.
+//! Sends notifications to systemd, and uses its descriptor store to keep sockets open across restarts.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -9,33 +9,32 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// systemd waits this long for the next message of a server that starts. Without any message it waits 90 s
-/// for the whole start.
+/// How long systemd waits for the next notification during startup. Without any, it allows 90 s for the whole
+/// startup.
 const START_EXTENSION: Duration = Duration::from_secs(300);
 
 /// True if systemd was given a status text, which `systemctl status` shows.
 static HAS_STATUS: AtomicBool = AtomicBool::new(false);
 
-/// True if systemd wants to hear about the start, because `NOTIFY_SOCKET` is set.
+/// True if systemd expects startup notifications, because `NOTIFY_SOCKET` is set.
 pub fn is_notified() -> bool {
     notify_socket().is_some()
 }
 
-/// Tells systemd that the server is ready, if `NOTIFY_SOCKET` names its socket.
+/// Notifies systemd that the server is ready, if `NOTIFY_SOCKET` is set.
 ///
 /// # Errors
-/// Returns the error of the kernel. The server can continue.
+/// Sending failed. The server can continue.
 pub fn notify_ready() -> io::Result<()> {
     let Some(path) = notify_socket() else { return Ok(()) };
     let status = if HAS_STATUS.load(Ordering::Relaxed) { "\nSTATUS=serving" } else { "" };
     notify(&path, &format!("READY=1{status}"))
 }
 
-/// Tells systemd what the start does or waits for, and asks for more time. Without a message systemd ends a
-/// start after 90 s.
+/// Reports the startup status to systemd, and extends the startup timeout, which is otherwise 90 s.
 ///
 /// # Errors
-/// Returns the error of the kernel. The server can continue, but systemd may end it.
+/// Sending failed. The server can continue, but systemd may kill it.
 pub fn notify_starting(what: &str) -> io::Result<()> {
     let Some(path) = notify_socket() else { return Ok(()) };
     HAS_STATUS.store(true, Ordering::Relaxed);
@@ -52,10 +51,10 @@ pub fn holds_sockets() -> bool {
     is_notified() && env::var("FDSTORE").is_ok_and(|space| space.parse::<u32>().is_ok_and(|space| space > 0))
 }
 
-/// Gives systemd a socket for the next start. It closes the socket if no start follows.
+/// Passes a socket to systemd for the next start. systemd closes it if no start follows.
 ///
 /// # Errors
-/// Returns the error of the kernel.
+/// Sending failed.
 pub fn hold(socket: BorrowedFd<'_>) -> io::Result<()> {
     /// A control message with one descriptor.
     #[repr(C)]
@@ -67,8 +66,8 @@ pub fn hold(socket: BorrowedFd<'_>) -> io::Result<()> {
     let sender = UnixDatagram::unbound()?;
     sender.connect_addr(&address(&path)?)?;
     let mut part = libc::iovec { iov_base: text.as_ptr().cast_mut().cast(), iov_len: text.len() };
-    // SAFETY: zeros are valid for both structures. The data of a control message follows its head without a
-    // gap, and the kernel only reads memory that lives until the call returns.
+    // SAFETY: zeros are valid for both structures. A control message's data follows its header without padding,
+    // and the kernel only reads memory that outlives the call.
     let sent = unsafe {
         let (mut rights, mut message) = (std::mem::zeroed::<Rights>(), std::mem::zeroed::<libc::msghdr>());
         rights.head.cmsg_level = libc::SOL_SOCKET;
@@ -96,8 +95,7 @@ pub fn take_held() -> Vec<OwnedFd> {
     }
     let names = env::var("LISTEN_FDNAMES").unwrap_or_default();
     let held = names.split(':').zip(FIRST..).filter(|(name, _)| *name == HELD);
-    // SAFETY: the first call fails for a descriptor that is not open. One that is was inherited, and has no
-    // other owner.
+    // SAFETY: `fcntl` fails for a descriptor that is not open. An open one was inherited, and has no other owner.
     let own = |descriptor| unsafe {
         (libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) == 0)
             .then(|| OwnedFd::from_raw_fd(descriptor))
@@ -116,7 +114,7 @@ fn notify_socket() -> Option<OsString> {
     env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty())
 }
 
-/// A path, or behind `@` a name of the abstract kind.
+/// Parses a socket path, or an abstract name after `@`.
 fn address(path: &OsStr) -> io::Result<SocketAddr> {
     path.as_encoded_bytes()
         .strip_prefix(b"@")

@@ -1,33 +1,32 @@
-//! Reads what a profile needs of the program and its libraries: the names of functions, and how to unwind
-//! their stacks.
+//! Reads what a profile needs from the ELF files of the program and its libraries: symbols and unwind tables.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// Bytes of the longest section that is read. A longer one is left out, and with it some names.
+/// Larger sections are skipped, which loses some symbols.
 const SECTION_BYTES_MAX: u64 = 256 << 20;
 
-/// A section of the file, with its address before the file is moved to its place in memory.
+/// An ELF section. Its address does not include the load bias.
 pub(super) struct Section {
     name: Vec<u8>,
     kind: u32,
     pub address: u64,
     offset: u64,
     size: u64,
-    /// The number of another section. For symbols it has their names.
+    /// The index of a related section. For a symbol table, that is its string table.
     link: u32,
 }
 
-/// An ELF file of 64 bits.
+/// A 64-bit ELF file.
 pub(super) struct Elf {
     file: File,
     sections: Vec<Section>,
-    /// The position in the file, the size there, and the address of each part that is mapped.
+    /// The file offset, file size and virtual address of each `PT_LOAD` segment.
     segments: Vec<(u64, u64, u64)>,
 }
 
-/// The numbers of a table in the file's head: its position, and the size and number of its entries.
+/// The location of the program or section header table, from the ELF header.
 struct Table {
     offset: u64,
     entry_bytes: usize,
@@ -35,11 +34,11 @@ struct Table {
 }
 
 impl Elf {
-    /// Reads the tables of a file; `None` if it has another form.
+    /// Reads the header tables, or returns `None` if the file has another format.
     pub(crate) fn open(path: &Path) -> Option<Elf> {
         let file = File::open(path).ok()?;
         let head = read(&file, 0, 64)?;
-        // 64 bits, and the lowest byte first.
+        // 64-bit, little-endian.
         if head[..6] != *b"\x7fELF\x02\x01" {
             return None;
         }
@@ -83,11 +82,10 @@ impl Elf {
         Some(Elf { file, sections, segments })
     }
 
-    /// The distance between the addresses in the file and those in memory, if the part at this position in
-    /// the file begins at `start`.
+    /// The load bias, given that the file offset `position` is mapped at the address `start`.
     pub(crate) fn bias(&self, position: u64, start: u64) -> Option<u64> {
         let holds = |(offset, size, _): &&(u64, u64, u64)| {
-            // Parts are mapped in whole pages, so the mapping may begin in front of its part.
+            // Segments are mapped in whole pages, so the mapping may begin before its segment.
             position < offset + size && position + (64 << 10) > *offset
         };
         let (offset, _, address) = self.segments.iter().rfind(holds)?;
@@ -104,7 +102,7 @@ impl Elf {
         read(&self.file, section.offset, section.size)
     }
 
-    /// The functions. A file without its own names still has those that other files use.
+    /// The function symbols. A stripped file still has its dynamic symbols.
     pub(crate) fn functions(&self) -> Functions {
         const ALL: u32 = 2;
         const SHARED: u32 = 11;
@@ -131,15 +129,15 @@ impl Section {
     }
 }
 
-/// The functions of a file.
+/// The function symbols of a file.
 pub(super) struct Functions {
-    /// Address, size, and the position of the name, sorted.
+    /// Address, size and name offset, sorted.
     all: Vec<(u64, u64, u32)>,
     names: Vec<u8>,
 }
 
 impl Functions {
-    /// The name of the function with the instruction at this address, as the compiler has written it.
+    /// The mangled name of the function that contains this address.
     pub(crate) fn name(&self, address: u64) -> Option<&[u8]> {
         let next = self.all.partition_point(|(begin, _, _)| *begin <= address);
         let (begin, size, name) = self.all.get(next.checked_sub(1)?)?;
@@ -173,7 +171,7 @@ fn long(bytes: &[u8], at: usize) -> Option<u64> {
     field(bytes, at).map(u64::from_le_bytes)
 }
 
-/// The text at this position, which ends with a zero.
+/// The NUL-terminated string at this offset.
 fn text(texts: &[u8], at: u32) -> &[u8] {
     let rest = usize::try_from(at).ok().and_then(|at| texts.get(at..)).unwrap_or_default();
     rest.split(|byte| *byte == 0).next().unwrap_or_default()

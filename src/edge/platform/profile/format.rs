@@ -12,7 +12,7 @@ use prost::Message;
 
 use super::stacks::Stacks;
 
-/// Texts that the rest of the message names by their numbers. The first one is empty.
+/// The string table, which the rest of the message refers to by index. The first string is empty.
 struct Texts {
     numbers: HashMap<String, u64>,
     all: Vec<String>,
@@ -30,7 +30,7 @@ impl Texts {
     }
 }
 
-/// The message for samples that were taken each `period` of a thread's processor time.
+/// Encodes samples that were taken once per `period` of a thread's CPU time.
 pub(super) fn encode(stacks: &Stacks, period: Duration, begun: Duration, took: Duration) -> Vec<u8> {
     let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
     let mut texts = Texts { numbers: HashMap::new(), all: Vec::new() };
@@ -73,7 +73,7 @@ pub(super) fn encode(stacks: &Stacks, period: Duration, begun: Duration, took: D
     }
     for (symbol, id) in functions {
         let symbol = String::from_utf8_lossy(symbol);
-        // This form of the name has no hash at its end.
+        // The alternate format omits the trailing hash.
         let name = texts.number(&format!("{:#}", rustc_demangle::demangle(&symbol)));
         // pprof treats a name that equals its system name as C++, and strips the types in angle brackets.
         profile.functions.push(Function { id, name, system_name: texts.number(&symbol) });

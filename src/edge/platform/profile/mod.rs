@@ -1,6 +1,6 @@
 //! CPU profiles of this process, in the format of `go tool pprof`.
 //!
-//! Owns: the signal SIGPROF with its handler, the timers that send it, and the thread that records a profile.
+//! Owns: the SIGPROF handler, the timers that send that signal, and the thread that records a profile.
 //! Takes: how long a profile lasts.
 //! Gives: a compressed profile with the names of functions and threads.
 //! Always true: the handler only copies registers and a part of the stack, so it can interrupt any code. A
@@ -22,11 +22,11 @@ use self::sampler::{Sampler, TakenSample};
 use self::stacks::Stacks;
 use crate::os::clock::Clock;
 
-/// How often a thread that is running is looked at, as in Go.
+/// The sampling period for a running thread, as in Go.
 const PERIOD: Duration = Duration::from_millis(10);
-/// How often the samples are collected. The sampler has room for many more.
+/// How often the samples are collected. The sampler can buffer many more than arrive in this time.
 const COLLECT_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a profile waits for the one before it, whose client may just have left.
+/// How long a profile waits for the previous one, whose client may just have disconnected.
 const LEADER_TRANSFER: Duration = Duration::from_millis(500);
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
@@ -48,7 +48,7 @@ pub struct Recording {
 }
 
 impl Recording {
-    /// Begins to record for `time`, and calls `tell` at the end.
+    /// Starts recording for `time`, and calls `report` at the end.
     ///
     /// # Errors
     /// A thread cannot be started.
@@ -57,14 +57,14 @@ impl Recording {
         let wanted = Arc::new(());
         let is_wanted = Arc::downgrade(&wanted);
         Builder::new().name("etchd-profile".into()).spawn(move || {
-            // This fails if nobody wants the profile any more.
+            // This fails if the `Recording` was dropped.
             drop(give.send(record(time, &is_wanted)));
             report();
         })?;
         Ok(Recording { result, wanted: Some(wanted) })
     }
 
-    /// Ends the recording before its time. The profile of what was recorded still follows.
+    /// Stops the recording early. The partial profile is still delivered.
     pub fn end_early(&mut self) {
         self.wanted = None;
     }

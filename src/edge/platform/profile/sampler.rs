@@ -1,9 +1,8 @@
-//! Takes samples of the threads that are running.
+//! Samples the running threads.
 //!
-//! Each thread has a timer that counts its processor time and sends it SIGPROF. The handler copies the
-//! registers and the upper part of the stack, and another thread finds out later what they mean. The copy is
-//! made by the kernel, by a write into a file in memory, so an address that cannot be read ends the copy and
-//! not the process.
+//! Each thread has a CPU-time timer that sends it SIGPROF. The handler copies the registers and the top of the
+//! stack, and another thread unwinds them later. The kernel makes the copy, through a write to a memfd, so an
+//! unreadable address ends the copy instead of the process.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,14 +14,14 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Samples that wait to be collected. Further ones are missed.
+/// The capacity of the sample ring. Further samples are dropped until some are collected.
 const SLOTS_COUNT: usize = 256;
-/// Bytes of the stack that are kept. What called the functions in deeper parts is not known.
+/// How much of the stack is copied. Frames beyond that are lost.
 const STACK_BYTES: usize = 32 << 10;
 
-/// The place of one sample.
+/// Storage for one sample.
 struct Slot {
-    /// The number of bytes of the stack plus one; 0 as long as there is no sample.
+    /// The number of stack bytes plus one, or 0 while the slot is empty.
     filled: AtomicU64,
     thread: AtomicI32,
     registers: [AtomicU64; 4],
@@ -37,8 +36,7 @@ static COLLECTED: AtomicU64 = AtomicU64::new(0);
 static MISSED: AtomicU64 = AtomicU64::new(0);
 /// True while a profile is recorded.
 static IS_RECORDING: AtomicBool = AtomicBool::new(false);
-/// The file in memory with the stacks of all slots. It is never closed, because a handler may run at any
-/// time.
+/// The memfd with the stacks of all slots. It is never closed, because a handler may run at any time.
 static FILE: OnceLock<fs::File> = OnceLock::new();
 
 /// What a thread was doing at one moment.
@@ -49,7 +47,7 @@ pub(super) struct TakenSample {
     pub pc: u64,
     pub sp: u64,
     pub fp: u64,
-    /// The return address of functions that call no others, on aarch64.
+    /// The link register on aarch64, which holds the return address of leaf functions.
     pub lr: u64,
     /// The stack from `sp` on.
     pub stack: Vec<u8>,
@@ -60,7 +58,7 @@ pub(super) fn is_in_use() -> bool {
     IS_RECORDING.load(Ordering::SeqCst)
 }
 
-/// The only profiler of the process, while there is one.
+/// The running profiler. The process has at most one.
 pub(super) struct Sampler {
     period: Duration,
     timers: BTreeMap<i32, Timer>,
@@ -79,7 +77,7 @@ impl Sampler {
         let failed = |error: io::Error| format!("the kernel does not allow it: {error}");
         sampler.prepare().map_err(failed)?;
         MISSED.store(0, Ordering::Relaxed);
-        // The first thread always exists, so its timer tells whether there can be any.
+        // The main thread always exists, so its timer shows whether timers are allowed at all.
         // SAFETY: the call takes no arguments.
         let first = unsafe { libc::getpid() };
         sampler.timers.insert(first, Timer::start(first, period).map_err(failed)?);
@@ -89,12 +87,12 @@ impl Sampler {
 
     fn prepare(&self) -> io::Result<()> {
         if FILE.get().is_none() {
-            // SAFETY: the name ends with a zero.
+            // SAFETY: the name is NUL-terminated.
             let file = unsafe { libc::memfd_create(c"etchd-stacks".as_ptr(), libc::MFD_CLOEXEC) };
             if file < 0 {
                 return Err(io::Error::last_os_error());
             }
-            // SAFETY: the kernel has just made this descriptor, and nobody else has it.
+            // SAFETY: the descriptor is new, and nothing else owns it.
             FILE.get_or_init(|| fs::File::from(unsafe { OwnedFd::from_raw_fd(file) }));
         }
         // SAFETY: an action of zeros is valid: it has no flags and an empty mask.
@@ -102,9 +100,8 @@ impl Sampler {
         type Handler = extern "C" fn(libc::c_int, *mut libc::siginfo_t, *mut libc::c_void);
         action.sa_sigaction = handle as Handler as libc::sighandler_t;
         action.sa_flags = libc::SA_SIGINFO | libc::SA_RESTART;
-        // The handler stays for ever, because the last signals may come late, and would end the process
-        // without it.
-        // SAFETY: the handler only does what a handler may do.
+        // The handler is never removed, because a late signal would otherwise end the process.
+        // SAFETY: the handler is async-signal-safe.
         if unsafe { libc::sigaction(libc::SIGPROF, &raw const action, null_mut()) } < 0 {
             return Err(io::Error::last_os_error());
         }
@@ -150,7 +147,7 @@ impl Sampler {
         true
     }
 
-    /// Ends the profile. Returns the number of samples that found no room.
+    /// Ends the profile. Returns the number of samples that were dropped because all slots were full.
     pub(crate) fn stop(self) -> u64 {
         MISSED.load(Ordering::Relaxed)
     }
@@ -159,8 +156,8 @@ impl Sampler {
 impl Drop for Sampler {
     fn drop(&mut self) {
         self.timers.clear();
-        // Samples that are left belong to no profile. One that a handler is still taking is passed over by
-        // the next profile, which waits for it.
+        // Discard the remaining samples. One that a handler is still writing is left to the next profile, which
+        // waits for it.
         while self.take(&mut TakenSample::default()) {}
         IS_RECORDING.store(false, Ordering::SeqCst);
     }
@@ -170,8 +167,8 @@ fn slot_of(number: u64) -> usize {
     usize::try_from(number % SLOTS_COUNT as u64).expect("less than the number of slots")
 }
 
-/// Copies what the interrupted thread is doing. This may interrupt anything, also a part of the allocator, so
-/// it takes no lock and no memory.
+/// Samples the interrupted thread. This may interrupt anything, even the allocator, so it neither locks nor
+/// allocates.
 extern "C" fn handle(_: libc::c_int, _: *mut libc::siginfo_t, context: *mut libc::c_void) {
     let Some(file) = FILE.get() else { return };
     if !IS_RECORDING.load(Ordering::Relaxed) {
@@ -197,14 +194,13 @@ extern "C" fn handle(_: libc::c_int, _: *mut libc::siginfo_t, context: *mut libc
     }
     let stack = registers[1] as *const libc::c_void;
     let offset = (index * STACK_BYTES) as libc::off_t;
-    // SAFETY: `errno` belongs to this thread, and the interrupted code must find its own value there. The
-    // kernel checks the addresses that it reads from, and writes only into the file.
+    // SAFETY: `errno` is thread-local, and is restored for the interrupted code. The kernel checks the addresses
+    // that it reads from, and writes only into the file.
     let copied = unsafe {
         let errno = libc::__errno_location();
         let kept = *errno;
         slot.thread.store(libc::gettid(), Ordering::Relaxed);
-        // The C library's function would let the address sanitizer check a part of the stack that belongs to
-        // nobody.
+        // With libc's `pwrite`, the address sanitizer would check parts of the stack that belong to no variable.
         let copied = libc::syscall(libc::SYS_pwrite64, file.as_raw_fd(), stack, STACK_BYTES, offset);
         *errno = kept;
         copied
@@ -228,12 +224,12 @@ fn registers(context: &libc::ucontext_t) -> [u64; 4] {
     [all.pc, all.sp, all.regs[29], all.regs[30]]
 }
 
-/// A timer for the processor time of one thread.
+/// A timer on the CPU time of one thread.
 struct Timer(libc::c_int);
 
 impl Timer {
     fn start(thread: i32, period: Duration) -> io::Result<Timer> {
-        /// The kernel's clock for the processor time of a thread: its id, and the kind of the clock.
+        /// The low bits of the clock id for a thread's CPU time. The other bits encode the thread id.
         const OF_THREAD: i32 = 0b110;
         let clock = !thread << 3 | OF_THREAD;
         // SAFETY: an event of zeros is valid.
@@ -242,7 +238,7 @@ impl Timer {
         event.sigev_signo = libc::SIGPROF;
         event.sigev_notify_thread_id = thread;
         let mut timer: libc::c_int = 0;
-        // These are the kernel's own calls, because not every C library passes on the id of the thread.
+        // Use the raw system calls, because not every libc passes on the thread id.
         // SAFETY: the kernel reads the event and writes the id of the timer; both outlive the call.
         let made = unsafe { libc::syscall(libc::SYS_timer_create, clock, &raw const event, &raw mut timer) };
         if made < 0 {
@@ -262,7 +258,7 @@ impl Timer {
 
 impl Drop for Timer {
     fn drop(&mut self) {
-        // SAFETY: the timer is ours, and nobody uses it any more.
+        // SAFETY: this value owns the timer, and it is not used again.
         unsafe { libc::syscall(libc::SYS_timer_delete, self.0) };
     }
 }

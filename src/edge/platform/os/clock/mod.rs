@@ -17,7 +17,7 @@ static ORIGIN: OnceLock<Instant> = OnceLock::new();
 pub struct Clock;
 
 impl Clock {
-    /// The time of CLOCK_MONOTONIC since it was first read in this process.
+    /// The `CLOCK_MONOTONIC` time since this process first read it.
     #[expect(clippy::disallowed_methods, reason = "the only reader of monotonic time")]
     pub fn now(self) -> Monotonic {
         let now = Instant::now();
