@@ -25,29 +25,29 @@ use rustix::thread::CpuSet;
 use etchd_state::usage::ProcessorWaits;
 use etchd_stdx::append::PageSource;
 
-/// The source of memory for segments of records that are made outside of a loop. Each segment has a mapping
-/// of its own, so freed memory returns to the system at once. The writer itself gets the pages a little
-/// ahead of their use, and the others take no space.
-// SAFETY: `map_pages` gives new private memory of zeros, which is unmapped by `unmap_pages` alone. `populate`
-// changes no byte.
+/// The memory source for record segments that are built outside of a loop. Each segment has its own mapping, so
+/// freed memory returns to the system at once. The writer prefaults pages a little ahead of their use, and the
+/// rest take no memory.
+// SAFETY: `map_pages` returns new, private, zeroed memory, which only `unmap_pages` unmaps. `populate` changes no
+// byte.
 pub const PAGES: PageSource =
     unsafe { PageSource::new(map_pages, unmap_pages).with_prepare(populate, populate) };
 
-/// Bytes of a huge page where a page has 4 KiB.
+/// The size of a huge page on systems with 4 KiB pages.
 pub(crate) const HUGE_PAGE_BYTES: usize = 2 << 20;
 
-/// Returns the bytes of a page of this machine's memory: 4 KiB, or 16 or 64 KiB on some arm64 kernels.
+/// Returns the page size: 4 KiB, or 16 or 64 KiB on some arm64 kernels.
 pub(crate) fn page_bytes() -> usize {
     rustix::param::page_size()
 }
 
-/// Maps whole pages of zeros, which take no memory until they are written to. Returns `None` if there are
-/// none. A mapping with space for huge pages begins where a huge page can begin, because the kernel could
-/// otherwise use none for its two ends.
+/// Maps zeroed pages, which take no memory until they are written to, or returns `None` if `mmap` fails. A mapping
+/// of at least one huge page is aligned to the huge page size, because the kernel could otherwise use no huge
+/// pages at its two ends.
 pub(crate) fn map_pages(bytes: usize) -> Option<NonNull<u8>> {
     let (access, kind) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
     let mapping = Mapping::of(bytes, page_bytes());
-    // SAFETY: the call asks for new memory at an address that the kernel chooses.
+    // SAFETY: this creates a new mapping at an address that the kernel chooses.
     let start =
         unsafe { libc::mmap(std::ptr::null_mut(), mapping.bytes + mapping.spare, access, kind, -1, 0) };
     if start == libc::MAP_FAILED {
@@ -72,7 +72,7 @@ pub(crate) fn map_pages(bytes: usize) -> Option<NonNull<u8>> {
 struct Mapping {
     /// The bytes that are kept.
     bytes: usize,
-    /// Additional bytes that are mapped at first, so that the kept part can begin with a huge page.
+    /// Extra bytes that are mapped at first, so that the kept part can be aligned to a huge page.
     spare: usize,
 }
 
@@ -104,11 +104,11 @@ pub(crate) unsafe fn unmap_pages(start: NonNull<u8>, bytes: usize) {
     assert_eq!(result, 0, "memory that was mapped can be unmapped: {}", io::Error::last_os_error());
 }
 
-/// Asks for huge pages for memory that is about to be written to completely. This makes writing and all later
-/// accesses faster. If there are none, nothing is lost.
+/// Requests huge pages for memory that is about to be filled. This speeds up the writes and all later accesses. It
+/// is harmless if none are available.
 ///
-/// Where a page has 16 or 64 KiB, a huge page has 32 or 512 MiB. Those are declined, because one write would
-/// take far more memory and time than the callers reckon with.
+/// With 16 or 64 KiB pages, a huge page has 32 or 512 MiB. Those are disabled instead, because one write would
+/// take far more memory and time than the callers expect.
 pub(crate) fn prefer_huge_pages<T>(memory: &mut [T]) {
     let advice = if page_bytes() == 4_096 { libc::MADV_HUGEPAGE } else { libc::MADV_NOHUGEPAGE };
     let (start, bytes) = (memory.as_mut_ptr().cast::<u8>(), size_of_val(memory));
@@ -119,8 +119,8 @@ pub(crate) fn prefer_huge_pages<T>(memory: &mut [T]) {
     unsafe { libc::madvise(whole, bytes - skipped, advice) };
 }
 
-/// Lets the kernel give memory to mapped pages in one call, which is cheaper than a fault for each of them.
-/// Kernels before 5.14 refuse that, and the faults happen as always.
+/// Prefaults mapped pages in one call, which is cheaper than a fault for each. Kernels before 5.14 reject the
+/// call, and the pages then fault as usual.
 pub(crate) fn populate(start: NonNull<u8>, bytes: usize) {
     // SAFETY: the call changes no content.
     unsafe { libc::madvise(start.as_ptr().cast(), bytes, libc::MADV_POPULATE_WRITE) };
@@ -133,9 +133,9 @@ pub(crate) fn populate_slice(memory: &mut [std::mem::MaybeUninit<u8>]) {
     populate(pages.cast(), pages.len());
 }
 
-/// Frees whole pages of anonymous memory that nobody reads again. They would read as zeros.
+/// Frees whole pages of anonymous memory that are never read again. They would read as zeros.
 pub(super) fn discard_pages(pages: &[u8]) {
-    // SAFETY: the pages stay mapped, and the caller no longer looks at their content.
+    // SAFETY: the pages stay mapped, and the caller no longer reads them.
     unsafe { libc::madvise(pages.as_ptr().cast_mut().cast(), pages.len(), libc::MADV_DONTNEED) };
 }
 
@@ -144,7 +144,7 @@ pub(crate) fn thread_cpu_time() -> std::time::Duration {
     rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
-/// Returns how often the calling thread has waited for the disk because it touched a page.
+/// Returns the calling thread's number of major page faults.
 pub fn thread_major_faults() -> u64 {
     // SAFETY: all zeros are a valid rusage.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
@@ -153,8 +153,8 @@ pub fn thread_major_faults() -> u64 {
     usage.ru_majflt.unsigned_abs()
 }
 
-/// Returns how long the calling thread has waited for a processor. The numbers are zero if the kernel does
-/// not tell them.
+/// Returns how long the calling thread has waited for a CPU. The numbers are zero if the kernel does not report
+/// them.
 pub fn processor_waits() -> ProcessorWaits {
     let mut text = [0; 64];
     let length = std::fs::File::open("/proc/thread-self/schedstat").and_then(|mut file| file.read(&mut text));
@@ -164,9 +164,8 @@ pub fn processor_waits() -> ProcessorWaits {
     ProcessorWaits { nanoseconds: numbers.next().unwrap_or(0), count: numbers.next().unwrap_or(0) }
 }
 
-/// Fixes the size from which on the allocator maps a block by itself. Otherwise glibc raises it with each
-/// large block that is freed, and then keeps up to 64 MiB for each thread that [`return_freed_memory`] does
-/// not reach.
+/// Pins the allocator's mmap threshold. Otherwise glibc raises it whenever a large block is freed, and then keeps
+/// up to 64 MiB per thread that [`return_freed_memory`] cannot release.
 pub fn map_blocks_from(bytes: i32) {
     #[cfg(target_env = "gnu")]
     for (setting, value) in [(libc::M_MMAP_THRESHOLD, bytes), (libc::M_TRIM_THRESHOLD, 2 * bytes)] {
@@ -184,12 +183,11 @@ pub fn return_freed_memory() {
     }
 }
 
-/// Makes a statically linked program look up host names in `/etc/hosts` and at name servers, whatever
-/// `nsswitch.conf` says. Otherwise glibc would load the modules that are named there, and modules of another
-/// release of glibc crash the program. This has to be called before the first look-up.
+/// Makes a statically linked program resolve host names through `/etc/hosts` and DNS, regardless of
+/// `nsswitch.conf`. Otherwise glibc would load the NSS modules named there, and modules from another glibc release
+/// crash the program. Call this before the first lookup.
 pub fn look_names_up_without_modules() {
-    // Only the last step of a build decides how it is linked. A static program was started without a dynamic
-    // loader.
+    // Static linking is decided only at link time, so detect it at run time: there is no dynamic loader.
     #[cfg(target_env = "gnu")]
     // SAFETY: the call takes no pointers.
     if unsafe { libc::getauxval(libc::AT_BASE) } == 0 {
@@ -199,7 +197,7 @@ pub fn look_names_up_without_modules() {
                 services: *const libc::c_char,
             ) -> libc::c_int;
         }
-        // SAFETY: the call reads two strings that end with a zero, and takes glibc's own lock.
+        // SAFETY: the call reads two NUL-terminated strings, and takes glibc's own lock.
         let result = unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
         assert_eq!(result, 0, "glibc has both services built in: {}", io::Error::last_os_error());
     }
@@ -216,8 +214,7 @@ pub(crate) fn random(bytes: &mut [u8]) {
     }
 }
 
-/// The content of a file without a copy of it. While it is mapped, nobody may write to the file or shorten
-/// it.
+/// A read-only mapping of a file. The file must not be written to or truncated while it is mapped.
 #[derive(Debug)]
 pub struct MappedFile {
     start: NonNull<u8>,
@@ -238,7 +235,7 @@ impl MappedFile {
             return Ok(MappedFile { start: NonNull::dangling(), bytes });
         }
         let (access, kind) = (libc::PROT_READ, libc::MAP_PRIVATE);
-        // SAFETY: the call asks for new memory at an address that the kernel chooses.
+        // SAFETY: this creates a new mapping at an address that the kernel chooses.
         let start = unsafe { libc::mmap(std::ptr::null_mut(), bytes, access, kind, file.as_raw_fd(), 0) };
         match NonNull::new(start.cast()).filter(|_| start != libc::MAP_FAILED) {
             Some(start) => Ok(MappedFile { start, bytes }),
@@ -251,7 +248,7 @@ impl std::ops::Deref for MappedFile {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        // SAFETY: this many bytes are mapped until `drop`, and nobody writes to them.
+        // SAFETY: this many bytes are mapped until `drop`, and nothing writes to them.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.bytes) }
     }
 }
@@ -271,7 +268,7 @@ impl Drop for MappedFile {
     }
 }
 
-/// Tries to take the exclusive `flock` of a file without waiting. Returns false if somebody else holds it.
+/// Tries to take the exclusive `flock` of a file without waiting. Returns false if it is already locked.
 pub fn try_lock(file: BorrowedFd<'_>) -> io::Result<bool> {
     try_flock(file, FlockOperation::NonBlockingLockExclusive)
 }
@@ -326,7 +323,7 @@ pub(crate) fn write_back(file: BorrowedFd<'_>, mode: Writeback) -> io::Result<()
     uninterrupted(|| unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) }).map(drop)
 }
 
-/// Removes a file from the kernel's cache, so that the next read comes from the disk.
+/// Evicts a file from the page cache, so that the next read comes from the disk.
 pub(crate) fn forget_cached(file: BorrowedFd<'_>) -> io::Result<()> {
     Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?)
 }
@@ -335,14 +332,14 @@ pub(crate) fn forget_cached(file: BorrowedFd<'_>) -> io::Result<()> {
 pub fn available_bytes(file: BorrowedFd<'_>) -> io::Result<u64> {
     let status = retry_on_intr(|| rustix::fs::fstatvfs(file))?;
     if status.f_blocks == 0 {
-        // The file system counts no blocks (ramfs, and some in user space). Only a write can show whether
-        // there is space.
+        // The file system reports no blocks (ramfs, and some FUSE ones). Only a write can show whether there is
+        // space.
         return Ok(u64::MAX);
     }
     let mut blocks = status.f_bavail;
     if status.f_bfree > blocks && is_real_root() && file_system_kind(file)? == EXT4 {
-        // ext4 reserves blocks for root, and up to 4,096 more for itself. Other file systems, such as btrfs,
-        // count blocks as free that nobody can use.
+        // ext4 reserves blocks for root, and up to 4,096 more for itself. Other file systems, such as btrfs, count
+        // unusable blocks as free.
         blocks = blocks.max(status.f_bfree.saturating_sub((status.f_blocks / 50).min(4_096)));
     }
     Ok(blocks.saturating_mul(status.f_frsize))
@@ -351,7 +348,7 @@ pub fn available_bytes(file: BorrowedFd<'_>) -> io::Result<u64> {
 /// The magic number of ext4, and of ext2 and ext3.
 pub(crate) const EXT4: i64 = 0xEF53;
 
-/// True for root, unless it is another user outside of its user namespace.
+/// True for root, unless a user namespace maps it to another user.
 fn is_real_root() -> bool {
     static IS: OnceLock<bool> = OnceLock::new();
     *IS.get_or_init(|| {
@@ -360,21 +357,21 @@ fn is_real_root() -> bool {
     })
 }
 
-/// Returns the kind of a file's file system, which is one of the kernel's `*_MAGIC` numbers.
+/// Returns the type of a file's file system, as one of the kernel's `*_MAGIC` numbers.
 pub(crate) fn file_system_kind(file: BorrowedFd<'_>) -> io::Result<i64> {
     let status = retry_on_intr(|| rustix::fs::fstatfs(file))?;
     // These numbers have 32 bits, even if the field has more.
     Ok(i64::from(status.f_type as u32))
 }
 
-/// Makes a file system that copies on write (btrfs) write to this file in place, so that reserved space stays
-/// reserved. The file has to be empty.
+/// Disables copy-on-write (btrfs) for this file, so that preallocated space stays reserved. The file must be
+/// empty.
 pub(crate) fn write_in_place(file: BorrowedFd<'_>) -> io::Result<()> {
     let flags = retry_on_intr(|| rustix::fs::ioctl_getflags(file))?;
     Ok(retry_on_intr(|| rustix::fs::ioctl_setflags(file, flags | IFlags::NOCOW))?)
 }
 
-/// Returns the processors on which the calling thread may run.
+/// Returns the CPUs on which the calling thread may run.
 pub fn allowed_cpus() -> Vec<usize> {
     let Ok(set) = rustix::thread::sched_getaffinity(None) else { return Vec::new() };
     (0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect()
@@ -390,15 +387,15 @@ fn may_schedule() -> bool {
     })
 }
 
-/// Returns true unless one of these system calls would kill the process, or `None` if that is not known. A
-/// filter of system calls kills without a word in any log, so if there is one, a child process tries first.
-/// Each call must have no effect if all its arguments are 0.
+/// Returns true unless one of these system calls would kill the process, or `None` if that is unknown. A seccomp
+/// filter kills without leaving a log message, so if there is one, a child process tries the calls first. Each
+/// call must have no effect if all its arguments are 0.
 pub(crate) fn may_call(calls: &[libc::c_long]) -> Option<bool> {
     if field(&std::fs::read_to_string("/proc/self/status").unwrap_or_default(), "Seccomp:") == Some(0) {
         return Some(true);
     }
-    // SAFETY: the child only makes system calls until it ends. It takes no locks, because it may have a copy
-    // of one that nobody will release.
+    // SAFETY: the child only makes system calls until it exits. It takes no locks, because it may have inherited
+    // one in the locked state.
     let child = unsafe { libc::fork() };
     if child == 0 {
         // SAFETY: the child writes no core file, and the calls change nothing.
@@ -416,7 +413,7 @@ pub(crate) fn may_call(calls: &[libc::c_long]) -> Option<bool> {
     (child > 0 && waited.is_ok()).then_some(status == 0)
 }
 
-/// Returns the error that replaces a call which would kill the process.
+/// The error to return instead of making a call that would kill the process.
 pub(crate) fn call_is_deadly() -> io::Error {
     io::Error::new(
         io::ErrorKind::PermissionDenied,
@@ -424,7 +421,7 @@ pub(crate) fn call_is_deadly() -> io::Error {
     )
 }
 
-/// Restricts the calling thread to these processors.
+/// Restricts the calling thread to these CPUs.
 pub fn run_thread_on(cpus: &[usize]) -> io::Result<()> {
     if !may_schedule() {
         return Err(call_is_deadly());
@@ -434,9 +431,9 @@ pub fn run_thread_on(cpus: &[usize]) -> io::Result<()> {
     Ok(rustix::thread::sched_setaffinity(None, &set)?)
 }
 
-/// Asks the scheduler to give the calling thread, and the threads that it will start, short time slices soon
-/// instead of longer ones later. Custom time slices need Linux 6.12; older kernels ignore the request. A
-/// scheduling policy that an operator has chosen is not changed.
+/// Requests short time slices for the calling thread and the threads that it will start, so that they are
+/// scheduled sooner. Custom time slices need Linux 6.12; older kernels ignore the request. A scheduling policy
+/// that an operator has chosen is not changed.
 pub fn request_short_time_slices(nanoseconds: u64) -> io::Result<()> {
     change_scheduling(|attributes| attributes.sched_runtime = nanoseconds)
 }
@@ -450,8 +447,7 @@ pub(crate) fn make_thread_nicer(by: i32) -> io::Result<()> {
     })
 }
 
-/// Lets the calling thread wait for its turn when it wakes, instead of taking the processor from another
-/// thread. Its share of the processors stays the same.
+/// Stops the calling thread from preempting others when it wakes. Its CPU share stays the same.
 pub(crate) fn never_preempt() -> io::Result<()> {
     change_scheduling(|attributes| attributes.sched_policy = libc::SCHED_BATCH as u32)
 }
@@ -480,9 +476,9 @@ fn change_scheduling(change: impl FnOnce(&mut libc::sched_attr)) -> io::Result<(
     check_size(result as isize).map(drop)
 }
 
-/// Returns a socket that is bound to a TCP address of this machine. `[::]` stands for all IPv6 and IPv4
-/// addresses, because `net.ipv6.bindv6only` is only the default for sockets that do not set this option
-/// themselves. With `shares_port`, other sockets can be bound there, too, if they also ask for it.
+/// Returns a socket bound to a local TCP address. `[::]` always covers both IPv6 and IPv4, because setting
+/// `IPV6_V6ONLY` overrides `net.ipv6.bindv6only`. With `shares_port`, other sockets that set `SO_REUSEPORT` can
+/// bind there too.
 pub(crate) fn bind_tcp(address: SocketAddr, shares_port: bool) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let socket = rustix::net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
@@ -497,17 +493,15 @@ pub(crate) fn bind_tcp(address: SocketAddr, shares_port: bool) -> io::Result<Own
     Ok(socket)
 }
 
-/// Returns an error if this process may not write to a file, or may not make files in a folder.
+/// Returns an error if this process may not write to a file, or create files in a directory.
 pub fn may_write(path: &Path) -> io::Result<()> {
     Ok(rustix::fs::accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS)?)
 }
 
-/// Keeps all memory that this process touches from now on in the machine's memory, so that it is never
-/// swapped out.
+/// Locks all current and future memory of this process as it is touched, so that it is never swapped out.
 ///
 /// # Errors
-/// Returns an error if the process may lock only a part of its memory. The rest could not be allocated any
-/// more then.
+/// The process may lock only a limited amount, beyond which allocations would fail.
 pub fn lock_memory() -> io::Result<()> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the kernel writes one rlimit into `limit`.
@@ -519,7 +513,7 @@ pub fn lock_memory() -> io::Result<()> {
     check(unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) }).map(drop)
 }
 
-/// The capability that frees a process from the limit of locked memory (`linux/capability.h`).
+/// The capability that exempts a process from the locked memory limit (`linux/capability.h`).
 const CAP_IPC_LOCK: u32 = 14;
 
 /// Whether this process has a capability, as the kernel lists them in `/proc`.
@@ -530,7 +524,7 @@ fn has_capability(number: u32) -> bool {
         .is_some_and(|held| held >> number & 1 == 1)
 }
 
-/// Makes a socket listen, with this many connections in its queue at most.
+/// Makes a socket listen, with at most `backlog` queued connections.
 pub fn listen(socket: BorrowedFd<'_>, backlog: i32) -> io::Result<()> {
     Ok(rustix::net::listen(socket, backlog)?)
 }
@@ -581,14 +575,14 @@ pub fn raised_descriptor_limit() -> io::Result<u64> {
     Ok(limit.rlim_cur)
 }
 
-/// Makes an eventfd with a count of zero.
+/// Creates an eventfd with a count of zero.
 pub fn event() -> io::Result<OwnedFd> {
-    // The eventfd is not non-blocking, because a ring's read would then fail with EAGAIN instead of waiting.
+    // The eventfd is blocking, because an io_uring read would otherwise fail with EAGAIN instead of waiting.
     Ok(rustix::event::eventfd(0, EventfdFlags::CLOEXEC)?)
 }
 
-/// Makes an eventfd that is a semaphore with a count of zero. A write adds to the count, and a read waits
-/// until it can subtract one.
+/// Creates a semaphore eventfd with a count of zero. A write adds to the count, and a read waits until it can
+/// subtract one.
 pub(crate) fn semaphore() -> io::Result<OwnedFd> {
     Ok(rustix::event::eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::SEMAPHORE)?)
 }
@@ -596,7 +590,7 @@ pub(crate) fn semaphore() -> io::Result<OwnedFd> {
 /// An entry that [`epoll_wait`] fills: a set of `EPOLL*` bits, and the token of the descriptor.
 pub(crate) type Readiness = libc::epoll_event;
 
-/// Makes an epoll instance.
+/// Creates an epoll instance.
 pub fn epoll() -> io::Result<OwnedFd> {
     Ok(rustix::event::epoll::create(rustix::event::epoll::CreateFlags::CLOEXEC)?)
 }
@@ -660,7 +654,7 @@ pub fn receive(socket: BorrowedFd<'_>, target: &mut [u8]) -> io::Result<usize> {
     Ok(rustix::net::recv(socket, target, RecvFlags::DONTWAIT)?.0)
 }
 
-/// Sends as many bytes of the pieces as a non-blocking socket takes. It never raises SIGPIPE.
+/// Sends as many bytes of the pieces as the socket accepts without blocking. It never raises SIGPIPE.
 pub fn send(socket: BorrowedFd<'_>, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
     Ok(rustix::net::sendmsg(
         socket,
@@ -676,8 +670,8 @@ pub(crate) fn write_at(file: BorrowedFd<'_>, bytes: &[u8], offset: u64, flags: i
     Ok(rustix::io::pwritev2(file, &[IoSlice::new(bytes)], offset, flags)?)
 }
 
-/// Returns true for errors of an operation that was interrupted or cancelled before its end. They say nothing
-/// about the file or the socket, so the operation is tried again.
+/// Returns true for the transient errors of an interrupted or cancelled operation. They say nothing about the file
+/// or the socket, so the operation is retried.
 pub(crate) fn is_passing(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::ECANCELED))
 }

@@ -1,4 +1,4 @@
-//! Finds out which functions the samples show, and counts equal stacks.
+//! Unwinds the samples, and counts identical stacks.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -12,14 +12,14 @@ use framehop::{
 use super::elf::{Elf, Functions};
 use super::sampler::TakenSample;
 
-/// Functions of a stack that are kept, beginning with the innermost one.
+/// The most frames that are kept of a stack, innermost first.
 const FRAMES_MAX: usize = 256;
 
 /// The program or one of its libraries.
 pub(super) struct Code {
-    /// Where its instructions are in memory.
+    /// The addresses of its executable mapping.
     pub addresses: Range<u64>,
-    /// Their position in the file.
+    /// The file offset of that mapping.
     pub position: u64,
     pub path: String,
     bias: u64,
@@ -27,7 +27,7 @@ pub(super) struct Code {
 }
 
 impl Code {
-    /// The symbol of the function with the instruction at this address, as it is in the file.
+    /// The mangled name of the function that contains this address.
     pub(crate) fn symbol(&self, address: u64) -> Option<&[u8]> {
         self.functions.name(address.wrapping_sub(self.bias))
     }
@@ -40,8 +40,7 @@ pub(super) struct Stacks {
     cache: CacheNative,
     /// The names of the threads.
     pub threads: BTreeMap<i32, String>,
-    /// How often each thread was seen with each stack. A stack has the addresses of instructions, the
-    /// innermost first.
+    /// The sample count for each thread and stack. A stack lists instruction addresses, innermost first.
     pub counts: HashMap<(i32, Vec<u64>), u64>,
 }
 
@@ -61,8 +60,7 @@ impl Stacks {
         stacks
     }
 
-    /// Reads the file of a line in `/proc/self/maps`, if it has instructions. Files that are gone are left
-    /// out.
+    /// Loads the file of a line in `/proc/self/maps`, if the mapping is executable. Deleted files are skipped.
     fn add_code(&mut self, line: &str) -> Option<()> {
         let mut words = line.splitn(6, ' ').filter(|word| !word.is_empty());
         let (addresses, access, position) = (words.next()?, words.next()?, words.next()?);
@@ -131,8 +129,8 @@ fn registers(sample: &TakenSample) -> UnwindRegsNative {
 
 #[cfg(target_arch = "aarch64")]
 fn registers(sample: &TakenSample) -> UnwindRegsNative {
-    // Code with pointer authentication keeps a signature in the upper bits of its return addresses. Linux
-    // gives no addresses of more than 48 bits unless it is asked for them.
+    // Pointer authentication stores a signature in the upper bits of return addresses. Linux uses addresses wider
+    // than 48 bits only on request.
     let mask = framehop::aarch64::PtrAuthMask((1 << 48) - 1);
     UnwindRegsNative::new_with_ptr_auth_mask(mask, sample.lr, sample.sp, sample.fp)
 }

@@ -1,8 +1,8 @@
 //! Threads for passwords and tokens, which all loops of the process share.
 //!
 //! Owns: the threads, the queue to them, and a queue back to each loop.
-//! Takes: jobs. A loop has only a few in progress.
-//! Gives: their results; the loop that asked is woken for each one.
+//! Takes: jobs. A loop has only a few in flight.
+//! Gives: their results; the requesting loop is woken for each one.
 //! Always true: each job has one result. A loop never waits for a thread. The process ends without waiting
 //! for the threads.
 //! Not here: what the jobs are, how many may wait, and in which order (`state::credentials`).
@@ -22,9 +22,9 @@ use etchd_stdx::limits::credentials::NICENESS;
 
 type TicketedResult = (u64, CredentialResult);
 
-/// One loop's access to the threads.
+/// One loop's handle to the threads.
 pub(crate) struct CredentialJobs {
-    /// The processors on which the loop's thread could run before it was bound to one of them.
+    /// The CPUs on which the loop's thread could run before it was pinned.
     processors: Vec<usize>,
     response: Sender<TicketedResult>,
     responses: Receiver<TicketedResult>,
@@ -45,13 +45,12 @@ struct CredentialRequester {
 
 /// The queue that all loops write to and all threads read from.
 ///
-/// The semaphores count the jobs in the queue. They free the loops from taking a lock that a thread may hold
-/// while it waits for a processor, which happens often.
+/// The semaphores count the queued jobs. With them, a loop never takes a lock that a preempted thread may hold.
+/// These threads are often preempted.
 struct Queue {
     sender: Sender<Requested>,
     receiver: Mutex<Receiver<Requested>>,
-    /// The semaphore of the first thread, which has the priority of the loops, and that of all the nicer
-    /// ones.
+    /// The semaphores of the first thread, which has the loops' priority, and of all the lower-priority threads.
     first: File,
     nicer: File,
     /// True while the first thread has no job. It then gets the next one.
@@ -64,8 +63,7 @@ static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
 static STARTING: Mutex<()> = Mutex::new(());
 
 impl CredentialJobs {
-    /// Makes the access for the calling thread, before the thread is bound to a processor. Does not start any
-    /// threads.
+    /// Creates a handle without starting any threads. Call this before the loop's thread is pinned to a CPU.
     pub(crate) fn new(nudger: Waker) -> CredentialJobs {
         let (response, responses) = channel();
         CredentialJobs { processors: system::allowed_cpus(), response, responses, nudger }
@@ -166,8 +164,8 @@ fn queue(processors: &[usize]) -> io::Result<&'static Queue> {
             if let Err(error) = start_thread(work) {
                 tracing::warn!(%error, "password verification is using fewer threads than there are CPUs");
                 if started == 0 {
-                    // This thread has to take all jobs, and is never idle again after the one that is kept
-                    // for it.
+                    // This thread has to run all jobs. It runs the one that was signalled to it, and then leaves
+                    // `is_first_idle` false, so that all later ones use the `nicer` semaphore.
                     first.carry_out(&first.first);
                     first.work();
                 }
@@ -186,7 +184,7 @@ fn start_thread(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     Builder::new().name("etchd-password".into()).spawn(work).map(drop)
 }
 
-/// Reverses what the thread inherited from the loop that started it: the processor and the short time slices.
+/// Resets what the thread inherited from the loop that started it: the CPU affinity and the short time slices.
 fn leave_the_loops_alone(processors: &[usize], niceness: i32) {
     let (placed, nicer) = (system::run_thread_on(processors), system::make_thread_nicer(niceness));
     if let Err(error) = placed.and(nicer) {

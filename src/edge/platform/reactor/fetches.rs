@@ -1,9 +1,9 @@
-//! Threads that wait for the disk when records lie in mapped files. All loops of the process share them.
+//! Threads that page in records from mapped files. All loops of the process share them.
 //!
 //! Owns: the threads, and the queue to them.
 //! Always true: each fetch ends, and its loop is woken afterwards. There are no threads until the first
 //! fetch, and the process ends without waiting for them.
-//! Not here: how many fetches a loop has under way, and in which order (`clients::front`).
+//! Not here: how many fetches a loop has in flight, and in which order (`clients::front`).
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -44,15 +44,15 @@ pub fn fetch_seconds() -> Histogram {
     queue().seconds.clone()
 }
 
-/// One loop's access to the threads.
+/// One loop's handle to the threads.
 pub(crate) struct Fetches {
-    /// The processors on which the loop's thread could run before it was bound to one of them.
+    /// The CPUs on which the loop's thread could run before it was pinned.
     processors: Vec<usize>,
     waker: Waker,
 }
 
 impl Fetches {
-    /// Makes the access for the calling thread, before the thread is bound to a processor.
+    /// Creates a handle. Call this before the loop's thread is pinned to a CPU.
     pub(crate) fn new(waker: Waker) -> Fetches {
         Fetches { processors: system::allowed_cpus(), waker }
     }
@@ -76,7 +76,7 @@ impl Fetches {
 }
 
 fn work(processors: &[usize]) {
-    // Where the system refuses this, the thread shares the processor of the loop that has started it.
+    // If this fails, the thread shares the CPU of the loop that started it.
     let _ = system::run_thread_on(processors);
     let mut locked = queue();
     loop {

@@ -1,8 +1,7 @@
 //! The common parts of the reactors for real machines (`platform::reactor::ring`,
 //! `platform::reactor::epoll`), in addition to the trait [`Io`].
 //!
-//! Owns: the trait that the server uses, the options from which both reactors are made, and the hook with
-//! which tests cause failures.
+//! Owns: the trait that the server uses, the options of both reactors, and the fault injection hook for tests.
 //! Takes and gives: plain values.
 //! Always true: a reactor belongs to the thread that set it up.
 //! Not here: which of them is used (`platform::reactor::pick`), and how they work.
@@ -15,12 +14,12 @@ use crate::io::{Io, SetupError};
 use crate::net::Listener;
 use etchd_stdx::limits;
 
-/// The options from which a reactor is made.
+/// The options for creating a reactor.
 #[derive(Debug)]
 pub struct HostOptions {
     /// The sockets to accept from.
     pub listeners: Vec<Listener>,
-    /// The data directory, for the core that owns the log.
+    /// The data directory, for the core that owns the WAL.
     pub data: Option<DataDirectory>,
     /// Number of receive buffers, a power of two. The default is [`limits::shard::RECEIVE_BUFFERS`].
     pub receive_buffers: u16,
@@ -52,16 +51,16 @@ pub enum Operation {
     Send = 3,
     /// Cancelling another operation (only in a ring).
     Cancel = 4,
-    /// Writing to the log.
+    /// Writing to the WAL.
     LogWrite = 5,
     /// Reading the eventfd (only in a ring).
     WakeRead = 6,
     /// A message that has arrived from another ring.
     WakeMessage = 7,
-    /// A message of this ring that has not reached the other one.
+    /// A message from this ring that could not be delivered.
     MessageFailed = 8,
-    /// The sync after a log write that could not be durable by itself. Only a ring has this operation; the
-    /// thread of `platform::reactor::epoll` does both in one.
+    /// The `fdatasync` after a WAL write without `RWF_DSYNC`. Only a ring has this operation; the thread of
+    /// `platform::reactor::epoll` does both in one.
     LogSync = 9,
 }
 
@@ -74,7 +73,7 @@ pub type FaultHook = Box<dyn FnMut(Operation, i32) -> i32>;
 pub struct Fault(Option<FaultHook>);
 
 impl Fault {
-    /// Makes the value with or without a hook.
+    /// Wraps an optional hook.
     pub fn new(hook: Option<FaultHook>) -> Fault {
         Fault(hook)
     }
@@ -84,8 +83,7 @@ impl Fault {
         self.0.as_mut().map_or(result, |hook| hook(operation, result))
     }
 
-    /// Does the work of [`Fault::rewrite`] for an [`io::Result`]. A `WouldBlock` is not a result and does not
-    /// reach the hook.
+    /// Like [`Fault::rewrite`], for an [`io::Result`]. `WouldBlock` bypasses the hook.
     pub(crate) fn pass(&mut self, operation: Operation, result: io::Result<usize>) -> io::Result<usize> {
         if self.0.is_none() {
             return result;
@@ -121,7 +119,6 @@ pub trait HostIo: Io<Socket = OwnedFd> + Sized {
     /// Returns the listeners that [`keep_listeners`](crate::io::SocketIo::keep_listeners) has kept.
     fn take_listeners(&mut self) -> Vec<Listener>;
 
-    /// Returns the names of optional kernel features, and whether each is in use. The log line at the start
-    /// shows them.
+    /// Returns the names of optional kernel features, and whether each is in use. They are logged at startup.
     fn fast_paths(&self) -> Vec<(&'static str, bool)>;
 }

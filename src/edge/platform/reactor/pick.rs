@@ -4,8 +4,8 @@
 //! Takes: the operator's preference, and the features that the kernel was seen to have.
 //! Gives: the choice, with a warning if it is not the best one, or the reason why the preference can't be
 //! met.
-//! Always true: if the operator names a reactor, it is used or the start fails. No other one is used instead.
-//! Not here: testing the kernel (`platform::reactor::ring`), and logging.
+//! Always true: if the operator names a reactor, it is used or startup fails. There is no fallback.
+//! Not here: probing the kernel (`platform::reactor::ring`), and logging.
 
 use crate::io::SetupError;
 use crate::reactor::ring::Features;
@@ -17,7 +17,7 @@ pub enum Preference {
     Auto,
     /// Use `platform::reactor::ring`, or fail.
     Uring,
-    /// Use `platform::reactor::epoll` without testing the kernel.
+    /// Use `platform::reactor::epoll` without probing the kernel.
     Epoll,
 }
 
@@ -52,7 +52,7 @@ impl Kind {
 /// Chooses a reactor. `probe`, usually [`Features::probe`], is called only if the preference leaves a choice.
 ///
 /// # Errors
-/// The reason why io_uring can't be used although the operator asked for it.
+/// The operator requested io_uring, but it can't be used.
 pub fn choose(
     preference: Preference,
     probe: impl FnOnce() -> Result<Features, SetupError>,

@@ -1,5 +1,5 @@
-//! The contract of `platform::io`, against real sockets and files, over each edge that a machine may serve
-//! by. Each wait has an end, so that a lost completion fails, not hangs.
+//! Tests the contract of `platform::io` on every reactor, with real sockets and files. Every wait has a timeout,
+//! so that a lost completion fails the test instead of hanging it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -36,7 +36,7 @@ use etchd_store::files::{FileJob, JobToken};
 
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// One of the edges under test.
+/// A reactor under test.
 pub(crate) trait Kind {
     /// Name of the module with the tests of this kind.
     const NAME: &str;
@@ -46,22 +46,22 @@ pub(crate) trait Kind {
     fn make(options: HostOptions) -> Result<Self::Io, SetupError>;
 }
 
-/// An edge that shows what is inside.
+/// Access to a reactor's internals.
 pub(crate) trait Inside {
-    /// A second handle of a connection's socket.
+    /// A duplicate of a connection's socket.
     fn socket(&self, conn: ConnId) -> OwnedFd;
 
-    /// The writes of its log.
+    /// The reactor's WAL writes.
     fn log_writes(&mut self) -> &mut LogWrites;
 }
 
-/// The ring with everything.
+/// io_uring with all features.
 pub(crate) struct WholeRing;
 
-/// The ring on a kernel that offers as little as a ring can do with.
+/// io_uring with only the required features.
 pub(crate) struct LeastRing;
 
-/// The edge without a ring.
+/// epoll.
 pub(crate) struct NoRing;
 
 impl Kind for WholeRing {
@@ -94,7 +94,7 @@ impl Kind for NoRing {
     }
 }
 
-/// An edge with its pending completions.
+/// A reactor with its pending completions.
 pub(crate) struct World<K: Kind> {
     pub(crate) io: K::Io,
     pub(crate) pending: VecDeque<Completion<OwnedFd>>,
@@ -127,7 +127,7 @@ impl<K: Kind> World<K> {
         (World::new(HostOptions::new(Vec::new(), Some(data))), log)
     }
 
-    /// The next completion; panics when none comes.
+    /// Returns the next completion, or panics after `WAIT_MAX`.
     pub(crate) fn next(&mut self) -> Completion<OwnedFd> {
         let start = Clock.now();
         while self.pending.is_empty() {
@@ -210,7 +210,7 @@ pub(crate) fn client(address: SocketAddr) -> TcpStream {
     client
 }
 
-/// Sends back what comes, for as many connections as there are clients, until each has closed.
+/// Runs an echo server until `clients` connections have closed.
 pub(crate) fn echo<K: Kind>(world: &mut World<K>, clients: usize) {
     #[derive(Default)]
     struct Echo {
@@ -259,7 +259,7 @@ pub(crate) fn echo<K: Kind>(world: &mut World<K>, clients: usize) {
     assert_eq!(world.io.connections(), 0);
 }
 
-/// Clients that send messages of random lengths at random depths and compare what comes back.
+/// Starts clients that send messages of random lengths and verify the echoes.
 pub(crate) fn start_clients(
     address: SocketAddr,
     threads: u64,
@@ -313,7 +313,7 @@ fn few_buffers_starve_nobody<K: Kind>() {
     clients.into_iter().for_each(|client| client.join().expect("no client failed"));
 }
 
-/// With two receive buffers of 4 KiB, and a listener.
+/// A reactor with a listener and only two receive buffers of 4 KiB.
 pub(crate) fn few_buffers<K: Kind>() -> (World<K>, SocketAddr) {
     let listener = loopback();
     let address = tcp_address(&listener);
@@ -379,7 +379,7 @@ fn a_slow_reader_gets_everything_in_order_and_sent_comes_once<K: Kind>() {
             client
         })
     };
-    // Once in unequal pieces, once in one.
+    // Send the content twice: first in unequal pieces, then as one piece.
     let mut pieces = SendPieces::default();
     let mut rest = whole.clone();
     let mut length = 1;
@@ -404,7 +404,7 @@ fn close_during_an_armed_receive_sends_fin_and_nothing_is_notified_after<K: Kind
     let (mut client, conn) = world.connect(address);
     world.quiet(Duration::from_millis(5));
     world.io.close(conn);
-    // These bytes are not to be taken by the dead receive, which would keep the connection half alive.
+    // The receive must be cancelled, or it would keep the connection half open.
     world.quiet(Duration::from_millis(30));
     assert_eq!(world.io.connections(), 0);
     assert_eq!(client.read(&mut [0; 1]).expect("FIN comes"), 0);
@@ -521,7 +521,7 @@ fn a_paused_connection_is_not_read_and_loses_nothing<K: Kind>() {
     world.quiet(Duration::from_millis(20));
     world.io.resume_receive(conn);
     assert_eq!(world.received(conn), b"one");
-    // Changing one's mind while the cancel is on its way.
+    // Resume while the cancel is in flight.
     for _ in 0..50 {
         world.io.pause_receive(conn);
         world.io.resume_receive(conn);
@@ -532,7 +532,7 @@ fn a_paused_connection_is_not_read_and_loses_nothing<K: Kind>() {
     }
     client.write_all(b"two").expect("sends");
     assert_eq!(world.received(conn), b"two");
-    // The end waits as bytes do.
+    // A pause also holds back the end of the stream.
     world.io.pause_receive(conn);
     world.quiet(Duration::from_millis(5));
     client.write_all(b"three").expect("sends");
@@ -570,7 +570,7 @@ fn a_failed_accept_is_tried_again_after_a_pause<K: Kind>() {
     drop(world.connect(address));
 }
 
-/// As where one core accepts for all.
+/// This is what happens when one core accepts for all.
 fn a_connection_is_adopted_by_another_loop<K: Kind>() {
     let (mut world, address) = World::<K>::with_listener();
     let mut client = client(address);
@@ -590,13 +590,13 @@ fn a_connection_is_adopted_by_another_loop<K: Kind>() {
     client.read_to_string(&mut response).expect("reads to the end");
     assert_eq!(response, "answer");
     other.join().expect("serves");
-    // And one that nobody adopts is refused.
+    // A socket that is dropped instead of adopted is closed.
     let mut rejected = self::client(address);
     drop(world.next());
     assert_eq!(rejected.read(&mut [0; 1]).expect("is closed"), 0);
 }
 
-/// Whatever has happened already and was not told.
+/// This includes events that happened before the close but were not reported yet.
 fn after_a_close_nothing_is_notified<K: Kind>() {
     let (mut world, address) = World::<K>::with_listener();
     let (mut client, conn) = world.connect(address);
@@ -617,7 +617,8 @@ fn after_the_stop_nobody_connects_and_the_others_go_on<K: Kind>() {
     let (mut world, address) = World::<K>::with_listener();
     let (mut client, conn) = world.connect(address);
     world.io.stop_accepting();
-    // At once: a client that is told to go, and comes back, is not to be let in and then cut.
+    // This takes effect at once: a client that reconnects after being sent away must not be accepted and then cut
+    // off.
     let error = TcpStream::connect(address).expect_err("nobody listens");
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     world.quiet(Duration::from_millis(20));
@@ -738,7 +739,7 @@ fn a_wake_before_the_wait_or_during_it_is_seen_once<K: Kind>() {
         thread::sleep(Duration::from_millis(30));
         waker.wake();
     });
-    // Ends the wait below if the wake does not.
+    // Unblocks the wait below if the wake is lost.
     thread::spawn(move || {
         thread::sleep(WAIT_MAX);
         drop(TcpStream::connect(address));
@@ -763,7 +764,7 @@ fn no_wake_is_lost<K: Kind>() {
             for number in 1..=WAKES {
                 posted.store(number, Ordering::Relaxed);
                 waker.wake();
-                // Now and then until the loop sleeps again, or nearly.
+                // Now and then, wait until the loop is asleep again, or almost.
                 if random.below(16) == 0 {
                     while seen.load(Ordering::Relaxed) < number {
                         std::hint::spin_loop();
@@ -774,7 +775,7 @@ fn no_wake_is_lost<K: Kind>() {
         })
     };
     while seen.load(Ordering::Relaxed) < WAKES {
-        // A lost wake is a wait without end: `next` panics then.
+        // If a wake is lost, `next` times out and panics.
         assert!(matches!(world.next(), Completion::Woken));
         seen.store(posted.load(Ordering::Relaxed), Ordering::Relaxed);
     }
@@ -790,7 +791,7 @@ fn loops_wake_each_other<K: Kind>() {
             }
             world.io.wake(other);
         }
-        // The last message goes out with a submission.
+        // Submit the last message.
         world.turn(Duration::ZERO);
     };
     let (to_second, first_waker) = std::sync::mpsc::channel();
@@ -811,7 +812,7 @@ fn loops_wake_each_other<K: Kind>() {
     world.quiet(Duration::from_millis(5));
 }
 
-// The log.
+// The WAL.
 
 pub(crate) fn log_write<K: Kind>(world: &mut World<K>, token: u64, offset: u64, byte: u8, length: usize) {
     let mut buffer = world.io.log_buffer(length);
@@ -840,7 +841,7 @@ fn writes_reach_the_file_and_complete_in_order<K: Kind>() {
 
         log_write(&mut world, 1, 0, b'a', BLOCK_BYTES);
         expect_written(&mut world, 1);
-        // Several at once, a pooled buffer more than there are, and one too large for these.
+        // Concurrent writes: more than there are pooled buffers, and one that is too large for the pool.
         let large = 2 << 20;
         assert!(large > limits::log::POOLED_BUFFER_BYTES);
         log_write(&mut world, 2, 8192, b'b', large);
@@ -864,7 +865,7 @@ fn writes_reach_the_file_and_complete_in_order<K: Kind>() {
     }
 }
 
-/// One write after the other, with nothing else to do: before long the loop makes them itself.
+/// With sequential writes and nothing else to do, the loop soon writes inline.
 fn writes_one_by_one_reach_the_file_and_fail_for_good<K: Kind>() {
     let scratch = Scratch::new("alone");
     let (mut world, log) = World::<K>::with_log(&scratch, Syncs::On);
@@ -876,7 +877,7 @@ fn writes_one_by_one_reach_the_file_and_fail_for_good<K: Kind>() {
     }
     let content = log.read_segment(1).expect("reads");
     assert!((0..writes as usize * 4096).all(|position| content[position] == (position / 4096) as u8));
-    // A slow one is told of, and for long the last that the loop makes.
+    // A slow inline write is reported by `blocked`, and suspends inline writes.
     let slow = Duration::from_millis(20);
     world.io.set_fault_hook(Some(Box::new(move |_, result| {
         std::thread::sleep(slow);
@@ -900,7 +901,7 @@ fn writes_one_by_one_reach_the_file_and_fail_for_good<K: Kind>() {
     }
 }
 
-/// Ten writes, several at once, and what is in the file then.
+/// Issues ten concurrent writes, and checks the file's content.
 fn write_ten<K: Kind>(world: &mut World<K>, log: &LogFiles) {
     log.create_segment(1, 1 << 20).expect("creates");
     for token in 0..10 {
@@ -911,7 +912,7 @@ fn write_ten<K: Kind>(world: &mut World<K>, log: &LogFiles) {
     assert!((0..10 * 4096).all(|position| content[position] == (position / 4096) as u8 + 1));
 }
 
-/// What is in use of the log's fast path.
+/// Whether the WAL uses O_DIRECT.
 fn direct<K: Kind>(world: &World<K>) -> bool {
     world.io.fast_paths().iter().find(|path| path.0 == "O_DIRECT + RWF_DSYNC").expect("is named").1
 }
@@ -945,7 +946,7 @@ fn where_the_flag_is_rejected_each_write_is_synced<K: Kind>() {
     assert_eq!(writes.load(Ordering::Relaxed), 11, "the refused one was done again");
     let syncs = syncs.load(Ordering::Relaxed);
     assert!(syncs == 10 || K::NAME == NoRing::NAME && syncs == 0, "{syncs}");
-    // The sync's failure is the write's.
+    // A failed sync fails the write.
     let failing = if K::NAME == NoRing::NAME { Operation::LogWrite } else { Operation::LogSync };
     world.io.set_fault_hook(Some(Box::new(
         move |operation, result| {
@@ -973,7 +974,7 @@ fn an_interrupted_write_is_made_again<K: Kind>() {
         _ => result,
     })));
     write_ten(&mut world, &log);
-    // By the loop itself.
+    // The same with inline writes.
     world.io.log_writes().assume_alone();
     for token in 10..20 {
         log_write(&mut world, token, 4096 * token, 1, 4096);
@@ -986,7 +987,7 @@ fn a_failed_or_short_write_is_final<K: Kind>() {
         let scratch = Scratch::new("failure");
         let (mut world, log) = World::<K>::with_log(&scratch, Syncs::On);
         log.create_segment(1, 1 << 20).expect("creates");
-        // Known by its length: the disk completes the writes in any order.
+        // Pick the write by its length, because the disk completes writes in any order.
         world.io.set_fault_hook(Some(Box::new(move |_, real| if real == 12_288 { result } else { real })));
         for token in 1..=4 {
             log_write(&mut world, token, 16_384 * token, 1, if token == 2 { 12_288 } else { 8_192 });
@@ -998,7 +999,7 @@ fn a_failed_or_short_write_is_final<K: Kind>() {
                 other => panic!("expected LogFailed {expected}, not {other:?}"),
             }
         }
-        // Even what the disk could write.
+        // Later writes fail too, even though the disk would accept them.
         log_write(&mut world, 5, 0, 1, 8192);
         assert!(matches!(world.next(), Completion::LogFailed { token: 5, .. }));
     }

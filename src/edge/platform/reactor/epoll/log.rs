@@ -1,8 +1,8 @@
-//! The thread that writes the log.
+//! The WAL writer thread.
 //!
 //! Owns: the thread, and the mailboxes to it and back.
-//! Takes: aligned buffers with the places to write them to.
-//! Gives: a completion once the data is durable or has finally failed.
+//! Takes: aligned buffers with their segment and offset.
+//! Gives: a completion once the data is durable or the write has failed for good.
 //! Always true: the thread has one write at a time (`platform::disk::writes` says why), so no write begins
 //! after a failed one. The thread ends together with its [`LogThread`], after its current write.
 //! Not here: the order of the writes (`platform::disk`), and what is written.
@@ -23,7 +23,7 @@ use etchd_stdx::mesh::{Receiver, Sender, mailbox};
 /// How many writes the thread may have at a time.
 const DEPTH: usize = 1;
 
-/// The writer of one log.
+/// The writer of one WAL.
 pub(super) struct LogThread {
     writes: LogWrites,
     requests: Sender<Request>,
@@ -127,7 +127,7 @@ impl LogThread {
         }
     }
 
-    /// Handles the results of this thread and of the threads for work on files.
+    /// Handles the results of the WAL thread and of the file I/O threads.
     pub(super) fn take_results(&mut self, fault: &mut Fault, out: &mut Vec<Completion<OwnedFd>>) {
         while let Some(Written { number, block, result }) = self.results.receive() {
             self.writes.in_flight(number).1.give_back(block);

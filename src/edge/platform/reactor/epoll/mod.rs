@@ -1,13 +1,12 @@
-//! The reactor for machines where io_uring can't be used: epoll, non-blocking sockets, and a thread that
-//! writes the log.
+//! The reactor for machines where io_uring can't be used: epoll, non-blocking sockets, and a WAL writer thread.
 //!
-//! Owns: the epoll instance, connections and listeners, receive buffers, and the log's thread.
+//! Owns: the epoll instance, connections and listeners, receive buffers, and the WAL thread.
 //! Takes: the commands of [`Io`].
 //! Gives: [`Completion`]s, with the same guarantees as `platform::reactor::ring`.
-//! Always true: epoll reports readiness once for each edge, and a flag keeps it until the kernel answers
-//! EAGAIN. Commands take effect at once, and their completions are returned by the next wait. A closed
-//! connection is removed at once, so no later completion names it.
-//! Not here: protocol, decisions, and the order of log writes (`platform::disk`). There is no `unsafe` here;
+//! Always true: epoll is edge-triggered, and a flag remembers readiness until the kernel returns EAGAIN. Commands
+//! take effect at once, and their completions are returned by the next wait. A closed connection is removed at
+//! once, so no later completion names it.
+//! Not here: protocol, decisions, and the order of WAL writes (`platform::disk`). There is no `unsafe` here;
 //! system calls are in `platform::os::system`.
 
 mod log;
@@ -38,13 +37,13 @@ use etchd_stdx::fetch::Fetch;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
 
-/// Descriptors that one call of epoll reports as ready. The next call reports the others.
+/// The most events that one `epoll_wait` returns. The next call returns the others.
 const READINESS_PER_TURN: usize = 512;
 
-/// An implementation of [`Io`] with epoll. It belongs to the thread that made it.
+/// An implementation of [`Io`] with epoll. It belongs to the thread that created it.
 pub struct Epoll {
     epoll: OwnedFd,
-    /// The kernel writes its reports here. The content has no meaning between waits.
+    /// The event buffer for `epoll_wait`. Its content has no meaning between waits.
     readiness: Vec<Readiness>,
     sockets: Sockets,
     log: Option<LogThread>,
@@ -88,11 +87,11 @@ impl Epoll {
         Ok(edge)
     }
 
-    /// Waits for readiness and notes it.
+    /// Waits for readiness events, and records them.
     fn poll(&mut self, timeout: Option<Duration>) {
         let count = match system::epoll_wait(self.epoll.as_fd(), &mut self.readiness, timeout) {
             Ok(count) => count,
-            // A signal arrived. The caller has to find out what it was for.
+            // A signal arrived. It is up to the caller to check for it.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => 0,
             Err(error) => panic!("epoll_wait failed, which only a bug explains: {error}"),
         };

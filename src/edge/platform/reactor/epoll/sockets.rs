@@ -4,8 +4,8 @@
 //! Takes: commands and readiness.
 //! Gives: [`Completion`]s.
 //! Always true: a connection is in `readable` exactly once if it may have bytes, the loop wants them and the
-//! stream has not ended. A socket that was ready is used until the kernel answers EAGAIN, because no further
-//! edge would be reported before that.
+//! stream has not ended. A ready socket is used until the kernel returns EAGAIN, because no further edge would be
+//! reported before that.
 //! Not here: waiting.
 
 use std::collections::VecDeque;
@@ -24,11 +24,10 @@ use etchd_stdx::limits::shard::{COMPLETIONS_PER_TURN, SEND_PIECES_MAX};
 use etchd_stdx::slab::{Key, Slab};
 use etchd_stdx::time::Monotonic;
 
-/// Connections that are accepted from one listener in one turn of an epoll loop. The others are accepted
-/// in the next turn.
+/// The most connections accepted from one listener in one turn. The others wait for the next turn.
 const ACCEPTS_PER_TURN: usize = 64;
 
-/// The object that a report of epoll refers to.
+/// The object that an epoll event refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     /// The eventfd of the loop.
@@ -79,7 +78,7 @@ pub(super) struct Sockets {
 
 struct Connection {
     socket: OwnedFd,
-    /// True from a report of the kernel until its next EAGAIN.
+    /// True from a readiness event until the next EAGAIN.
     may_receive: bool,
     /// A hang-up or an error was reported. No further edge will report the end of the stream.
     hung_up: bool,
@@ -91,7 +90,7 @@ struct Connection {
     ended: bool,
     send: SendProgress,
     sending: bool,
-    /// epoll also reports when the socket is ready to send.
+    /// True once `EPOLLOUT` is registered.
     reports_space: bool,
 }
 
@@ -132,10 +131,10 @@ impl Sockets {
         }
     }
 
-    /// Notes a report of epoll.
+    /// Records an epoll event.
     pub(super) fn note(&mut self, source: Source, events: i32) {
         match source {
-            // The state of the wake already contains what this says.
+            // `LoopWake` already holds the reason for the wake.
             Source::Wake => {}
             Source::Listener(index) => self.listeners.set_busy(index, true),
             Source::Connection(conn) => {
@@ -202,7 +201,7 @@ impl Sockets {
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                         self.listeners.set_busy(index, false);
                     }
-                    // Passing errors are retried at once, others after the pause.
+                    // Transient errors are retried at once, others after the pause.
                     Err(error) => drop(self.listeners.failed(index, &error, now)),
                 }
             }

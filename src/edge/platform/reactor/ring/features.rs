@@ -1,4 +1,4 @@
-//! Finds out which of the io_uring features that a ring uses the kernel has.
+//! Probes the kernel for the io_uring features that a ring uses.
 //!
 //! Owns: nothing.
 //! Takes: a kernel to try, or the values of a test.
@@ -32,8 +32,8 @@ pub struct Features {
     /// Rings can send each other messages (Linux 5.18). Without this feature, a loop writes to the eventfd of
     /// the one that sleeps.
     pub messages: bool,
-    /// The kernel handles completions only when the loop asks for them (Linux 6.1). Without this feature, it
-    /// does so at any return to user space.
+    /// The kernel runs completion work only when the loop polls for completions (Linux 6.1). Without this feature,
+    /// it does so at any return to user space.
     pub deferred_task_work: bool,
 }
 
@@ -49,7 +49,7 @@ impl Features {
     /// Tries the features that every ring needs, and looks up the others. Leaves nothing behind.
     ///
     /// # Errors
-    /// The reason why no ring can be made at all.
+    /// No ring can be created at all.
     pub fn probe() -> Result<Features, SetupError> {
         let calls = [libc::SYS_io_uring_setup, libc::SYS_io_uring_register, libc::SYS_io_uring_enter];
         if system::may_call(&calls) == Some(false) {
@@ -74,7 +74,7 @@ impl Features {
         let unregistered = queue.unregister_buffer_ring(receive::GROUP);
         match received {
             Ok(_) => drop(pool),
-            // The receive may still be in progress, so it is better to lose the memory.
+            // The receive may still be in flight, so leak the memory instead of freeing it.
             Err(_) => pool.leak(),
         }
         unregistered

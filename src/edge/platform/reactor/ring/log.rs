@@ -1,8 +1,8 @@
-//! Carries out the log's writes as operations of the ring.
+//! Performs WAL writes as io_uring operations.
 //!
 //! Owns: the registration of the lock files with the ring.
-//! Takes: aligned buffers with the places to write them to.
-//! Gives: a completion once the data is durable or has finally failed.
+//! Takes: aligned buffers with their segment and offset.
+//! Gives: a completion once the data is durable or the write has failed for good.
 //! Always true: the buffer of a write does not move before the write's completion.
 //! Not here: the order of the writes (`platform::disk`), and what is written.
 
@@ -19,15 +19,15 @@ use crate::io::{Completion, SetupError, Waker};
 use crate::os::buffer::AlignedBuffer;
 use crate::reactor::host::Operation;
 
-/// The writer of one log.
+/// The writer of one WAL.
 pub(super) struct LogWriter {
     writes: LogWrites,
 }
 
 impl LogWriter {
     pub(super) fn new(data: DataDirectory, queue: &Queue, nudger: Waker) -> Result<LogWriter, SetupError> {
-        // If the process is killed, the kernel removes the ring only after its last write has reached the
-        // disk, and releases this file together with it.
+        // If the process is killed, the kernel destroys the ring only after its last write has reached the disk,
+        // and holds the registered locks until then.
         queue
             .register_files(&data.lock_descriptors())
             .map_err(|error| SetupError::of_uring("register the lock file with io_uring", error))?;
@@ -62,8 +62,8 @@ impl LogWriter {
         self.writes.give_out(out);
     }
 
-    /// Begins a turn of the loop. `may_sleep` is false if the loop continues at once. Operations that others
-    /// wait for are submitted before a write that the loop waits for.
+    /// Begins a turn of the loop. `may_sleep` is false if the loop continues at once. Queued operations are
+    /// submitted before an inline write blocks the loop.
     pub(super) fn begin_turn(
         &mut self,
         may_sleep: bool,
@@ -86,7 +86,7 @@ impl LogWriter {
         }
     }
 
-    /// Handles the end of a write, or of the sync that follows one.
+    /// Handles the completion of a write, or of the sync that follows one.
     pub(super) fn written(&mut self, reaped: Reaped, queue: &mut Queue, out: &mut Vec<Completion<OwnedFd>>) {
         let number = reaped.token.number;
         let mut result = match usize::try_from(reaped.result) {

@@ -1,14 +1,14 @@
 //! The io_uring reactor: one thread with one ring, whose completions become plain values.
 //!
-//! Owns: the ring, connections and listeners, the memory that operations use, and the log's open segments.
+//! Owns: the ring, connections and listeners, the memory that operations use, and the open WAL segments.
 //! Takes: the commands of [`Io`].
 //! Gives: [`Completion`]s.
 //! Always true: memory that an operation of the kernel uses is owned here until the operation's completion,
 //! even after `close` and `drop`. A connection's descriptor is closed after the last completion of its
 //! operations, so a token never refers to another connection. At most one receive and one send of a
-//! connection are in progress.
-//! Not here: protocol, decisions, and the order of log writes. `unsafe` is limited to `queue`, `receive`,
-//! `send`, and the places in `log`, `sockets` and this file that submit operations or register memory.
+//! connection are in flight.
+//! Not here: protocol, decisions, and the order of WAL writes. `unsafe` is limited to `queue`, `receive`, `send`,
+//! and the code in `log`, `sockets` and this file that submits operations or registers memory.
 
 mod features;
 mod log;
@@ -55,7 +55,7 @@ use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
 
-/// The standard implementation of [`Io`]. It belongs to the thread that made it.
+/// The standard implementation of [`Io`]. It belongs to the thread that created it.
 pub struct Ring {
     queue: Queue,
     pool: ReceivePool,
@@ -85,7 +85,7 @@ impl Ring {
         Ring::with_features(options, Features::ALL)
     }
 
-    /// Does the work of [`Ring::new`], but uses at most the `wanted` features.
+    /// Like [`Ring::new`], but uses at most the `wanted` features.
     pub fn with_features(options: HostOptions, wanted: Features) -> Result<Ring, SetupError> {
         wanted.suffice()?;
         let mut queue = Queue::new(wanted.deferred_task_work)?;
@@ -125,8 +125,8 @@ impl Ring {
     fn read_wakes(&mut self) {
         let (event, target) = (types::Fd(self.wake.event().as_raw_fd()), self.wake_count.address());
         let entry = opcode::Read::new(event, target, size_of::<u64>() as u32).build();
-        // SAFETY: the block stays in this ring, and nobody reads it, as long as the ring exists. `drop` waits
-        // for the end of the read. The next read is started only at the completion of this one.
+        // SAFETY: the ring keeps the block for its whole lifetime, and never reads it. `drop` waits for the read
+        // to complete. The next read is started only at the completion of this one.
         unsafe { self.queue.push(entry, Token::of(Operation::WakeRead, 0)) }
     }
 
@@ -155,8 +155,7 @@ impl Ring {
                 self.read_wakes();
             }
             Operation::MessageFailed => self.targets[reaped.token.number as usize].1.wake_now(),
-            // The state of the wake already contains what a message says, and a cancelled operation has a
-            // completion of its own.
+            // `LoopWake` already holds the reason for the wake, and a cancelled operation has its own completion.
             Operation::WakeMessage | Operation::Cancel => {}
         }
     }
@@ -244,7 +243,7 @@ impl Io for Ring {
             // next request.
             let is_busy = mem::replace(&mut self.stayed_awake, true);
             if is_busy && self.log.as_mut().is_some_and(|log| log.writes().give_way()) {
-                // Collects the operations that have ended meanwhile.
+                // Collect the operations that completed during the yield.
                 self.queue.enter(Wait::Look);
             }
         }
@@ -382,8 +381,8 @@ impl CredentialIo for Ring {
 }
 
 impl Drop for Ring {
-    /// Ends all operations in progress, so that no memory is freed while the kernel uses it. Writes of the
-    /// log are completed.
+    /// Ends all in-flight operations, so that no memory is freed while the kernel uses it. WAL writes run to
+    /// completion.
     fn drop(&mut self) {
         const WAIT_MAX: u32 = 1_000;
         self.wake.ring_closed();
@@ -403,8 +402,7 @@ impl Drop for Ring {
         if self.queue.in_flight() == 0 && self.queue.unregister_buffer_ring(receive::GROUP).is_ok() {
             return;
         }
-        // The kernel still uses some of the memory. It is better to lose the memory than to have the kernel
-        // write to it after it was freed.
+        // The kernel still uses some of the memory. Leak it, so that the kernel cannot write to freed memory.
         self.pool.leak();
         self.sockets.leak();
         mem::forget(self.log.take());

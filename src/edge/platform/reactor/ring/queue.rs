@@ -1,6 +1,6 @@
 //! The submission and completion queues of one io_uring.
 //!
-//! Owns: the ring, completions that were taken out early, and the number of operations in progress.
+//! Owns: the ring, a backlog of completions that were reaped early, and the number of operations in flight.
 //! Takes: submissions.
 //! Gives: [`Reaped`] completions in the kernel's order.
 //! Always true: no completion is lost (the feature NODROP is required, and completions that overflow are
@@ -67,10 +67,10 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Makes a ring for the calling thread. It uses deferred task work if that is `wanted` and available.
+    /// Creates a ring for the calling thread. It uses deferred task work if that is `wanted` and available.
     pub(super) fn new(wanted: bool) -> Result<Queue, SetupError> {
         let (ring, deferred) = match build(wanted) {
-            // Deferred task work came with Linux 6.1, and some sandboxes support less than their kernel.
+            // Deferred task work needs Linux 6.1, and some sandboxes support less than their kernel.
             Err(error) if wanted && error.raw_os_error() == Some(libc::EINVAL) => (build(false), false),
             other => (other, wanted),
         };
@@ -106,7 +106,7 @@ impl Queue {
         self.ring.as_raw_fd()
     }
 
-    /// Returns whether the kernel handles completions only when the loop asks for them.
+    /// Returns whether the kernel runs completion work only when the loop polls for completions.
     pub(super) fn defers_task_work(&self) -> bool {
         self.deferred
     }
@@ -138,7 +138,7 @@ impl Queue {
         self.ring.submitter().register_files(files)
     }
 
-    /// Lets go of those files at once. The kernel would do so only some time after the ring was closed.
+    /// Releases the registered files at once. The kernel would do so only some time after the ring is closed.
     pub(super) fn unregister_files(&self) -> io::Result<()> {
         self.ring.submitter().unregister_files()
     }
@@ -191,10 +191,10 @@ impl Queue {
         }
     }
 
-    /// Does the work of [`Queue::enter`] when it is not known yet whether the system call is allowed.
+    /// Like [`Queue::enter`], for when it is not yet known whether the system call is allowed.
     ///
     /// # Errors
-    /// The kernel or a filter of system calls refuses the call. Nothing was submitted.
+    /// The kernel or a seccomp filter rejected the call. Nothing was submitted.
     pub(super) fn try_enter(&mut self, wait: Wait) -> io::Result<()> {
         let result = match wait {
             #[cfg(test)]
@@ -209,7 +209,7 @@ impl Queue {
                 unsafe { self.ring.submitter().enter::<libc::sigset_t>(queued, 0, flags, None) }
             }
             Wait::AtMost(timeout) => {
-                // The kernel refuses times outside its range. A wait may end early.
+                // The kernel rejects out-of-range timeouts, and a wait is allowed to end early.
                 let timeout = types::Timespec::from(timeout.min(TIMEOUT_MAX));
                 let arguments = types::SubmitArgs::new().timespec(&timeout);
                 self.ring.submitter().submit_with_args(1, &arguments)
@@ -219,10 +219,10 @@ impl Queue {
         match result {
             Ok(_) => Ok(()),
             Err(error) => match error.raw_os_error() {
-                // The time is over, or a signal arrived. The caller has to find out which.
+                // The wait timed out, or a signal arrived. The caller has to find out which.
                 Some(libc::ETIME | libc::EINTR) => Ok(()),
-                // Completions have overflowed, or the kernel lacks memory. Make space; the rest is submitted
-                // next time.
+                // The completion queue has overflowed, or the kernel lacks memory. Drain it; the remaining
+                // operations are submitted next time.
                 Some(libc::EBUSY | libc::EAGAIN) => {
                     self.make_space();
                     Ok(())
@@ -252,7 +252,7 @@ impl Queue {
     }
 }
 
-/// False for messages. One that arrives was not submitted here, and one that is sent completes only if it
+/// False for ring messages: an incoming one was not submitted here, and an outgoing one completes only if it
 /// fails.
 fn always_completes(operation: Operation) -> bool {
     !matches!(operation, Operation::WakeMessage | Operation::MessageFailed)
@@ -272,9 +272,9 @@ impl Reaped {
 /// Operations that contain no pointers.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Plain {
-    /// Accepts one connection after the other.
+    /// A multishot accept.
     Accept(RawFd),
-    /// Receives again and again, into buffers of this group.
+    /// A multishot receive into buffers of this group.
     Receive(RawFd, u16),
     /// Cancels the operation with this token.
     Cancel(Token),
@@ -350,7 +350,7 @@ mod tests {
         let count = 3 * COMPLETION_ENTRIES;
         for number in 0..count {
             let token = Token::of(Operation::Cancel, u64::from(number));
-            // A cancel that finds nothing completes at once, so completions pile up that nobody has taken.
+            // A cancel that finds nothing completes at once, so unreaped completions pile up.
             queue.push_plain(Plain::Cancel(Token::of(Operation::Receive, 1)), token);
         }
         let mut seen = vec![false; count as usize];

@@ -27,14 +27,14 @@ pub(super) struct ReceivePool {
     /// Number of entries that were ever added. The kernel uses it modulo `count`.
     tail: u16,
     /// The blocks by number. A block is here while the kernel has it, or has filled it and its completion was
-    /// not handled yet. Otherwise the place holds `None`.
+    /// not handled yet. Otherwise its slot is `None`.
     blocks: Vec<Option<Block>>,
     free: usize,
     home: Home,
 }
 
 impl ReceivePool {
-    /// Makes and registers `count` buffers of `bytes` bytes each.
+    /// Allocates and registers `count` buffers of `bytes` bytes each.
     pub(super) fn register(queue: &Queue, count: u16, bytes: usize) -> io::Result<ReceivePool> {
         assert!(count.is_power_of_two() && count <= 1 << 15);
         let entries = Block::aligned(usize::from(count) * size_of::<BufRingEntry>(), system::page_bytes());
@@ -63,7 +63,7 @@ impl ReceivePool {
         ReceivedBytes::lent(AlignedBuffer::pooled(block, length, self.home.clone(), number))
     }
 
-    /// Lends the buffers to the kernel again that the loop has dropped.
+    /// Returns the buffers that the loop has dropped to the kernel.
     pub(super) fn recycle(&mut self) {
         let tail = self.tail;
         while let Some((number, block)) = self.home.take() {
@@ -74,7 +74,7 @@ impl ReceivePool {
         }
     }
 
-    /// Leaks the memory, for the case that the kernel may still use it.
+    /// Leaks the memory, in case the kernel still uses it.
     pub(super) fn leak(&mut self) {
         std::mem::forget(std::mem::take(&mut self.blocks));
         std::mem::forget(std::mem::replace(&mut self.entries, Block::new(1)));
@@ -83,7 +83,7 @@ impl ReceivePool {
     fn provide(&mut self, number: u16, block: Block) {
         let slot = usize::from(self.tail & (self.count - 1));
         let length = u32::try_from(block.bytes()).expect("receive buffers are small");
-        // SAFETY: `slot < count`, so the entry lies in the block, and the kernel reads this entry only after
+        // SAFETY: `slot < count`, so the entry is inside the block, and the kernel reads this entry only after
         // `publish`. The setters do not change the reserved field, which is the tail in entry 0.
         let entry = unsafe { &mut *self.entries.address().cast::<BufRingEntry>().add(slot) };
         entry.set_addr(block.address() as u64);

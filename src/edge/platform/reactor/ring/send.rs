@@ -1,4 +1,4 @@
-//! A send in progress: its pieces, and the vectors that the kernel reads.
+//! An in-flight send: its pieces, and the iovecs that the kernel reads.
 //!
 //! Owns: the memory of the pieces (shared), and the iovecs and the message header at fixed addresses.
 //! Takes: the pieces that are left to send.
@@ -12,8 +12,8 @@ use io_uring::{opcode, squeue, types};
 
 use crate::net::SendProgress;
 
-/// The send of one connection, which is reused. Its owner keeps it in a box because the kernel reads the
-/// header where it is.
+/// The reusable send operation of one connection. Its owner boxes it, because the header must not move while the
+/// kernel reads it.
 pub(super) struct SendOperation {
     pub(super) progress: SendProgress,
     vectors: Vec<libc::iovec>,

@@ -213,8 +213,7 @@ impl Sockets {
         }
     }
 
-    /// Restarts receives that ended because there was no buffer, in their order. It starts only as many as
-    /// there are buffers, because more of them would fail again.
+    /// Re-arms starved receives in order, but only as many as there are buffers, because more would fail again.
     pub(super) fn arm_starved(&mut self, queue: &mut Queue, buffers: usize) {
         let mut left = buffers;
         while left > 0 {

@@ -1,4 +1,4 @@
-//! Tests of what only a ring has. `platform::reactor::tests` covers what it shares with
+//! Tests that are specific to io_uring. `platform::reactor::tests` covers what it shares with
 //! `platform::reactor::epoll`.
 
 use std::io::Write;
@@ -83,7 +83,7 @@ fn an_accept_that_ended_is_armed_again() {
     drop(client(address));
 }
 
-/// A loop that is always asleep behind this descriptor, and counts the wakes that replace a message.
+/// A fake loop that always sleeps in the ring with this descriptor, and counts the fallback wakes.
 struct Sleeper(RawFd, AtomicU64);
 
 impl Wake for Sleeper {
@@ -140,8 +140,7 @@ fn pooled_wal_buffers_are_reused() {
     assert!((0..10 * 4096).all(|position| content[position] == (position / 4096) as u8));
 }
 
-/// The ring holds the lock, too, so that writes of a killed process which are still in progress are protected
-/// by it.
+/// The ring holds the lock too, so that it still protects the in-flight writes of a killed process.
 #[test]
 fn the_lock_lasts_as_long_as_the_ring() {
     let scratch = Scratch::new("held");
