@@ -59,7 +59,7 @@ pub(crate) fn map_pages(bytes: usize) -> Option<NonNull<u8>> {
     let (first, end) = unsafe { (start.add(before), start.add(before + mapping.bytes)) };
     for (unused, bytes) in [(start, before), (end, mapping.spare - before)] {
         if bytes > 0 {
-            // SAFETY: these pages were just mapped, and lie outside the part that is returned.
+            // SAFETY: these pages were just mapped, and are outside the part that is returned.
             unsafe { unmap_pages(unused, bytes) };
         }
     }

@@ -1,4 +1,4 @@
-//! Wakes a loop that sleeps in its ring or in epoll from another thread.
+//! Lets another thread wake a loop that sleeps in io_uring or epoll.
 //!
 //! Owns: the sleep state of one loop, and its eventfd.
 //! Takes: wakes from any thread.
@@ -17,23 +17,23 @@ use crate::os::system;
 use etchd_stdx::mesh::Sleep;
 use etchd_stdx::mesh::notice::{CALLED, NUDGED};
 
-/// The value of `LoopWake::ring` if the loop has no ring that takes messages.
+/// The value of `LoopWake::ring` if the loop has no ring that accepts messages.
 const NO_RING: RawFd = -1;
 
 /// The state that a loop shares with the threads that wake it.
 pub(crate) struct LoopWake {
     sleep: Sleep,
     event: File,
-    /// Descriptor of the loop's ring, if it takes messages.
+    /// The descriptor of the loop's ring, if it accepts messages.
     ring: AtomicI32,
 }
 
 /// Why the loop was woken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Woken {
-    /// True if a [`Waker`] that the loop has given away was used.
+    /// True if a [`Waker`] that the loop has handed out was used.
     pub(crate) called: bool,
-    /// True if a thread of the reactor itself has results.
+    /// True if one of the reactor's own threads has results.
     pub(crate) nudged: bool,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Woken {
 struct Nudge(Arc<LoopWake>);
 
 impl LoopWake {
-    /// `ring` is the descriptor of the loop's ring, if it takes messages from other rings.
+    /// `ring` is the descriptor of the loop's ring, if it accepts messages from other rings.
     pub(crate) fn new(ring: Option<RawFd>) -> io::Result<Arc<LoopWake>> {
         let event = File::from(system::event()?);
         let ring = AtomicI32::new(ring.unwrap_or(NO_RING));
@@ -58,7 +58,7 @@ impl LoopWake {
         Waker::new(Arc::new(Nudge(self.clone())))
     }
 
-    /// Returns the eventfd. Its count need not be read if readiness is reported for each edge.
+    /// Returns the eventfd. With edge-triggered readiness, its count need not be read.
     pub(crate) fn event(&self) -> BorrowedFd<'_> {
         self.event.as_fd()
     }

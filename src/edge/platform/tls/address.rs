@@ -7,18 +7,18 @@ use super::certificate;
 use super::error_text::quoted;
 use crate::net::dns;
 
-/// True if [`check`] has to ask name servers.
+/// True if [`check`] needs DNS lookups.
 pub(super) fn needs_lookup(certificate: &[u8], address: IpAddr) -> bool {
     let (addresses, names) = certificate::hosts(certificate);
     !names.is_empty() && !addresses.contains(&address.to_canonical())
 }
 
-/// Checks that a certificate (DER) that names hosts or addresses names the address of the connection. Names
-/// are resolved in both directions, because a pattern can only be compared with the names that belong to the
-/// address. This may take seconds.
+/// Checks that a certificate (DER) covers the connection's source address, unless it lists no names or addresses
+/// at all. It does both forward and reverse lookups, because a wildcard can only be matched against the address's
+/// names. This may take seconds.
 ///
 /// # Errors
-/// The certificate names only other hosts. The text is that of Go.
+/// The certificate names only other hosts. The text is Go's.
 pub(super) fn check(certificate: &[u8], address: IpAddr) -> Result<(), String> {
     let address = address.to_canonical();
     let (addresses, names) = certificate::hosts(certificate);
@@ -46,8 +46,7 @@ pub(super) fn check(certificate: &[u8], address: IpAddr) -> Result<(), String> {
     Err(format!("tls: \"{address}\" does not match any of DNSNames {}{failure}", quoted(&names)))
 }
 
-/// True if a name in a certificate covers a host. As in etcd, a pattern covers hosts any number of levels
-/// below it.
+/// True if a name in a certificate covers a host. As in etcd, a wildcard matches any number of labels.
 fn stands_for(name: &str, host: &str) -> bool {
     name.strip_prefix('*').map_or(name == host, |below| below.starts_with('.') && host.ends_with(below))
 }

@@ -23,14 +23,14 @@ pub(super) fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfoDer<'
     Ok(SubjectPublicKeyInfoDer::from(fields(certificate)?.public_key))
 }
 
-/// The time during which a certificate is valid, in seconds since 1970.
+/// A certificate's validity period, in seconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Validity {
     pub(super) begin: u64,
     pub(super) end: u64,
 }
 
-/// The time during which a certificate is valid.
+/// A certificate's validity period.
 ///
 /// # Errors
 /// The certificate can't be read.
@@ -45,7 +45,7 @@ pub(super) fn common_name(certificate: &[u8]) -> String {
     Certificate::parse(certificate).map(|parsed| parsed.common_name.into_owned()).unwrap_or_default()
 }
 
-/// The hosts that a certificate names: addresses, and names including patterns.
+/// A certificate's IP addresses and DNS names, including wildcards.
 pub(super) fn hosts(certificate: &[u8]) -> (Vec<IpAddr>, Vec<String>) {
     let Ok(parsed) = Certificate::parse(certificate) else { return Default::default() };
     let addresses = parsed.ip_addresses().iter().map(IpAddr::to_canonical).collect();
@@ -58,8 +58,8 @@ pub(super) fn host_list(certificate: &Certificate<'_>) -> Vec<String> {
     addresses.chain(certificate.dns_names().iter().map(|name| (*name).to_owned())).collect()
 }
 
-/// True if a client of the address `host` that trusts the file itself (PEM) as its authority accepts a server
-/// with this certificate.
+/// True if a client that connects to `host`, and uses this PEM file as its CA, would accept the same certificate
+/// from the server.
 pub fn proves_itself(file: &Path, host: IpAddr) -> bool {
     let certificate = fs::read(file).ok().and_then(|pem| CertificateDer::from_pem_slice(&pem).ok());
     let Some(certificate) = certificate else { return false };

@@ -1,4 +1,4 @@
-//! Encrypted connections to other servers, for code that waits for their answers.
+//! Blocking TLS connections to other servers.
 
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
@@ -18,16 +18,16 @@ use super::trust::{Bundle, TrustStore, authorities};
 use super::{error_text, suites};
 use crate::net::is_over;
 
-/// The variables that name authorities beside those of the system: a file, and a list of folders.
+/// The environment variables that name CAs besides the system's: a file, and a list of directories.
 const CERT_FILE: &str = "SSL_CERT_FILE";
 const CERT_DIR: &str = "SSL_CERT_DIR";
 
-/// The certificate that is shown to servers, and the authorities that are trusted.
+/// The client certificate and the trusted CAs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientSettings {
-    /// The files of the certificate and its key. If they are empty, no certificate is shown.
+    /// The certificate and key files. If the paths are empty, no certificate is presented.
     pub identity: [PathBuf; 2],
-    /// The file of the trusted authorities; `None` for those of the system.
+    /// The CA file; `None` for the system's CAs.
     pub authorities: Option<PathBuf>,
     /// True if every server is trusted.
     pub trusts_all: bool,
@@ -38,7 +38,7 @@ pub struct Client {
     settings: ClientSettings,
     builder: ConfigBuilder<ClientConfig, WantsVerifier>,
     identity: Option<Arc<Identity>>,
-    /// The CA file as it was at the start, since a pipe cannot be read again.
+    /// The CA file's content at startup, since a pipe cannot be read again.
     first: Vec<u8>,
     /// Set up by the first connection, because most programs never use TLS.
     trust: OnceLock<TrustStore<Connector>>,
@@ -65,7 +65,7 @@ impl Client {
         let provider = suites::provider(&[])?;
         let first = match settings.authorities.as_deref() {
             _ if settings.trusts_all => Vec::new(),
-            // As in Go, only both variables together replace the authorities of the system.
+            // As in Go, only both variables together replace the system's CAs.
             None if variable(CERT_FILE).is_some() && variable(CERT_DIR).is_some() => Vec::new(),
             file => authorities(file)?,
         };
@@ -124,13 +124,13 @@ fn files_of_variables() -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).chain(variable(CERT_FILE).map(PathBuf::from)).collect()
 }
 
-/// The [`plain_text`] of a file, if it can be read now. A pipe is left alone, because it could block.
+/// The [`plain_text`] of a file, if it can be read now. A pipe is skipped, because it could block.
 pub fn read_again(file: &Path) -> Option<Vec<u8>> {
     if file.is_file() { fs::read(file).ok().map(plain_text) } else { None }
 }
 
-/// Undoes what editors and shells do to a file of keys: UTF-16, byte order marks, and blanks around lines.
-/// What is no text stays as it is.
+/// Undoes what editors and shells do to a PEM file: UTF-16, byte order marks, and whitespace around lines. Binary
+/// content is returned unchanged.
 pub fn plain_text(contents: Vec<u8>) -> Vec<u8> {
     let of_utf16 = |unit: fn([u8; 2]) -> u16| {
         char::decode_utf16(contents.as_chunks().0.iter().copied().map(unit)).map(Result::ok).collect()
@@ -144,25 +144,25 @@ pub fn plain_text(contents: Vec<u8>) -> Vec<u8> {
     text.replace('\u{feff}', "").lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>().into()
 }
 
-/// The way in which a client's settings for TLS do not fit a server.
+/// How a client's TLS settings fail to match a server's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mismatch {
-    /// The server has answered the handshake with something else, or has closed the connection instead.
+    /// The server responded to the handshake with something other than TLS, or closed the connection.
     ServerIsPlain,
-    /// The server has answered a plain connection with an alert of TLS, or has closed it without a word.
+    /// The server responded to a plaintext connection with a TLS alert, or closed it without sending anything.
     ServerIsEncrypted,
-    /// None of the trusted authorities has signed the server's certificate.
+    /// No trusted CA has signed the server's certificate.
     UnknownAuthority,
     /// The server's certificate is not for the host, but for these names and addresses. They may have any
     /// characters.
     OtherHosts(Vec<String>),
-    /// The server does not accept the client's certificate, or that it has none.
+    /// The server rejected the client's certificate, or requires one.
     ClientRejected,
 }
 
 impl Mismatch {
-    /// Explains an error that a stream has given before the server's first data. Returns Go's text if it is
-    /// an error of TLS.
+    /// Classifies a stream error that occurred before the server's first data. Also returns Go's text if it is a
+    /// TLS error.
     pub(crate) fn find<S: Read + Write>(
         stream: &ClientStream<S>,
         error: &io::Error,
@@ -176,8 +176,7 @@ impl Mismatch {
         let mismatch = match of_tls {
             None if is_over(error) => None,
             None | Some(Error::InvalidMessage(_)) if !has_hello => Some(Mismatch::ServerIsPlain),
-            // Servers look at names and at lists of revoked certificates after the handshake, and then just
-            // close.
+            // Servers check allowed names and CRLs after the handshake, and then just close the connection.
             None => Some(Mismatch::ClientRejected),
             Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
                 Some(Mismatch::UnknownAuthority)

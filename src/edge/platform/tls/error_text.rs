@@ -1,5 +1,5 @@
-//! The texts of handshake errors. They are those of Go's TLS library, which operators and etcd's tests know.
-//! Advice stands beside them, so that they stay as they are.
+//! The texts of handshake errors. They match Go's TLS library, because operators and etcd's tests know those.
+//! Advice is kept separate, so that the texts stay unchanged.
 
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible, PeerMisbehaved};
@@ -18,11 +18,10 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// The failure of a connection between this member, which has shown the certificate of `own`, and another
-    /// one.
+    /// The failure of a peer connection on which this member presented the certificate of `own`.
     pub(super) fn of_member(error: &Error, own: &Identity) -> Failure {
         let advice = match error {
-            // The alert does not say which rule of the other side was broken. The list of names is the one
+            // The alert does not say which of the peer's checks failed. Suggest the list of allowed names, because
             // that has to change when a cluster grows.
             Error::AlertReceived(AlertDescription::BadCertificate) => Some(format!(
                 "the peer rejected this member's certificate; the peer's log says why. If it uses \
@@ -92,7 +91,7 @@ pub fn of_certificate(error: &CertificateError) -> String {
         {
             &format!("x509: certificate is valid for {}, not for the host in the URL", quoted(presented))
         }
-        // This error only comes from names that the operator has required.
+        // Only the operator's allowed names cause this error.
         CertificateError::NotValidForName => return "client certificate authentication failed".to_owned(),
         other => other,
     };

@@ -1,6 +1,6 @@
-//! The times at which the server's certificates end. The log warns before, and a metric shows them.
+//! Monitors the expiry of the server's certificates, for log warnings and a metric.
 //!
-//! A thread looks at the files, because reading them may take long. It ends with [`CertificateEnds`].
+//! A thread polls the files, because reading them may be slow. It exits once [`CertificateEnds`] is dropped.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,26 +17,26 @@ use super::settings::Settings;
 use crate::log;
 use crate::os::clock::Clock;
 
-/// How often the files are looked at. Only those that have changed are read again.
+/// How often the files are polled. Only those that have changed are read again.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// The log warns from this time before the end, as the usual alerts on certificates do. It is enough for an
-/// operator who renews them by hand.
+/// Warnings start this long before expiry, as the usual certificate alerts do. That is enough time for a manual
+/// renewal.
 const WARNING_SECONDS: u64 = 30 * DAY_SECONDS;
-/// Tools that renew certificates begin when a third of their lifetime is left. A certificate has to have less
-/// than this part of it left before the log warns, so that short certificates cause no warning all the time.
+/// Warnings start only when less than this fraction of the lifetime is left. Tools renew a certificate when a
+/// third is left, so short-lived ones do not cause constant warnings.
 const LIFETIME_DIVISOR: u64 = 4;
-/// The log repeats a warning after this time.
+/// A warning is repeated after this time.
 const REPEAT_SECONDS: u64 = DAY_SECONDS;
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 
-/// What has to be done before a certificate ends.
+/// The kind of certificate file, which determines how to renew it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// The server's own certificate, which it reads again after a change.
+    /// The server's own certificate, which it reloads after a change.
     Own,
-    /// The server's own certificate, which it has made itself.
+    /// The server's own auto-generated certificate.
     Generated,
-    /// Authorities, of which the file may have several.
+    /// A CA file, which may have several certificates.
     Authorities,
 }
 
@@ -54,11 +54,11 @@ impl Kind {
     }
 }
 
-/// Certificates in use: the beginning of their flags' names, which is empty or `peer-`, the files, and true
-/// if the server has made the certificate itself.
+/// Certificates in use: the prefix of their flags (empty or `peer-`), the files, and whether the certificate is
+/// auto-generated.
 pub type Used<'a> = (&'static str, &'a Settings, bool);
 
-/// What the log would say at a start with these certificates, one text for each that has ended or ends soon.
+/// The warnings that startup would log: one for each certificate that has expired or expires soon.
 pub fn warnings<'a>(used: impl Iterator<Item = Used<'a>>) -> Vec<String> {
     let now = Clock.unix_time().as_secs();
     let warning = |mut file: Watched| {
@@ -71,19 +71,18 @@ pub fn warnings<'a>(used: impl Iterator<Item = Used<'a>>) -> Vec<String> {
     used.flat_map(watched).filter_map(warning).collect()
 }
 
-/// The ends of the certificates in use.
+/// The expiry times of the certificates in use.
 #[derive(Debug, Default)]
 pub struct CertificateEnds(Vec<(String, AtomicU64)>);
 
 impl CertificateEnds {
-    /// The flag that names each file, and the Unix time in seconds at which its certificate ends. Files that
-    /// can't be read are left out.
+    /// The flag that names each file, and its expiry as Unix time in seconds. Unreadable files are skipped.
     pub fn get(&self) -> impl Iterator<Item = (&str, u64)> {
         let ends = self.0.iter().map(|(flag, end)| (flag.as_str(), end.load(Ordering::Relaxed)));
         ends.filter(|(_, end)| *end > 0)
     }
 
-    /// Looks at these files from now on.
+    /// Starts monitoring these files.
     pub fn watch<'a>(used: impl Iterator<Item = Used<'a>>) -> Arc<CertificateEnds> {
         let mut files: Vec<Watched> = used.flat_map(watched).collect();
         let ends = files.iter().map(|file| (file.flag.clone(), AtomicU64::new(0))).collect();
@@ -117,7 +116,7 @@ impl CertificateEnds {
     }
 }
 
-/// A file, and what the log says about it.
+/// A monitored file and its warning state.
 struct Watched {
     flag: String,
     path: PathBuf,
@@ -129,7 +128,7 @@ struct Watched {
     warned: Option<u64>,
 }
 
-/// Something that the log has to say about a certificate.
+/// A certificate event to log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ExpiryEvent {
     EndsSoon,
@@ -169,9 +168,9 @@ impl Watched {
         Watched { flag, path, kind, files, validity, warned: None }
     }
 
-    /// Reads the file again if it has changed, and returns what is new.
+    /// Reloads the file if it has changed, and returns the event to log, if any.
     fn look(&mut self, now: u64) -> Option<ExpiryEvent> {
-        // A file that can't be read at the moment is not in use either.
+        // The server does not use a file that is currently unreadable, so keep the last validity.
         if let Ok(found) = self.files.get().0
             && self.validity.replace(*found) != Some(*found)
         {
@@ -212,8 +211,8 @@ fn is_due(validity: &Validity, now: u64) -> bool {
     validity.end.saturating_sub(now) < WARNING_SECONDS.min(lifetime / LIFETIME_DIVISOR).max(1)
 }
 
-/// The validity of the certificates in a file (PEM): of the one that ends first. Of several authorities,
-/// those that have ended do not count, because they may be left from the last renewal.
+/// The validity of the certificate in a PEM file that expires first. Expired CAs are ignored unless all have
+/// expired, because they may be left over from the last rotation.
 fn validity(contents: &[u8], kind: Kind) -> Result<Validity, String> {
     let certificates = CertificateDer::pem_slice_iter(contents).filter_map(Result::ok);
     let all: Vec<Validity> =

@@ -9,16 +9,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::net::reason;
 
-/// The properties that show whether a file has changed: its device, inode, size, and time of change.
+/// The metadata that shows whether a file has changed: its device, inode, size and ctime.
 type Stamp = (u64, u64, u64, i64, i64);
 
-/// Makes a value from the contents of the files.
+/// Builds a value from the contents of the files.
 type Make<T> = dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync;
 
 /// Reads a whole file. Tests inject errors here.
 type Read = fn(&Path) -> io::Result<Vec<u8>>;
 
-/// A value that is made from some files, as they are at the moment.
+/// A value that is built from the current contents of some files.
 pub(super) struct Files<T> {
     paths: Vec<PathBuf>,
     make: Box<Make<T>>,
@@ -43,8 +43,8 @@ impl<T> Files<T> {
         Files { paths, make: Box::new(make), last }
     }
 
-    /// The value for the present contents, and whether the files have changed or become readable since the
-    /// last call.
+    /// The value for the current contents, and whether the files have changed or become readable since the last
+    /// call.
     ///
     /// # Errors
     /// The reason why there is no value, with Go's text if it has one.
@@ -53,7 +53,7 @@ impl<T> Files<T> {
     }
 
     fn get_with(&self, read: Read) -> (Result<Arc<T>, String>, bool) {
-        // The properties are read first, so that the next call notices a file that changes during the read.
+        // Read the metadata first, so that the next call notices a file that changes during the read.
         let stamps: Vec<_> = self.paths.iter().map(|path| stamp(path)).collect();
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let mut is_update = last.stamps != stamps;

@@ -1,4 +1,4 @@
-//! Certificates that the server makes for itself (`--auto-tls`): they hide what is said, and prove nothing.
+//! Self-signed certificates for `--auto-tls`. They provide encryption, but no authentication.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -11,7 +11,8 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 
-/// Makes a certificate for these hosts, and its key, unless both files are there. The folder is made too. `now`: since 1970.
+/// Generates a certificate for these hosts, its key and their directory, unless both files exist. `now` is the
+/// time since 1970.
 ///
 /// # Errors
 /// A file can't be written, or there is no randomness.
@@ -39,11 +40,11 @@ fn write(path: &Path, mode: u32, content: &str) -> io::Result<()> {
     file.write_all(content.as_bytes())
 }
 
-/// A certificate and its key, PEM. The same fields as etcd's.
+/// Generates a certificate with the same fields as etcd's, and its key, both as PEM.
 fn make(hosts: &[String], years: u64, now: Duration) -> Result<(String, String), rcgen::Error> {
-    // The quickest that every client knows.
+    // The fastest algorithm that every client supports.
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    // A socket in the file system has no host.
+    // A unix socket has no host.
     let hosts: Vec<String> = hosts.iter().filter(|host| !host.is_empty()).cloned().collect();
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
@@ -58,7 +59,7 @@ fn make(hosts: &[String], years: u64, now: Duration) -> Result<(String, String),
     Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
 }
 
-/// As etcd counts.
+/// A year of 365 days, as in etcd.
 const YEAR_SECONDS: u64 = 365 * 24 * 3_600;
-/// The format ends with the year 9999.
+/// X.509 times end with the year 9999.
 const YEARS_MAX: u64 = 7_000;

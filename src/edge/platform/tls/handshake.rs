@@ -1,4 +1,4 @@
-//! A handshake. It moves between the shard that has the connection and the threads that do the work.
+//! The state of a handshake. It moves between the shard that owns the connection and the handshake threads.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,15 +11,15 @@ use super::records::{self, Run};
 use super::server::Server;
 use etchd_stdx::slab::Key;
 
-/// A handshake under way.
+/// A handshake in progress.
 pub(super) struct Handshake {
     /// The key of the connection.
     pub(super) key: Key,
     /// The address of the client, for the log.
     pub(super) client: Option<SocketAddr>,
-    /// Bytes of the client that were not processed yet.
+    /// Unprocessed bytes from the client.
     pub(super) input: Vec<u8>,
-    /// The connection of rustls; `None` until the client has sent something.
+    /// The rustls connection; `None` until the client has sent something.
     pub(super) connection: Option<Box<UnbufferedServerConnection>>,
 }
 
@@ -82,7 +82,7 @@ impl Handshake {
             && server.needs_lookup(connection, self.client.map(|client| client.ip()))
     }
 
-    /// Decides whether the client is let in, if `step` has completed its handshake.
+    /// Decides whether to accept the client, if `step` has completed its handshake.
     pub(super) fn admit(&mut self, server: &Server, mut step: Step) -> Step {
         if let (State::Done { common_name, .. }, Some(connection)) = (&mut step.state, &mut self.connection) {
             match server.admit(connection, self.client.map(|client| client.ip())) {

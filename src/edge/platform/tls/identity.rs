@@ -1,4 +1,4 @@
-//! The server's certificate and key, as they are in their files at the moment.
+//! The server's certificate and key, reloaded when their files change.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use super::certificate;
 use super::files::Files;
 use etchd_state::credentials::pem::{self, Mistake, Wanted};
 
-/// The keys that rustls signs with. etcd also takes RSA of 1024 bits.
+/// The keys that rustls signs with. etcd also accepts 1024-bit RSA.
 const KEYS: &str = "RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
 
 /// Gives each handshake the newest certificate and key. A pair that can't be used is logged, and the last
@@ -43,7 +43,7 @@ impl Identity {
         Ok(Identity { files, paths, good })
     }
 
-    /// The common name of the certificate that was shown last.
+    /// The common name of the certificate that was loaded last.
     pub(super) fn common_name(&self) -> String {
         let good = self.good.lock().unwrap_or_else(PoisonError::into_inner);
         good.cert.first().map(|leaf| certificate::common_name(leaf)).unwrap_or_default()
@@ -103,10 +103,10 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// Makes a certificate with its key from two PEM files.
+/// Parses a certificate chain and its key from two PEM files.
 ///
 /// # Errors
-/// As Go's `tls.X509KeyPair`, and with the cause where Go's text leaves it open.
+/// Those of Go's `tls.X509KeyPair`, with the cause added where Go's text omits it.
 pub(super) fn pair(
     chain_pem: &[u8],
     key_pem: &[u8],
@@ -127,7 +127,7 @@ pub(super) fn pair(
     Ok(CertifiedKey::new(chain, key))
 }
 
-/// Go's words for a file without a certificate, and the cause.
+/// Go's error text for a file without a certificate, and the cause.
 fn no_certificate(contents: &[u8]) -> String {
     let labels = pem::labels(contents);
     let what = match &labels[..] {
@@ -142,7 +142,7 @@ fn no_certificate(contents: &[u8]) -> String {
     format!("tls: {what}: {}", Mistake::find(contents, Wanted::Certificate).unwrap_or(Mistake::Corrupt))
 }
 
-/// Go's words for a file without a private key, and the cause.
+/// Go's error text for a file without a private key, and the cause.
 fn no_key(contents: &[u8]) -> String {
     let labels = pem::labels(contents);
     let what = match &labels[..] {

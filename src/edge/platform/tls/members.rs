@@ -1,7 +1,7 @@
 //! Encrypted connections to other members. Connections from them are accepted like those of clients.
 //!
-//! There are few of these connections and they last long, so the core that owns them also does their
-//! handshakes. It never reads their files, which may be on a stalled volume.
+//! These connections are few and long-lived, so the core that owns them also does their handshakes. It never reads
+//! the certificate files, which may be on a stalled volume.
 
 use std::io::{BufRead, IoSlice, Write};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use super::trust::TrustStore;
 use super::verifier::Allowed;
 use etchd_consensus::cluster::urls;
 
-/// The certificate that a member shows to the others, and the rules for accepting theirs.
+/// The certificate that a member presents to its peers, and the rules for accepting theirs.
 pub struct Members {
     server: Arc<Server>,
     outgoing: Arc<Outgoing>,
@@ -47,8 +47,8 @@ impl Outgoing {
 }
 
 impl Members {
-    /// Reads the files. With `is_generated`, the members use certificates that they have generated themselves
-    /// and that prove nothing (`--peer-auto-tls`).
+    /// Reads the files. With `is_generated` (`--peer-auto-tls`), the members use self-signed certificates, which
+    /// are not verified.
     ///
     /// # Errors
     /// The reason why a file can't be used, with the text of etcd or of Go.
@@ -81,7 +81,7 @@ impl Members {
         &self.server
     }
 
-    /// From now on the certificates of other members have to be for this domain, and not for their hosts.
+    /// From now on, peer certificates must be valid for this domain instead of the peer's host.
     pub fn expect_name(&mut self, domain: &str) {
         self.name = Some(domain.trim_end_matches('.').to_owned());
     }
@@ -128,7 +128,7 @@ impl Members {
     }
 }
 
-/// One connection. It turns data into records, and records into data.
+/// The TLS state of one outgoing peer connection. It encrypts and decrypts, but does no I/O.
 pub struct Tunnel {
     session: ClientConnection,
     identity: Arc<Identity>,
@@ -143,7 +143,7 @@ pub struct Tunnel {
 pub struct Received {
     /// The decrypted data.
     pub plain: Vec<u8>,
-    /// True if the handshake has just ended.
+    /// True if the handshake has just completed.
     pub has_opened: bool,
     /// True if the peer has sent close_notify, so that no data follows.
     pub is_over: bool,
@@ -152,14 +152,14 @@ pub struct Received {
 }
 
 impl Tunnel {
-    /// True when the handshake has ended.
+    /// True once the handshake has completed.
     #[cfg(any(test, feature = "internals"))]
     pub fn is_open(&self) -> bool {
         self.is_open
     }
 
-    /// Returns the records that have to be sent, unless a send is under way. With `is_awaited`,
-    /// [`Tunnel::sent`] reports when they have been sent.
+    /// Returns the records to send, unless a send is in flight. With `is_awaited`, [`Tunnel::sent`] reports when
+    /// they have been sent.
     pub fn records(&mut self, is_awaited: bool) -> Option<Vec<u8>> {
         let mut records = Vec::new();
         while self.session.wants_write() {
@@ -209,7 +209,7 @@ impl Tunnel {
         self.write_pieces(&[plain])
     }
 
-    /// Does so for data in several pieces, which share their records.
+    /// Like [`Tunnel::write`], for data in several pieces, which share their records.
     pub fn write_pieces(&mut self, pieces: &[impl AsRef<[u8]>]) -> Result<Option<Vec<u8>>, String> {
         let slices: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece.as_ref())).collect();
         // The buffer has no limit, so a short write is a failure too.

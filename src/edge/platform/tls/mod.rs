@@ -1,14 +1,13 @@
 //! TLS. Separate threads do the handshakes, and the shard that serves a connection encrypts and decrypts its
 //! records.
 //!
-//! Owns: certificates, keys and revocation lists as they are in their files at the moment, the times at which
-//! certificates end, the verification of client certificates, handshakes under way, and the keys of
-//! established connections.
-//! Takes: received bytes, and answers that are to be encrypted. Gives: clients that have connected, decrypted
-//! data, and records to send.
-//! Always true: signatures of clients' handshakes are made and checked on separate threads, never on one that
-//! serves. Every client that is let in was checked against the present files, also on a resumed session. No
-//! log contains secrets.
+//! Owns: the current certificates, keys and CRLs, certificate expiry times, the verification of client
+//! certificates, handshakes in progress, and the keys of established connections.
+//! Takes: received bytes, and responses to encrypt.
+//! Gives: clients that have connected, decrypted data, and records to send.
+//! Always true: the signatures of client handshakes are created and verified on separate threads, never on a
+//! shard's. Every accepted client was checked against the current files, even on a resumed session. No log
+//! contains secrets.
 //! Not here: sockets, the protocol (rustls), cryptography (AWS-LC), and permissions.
 
 mod address;

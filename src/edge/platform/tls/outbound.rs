@@ -20,7 +20,7 @@ use super::{certificate, error_text};
 /// Stands in for a host that rustls rejects as a server name. An IP address is never sent as SNI.
 pub(super) const PLACEHOLDER: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-/// A client configuration with its verifier, which rustls does not give back.
+/// A client configuration with its verifier, which rustls does not expose.
 pub(super) struct Connector {
     pub(super) config: Arc<ClientConfig>,
     verifier: ServerVerifier,
@@ -69,7 +69,7 @@ impl Connector {
 pub struct ServerVerifier {
     /// `None` accepts every certificate, as etcd's members do with generated ones.
     roots: Option<Arc<Roots>>,
-    /// The names of which one has to be in the certificate besides the host.
+    /// The allowed names. The certificate must contain one of them besides the host.
     allowed: Option<Allowed>,
     /// Replaces the name that rustls passes.
     host: Option<String>,

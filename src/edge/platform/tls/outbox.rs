@@ -6,9 +6,9 @@ use std::mem;
 /// The queue of encrypted data of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    /// `Some` while a send is under way. The value is true if the session waits for its end.
+    /// `Some` while a send is in flight. The value is true if the session awaits its completion.
     sending: Option<bool>,
-    /// Encrypted data that follows the send under way.
+    /// Encrypted data queued behind the in-flight send.
     waiting: Vec<u8>,
     /// True if the session waits until `waiting` has been sent.
     is_awaited: bool,
@@ -34,8 +34,8 @@ impl Outbox {
         None
     }
 
-    /// Handles the end of the send under way. Returns the next bytes, and whether the session has waited for
-    /// this send.
+    /// Handles the completion of the in-flight send. Returns the next bytes, and whether the session awaited this
+    /// send.
     pub(super) fn sent(&mut self) -> (Option<Vec<u8>>, bool) {
         let was_awaited = self.sending.take().unwrap_or(false);
         let next = mem::take(&mut self.waiting);
@@ -43,7 +43,7 @@ impl Outbox {
         (self.push(next, is_awaited), was_awaited)
     }
 
-    /// True if no send is under way.
+    /// True if no send is in flight.
     pub(super) fn is_empty(&self) -> bool {
         self.sending.is_none()
     }

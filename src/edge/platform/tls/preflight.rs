@@ -58,7 +58,7 @@ pub fn rejected_by_peers(settings: &Settings) -> Vec<(&Path, String)> {
     rejected
 }
 
-/// The certificates in the CA file that can verify nothing: the position of each, from 1, and the reason.
+/// The unusable certificates in the CA file: the 1-based position of each, and the reason.
 pub fn unusable_cas(settings: &Settings) -> Vec<(usize, &'static str)> {
     let named = settings.authorities.as_ref().and_then(|_| startup_cas(settings).ok()).unwrap_or_default();
     (1..).zip(named).filter_map(|(position, der)| Some((position, Roots::defect(der)?))).collect()

@@ -29,7 +29,7 @@ const PENDING_BYTES_MAX: usize = 128 << 10;
 pub(super) struct Run {
     /// The number of bytes that were processed. The others have to be passed again, before the next ones.
     pub(super) used: usize,
-    /// True if the client has said that it sends nothing more.
+    /// True if the client has sent close_notify.
     pub(super) is_over: bool,
     /// The reason why the connection has to be closed, after everything in `out` has been sent.
     pub(super) error: Option<Error>,
@@ -90,7 +90,7 @@ pub(super) fn run(
     run
 }
 
-/// Appends the alert of a failed connection. rustls returns queued records before it looks at the input.
+/// Appends the alert of a failed connection. rustls returns queued records before it processes any input.
 fn take_alert(connection: &mut UnbufferedServerConnection, out: &mut Vec<u8>) {
     while connection.wants_write()
         && let Ok(ConnectionState::EncodeTlsData(mut data)) = connection.process_tls_records(&mut []).state
@@ -145,8 +145,8 @@ impl Established {
         }
     }
 
-    /// Encrypts the pieces into as few records as possible. rustls wants the content of a record in one
-    /// piece, so one that spans several is put together in `gathered`, which has to be empty.
+    /// Encrypts the pieces into as few records as possible. rustls needs a record's content in one slice, so
+    /// content that spans several pieces is copied to `gathered`, which must be empty.
     ///
     /// # Errors
     /// The connection has failed or has exhausted its key, and has to be closed. The error holds the last
@@ -184,7 +184,7 @@ impl Established {
     }
 }
 
-/// Appends one record. Its room is cleared only now, so that it is still in the cache when it is filled.
+/// Appends one record. Its space is zeroed only now, so that it is still in the CPU cache when it is filled.
 fn seal_record(
     connection: &mut UnbufferedServerConnection,
     pending: &mut [u8],
@@ -196,7 +196,7 @@ fn seal_record(
         out.resize(start + plain.len() + RECORD_OVERHEAD_BYTES, 0);
         let sealed = loop {
             match traffic.encrypt(plain, &mut out[start..]) {
-                // The space does not suffice if a message of TLS itself has to be sent too.
+                // More space is needed if rustls also has a protocol message to send.
                 Err(EncryptError::InsufficientSize(size)) => out.resize(start + size.required_size, 0),
                 other => break other,
             }
@@ -206,7 +206,7 @@ fn seal_record(
     })
 }
 
-/// Tells the client that nothing more will come.
+/// Appends close_notify.
 pub(super) fn close(connection: &mut UnbufferedServerConnection, pending: &mut [u8], out: &mut Vec<u8>) {
     // If the connection can no longer encrypt this message, it is closed without it.
     let _ = with_traffic(connection, pending, out, |traffic, out| {
@@ -240,7 +240,7 @@ fn with_traffic(
     }
 }
 
-/// Appends a message of TLS itself.
+/// Appends a TLS protocol message, such as a handshake message or an alert.
 fn encode(data: &mut EncodeTlsData<'_, ServerConnectionData>, out: &mut Vec<u8>) {
     append(out, |space| {
         data.encode(space).map_err(|error| match error {

@@ -1,5 +1,5 @@
-//! The common part of all handshakes on one kind of listener: the configuration of rustls, and the final
-//! decision about each client.
+//! What all handshakes on one kind of listener share: the rustls configuration, and the final admission check of
+//! each client.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -27,7 +27,7 @@ pub struct Server {
     pub(super) rules: TrustStore<Rules>,
     callers: Callers,
     identity: Arc<Identity>,
-    /// The certificate for outgoing connections, if it is another one.
+    /// The certificate for outgoing connections, if it differs from `identity`.
     outgoing: Option<Arc<Identity>>,
     /// The serial numbers of revoked certificates.
     revoked: Option<Files<BTreeSet<Vec<u8>>>>,
@@ -36,15 +36,15 @@ pub struct Server {
     tickets: Arc<Tickets>,
 }
 
-/// The part that depends on the trusted authorities.
+/// The part of the configuration that depends on the trusted CAs.
 pub(super) struct Rules {
     config: Arc<ServerConfig>,
-    /// Verifies the certificates of clients; `None` if clients show none.
+    /// Verifies client certificates; `None` if none are required.
     verifier: Option<Arc<Verifier>>,
 }
 
 impl Server {
-    /// Reads the files for the listeners of clients.
+    /// Reads the files for the client listeners.
     ///
     /// # Errors
     /// The reason why a file can't be used, with the text of etcd or of Go.
@@ -99,10 +99,9 @@ impl Server {
                 // both.
                 config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
             }
-            // If the processor has no instructions for AES, the client's preference for another cipher is
-            // followed.
+            // Without hardware AES, follow the client's preference for another cipher.
             config.ignore_client_order = suites::aes_is_fast();
-            // The client keeps everything that its session needs.
+            // Resumption is stateless: the client's ticket holds the whole session.
             config.ticketer = Arc::clone(&ticketer);
             config.send_tls13_tickets = 1;
             Rules { config: Arc::new(config), verifier }
@@ -152,7 +151,7 @@ impl Server {
         UnbufferedServerConnection::new(Arc::clone(&self.rules.get().config))
     }
 
-    /// True if [`Server::admit`] may ask name servers about this client.
+    /// True if [`Server::admit`] may do DNS lookups for this client.
     pub(super) fn needs_lookup(&self, connection: &CommonState, client: Option<IpAddr>) -> bool {
         if !self.checks_address {
             return false;
@@ -161,11 +160,11 @@ impl Server {
         leaf.zip(client).is_some_and(|(leaf, client)| address::needs_lookup(leaf, client))
     }
 
-    /// Decides whether a client that has finished its handshake is let in. Returns the common name of its
-    /// certificate if that identifies the user. It may ask name servers about the client's address.
+    /// Decides whether to accept a client that has finished its handshake. Returns the common name of its
+    /// certificate if that identifies the user. It may do DNS lookups for the client's address.
     ///
     /// # Errors
-    /// The reason for a refusal, with etcd's text.
+    /// The reason for the rejection, with etcd's text.
     pub(super) fn admit(
         &self,
         connection: &CommonState,
@@ -176,10 +175,10 @@ impl Server {
         let Some((leaf, intermediates)) = chain.split_first() else {
             return Err(Rejection::Tls(Error::NoCertificatesPresented));
         };
-        // The certificate of a resumed session was valid when the session began.
+        // A resumed session's certificate was verified only when the session began, so verify it again.
         if connection.handshake_kind() == Some(HandshakeKind::Resumed) {
             verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).map_err(|error| {
-                // A client with a new certificate could not show it as long as it resumes the old session.
+                // Otherwise a client with a new certificate would keep resuming the old session.
                 self.tickets.forget();
                 Rejection::Tls(error)
             })?;
@@ -197,7 +196,7 @@ impl Server {
     }
 }
 
-/// The reason why a client is refused after its handshake.
+/// Why a client is rejected after its handshake.
 pub(super) enum Rejection {
     /// Its certificate is no longer valid.
     Tls(Error),

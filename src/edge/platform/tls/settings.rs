@@ -20,32 +20,30 @@ pub(super) enum Callers {
     Members,
 }
 
-/// Files, names and bounds, as the flags give them. Relative paths are relative to the working directory.
+/// Files, names and version limits from the flags. Relative paths are relative to the working directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// `--cert-file`: the certificate, followed by those that lead to its authority.
+    /// `--cert-file`: the certificate, followed by its intermediates.
     pub certificate: PathBuf,
     /// `--key-file`: the private key of the certificate.
     pub key: PathBuf,
-    /// `--trusted-ca-file`: the authorities for client certificates. If it is set, clients have to show a
-    /// certificate.
+    /// `--trusted-ca-file`: the CAs for client certificates. If it is set, clients must present a certificate.
     pub authorities: Option<PathBuf>,
     /// The contents of that file at startup.
     pub startup_cas: StartupCas,
-    /// `--client-cert-auth`: clients have to show a certificate, and its common name identifies the user.
+    /// `--client-cert-auth`: clients must present a certificate, and its common name identifies the user.
     pub names_clients: bool,
     /// `--client-crl-file`: the list of revoked certificates.
     pub revoked: Option<PathBuf>,
     /// The allowed common names of client certificates. If it is empty, all are allowed.
     pub allowed_names: Vec<String>,
-    /// The host names or addresses of which client certificates have to contain one. If it is empty, all
-    /// certificates are allowed.
+    /// The allowed host names or addresses. A client certificate must contain one, unless the list is empty.
     pub allowed_hosts: Vec<String>,
     /// True if a client whose certificate names hosts or addresses has to connect from one of them. This is
     /// the case for members, unless `--peer-skip-client-san-verification` is set.
     pub checks_address: bool,
-    /// `--client-cert-file` and `--client-key-file`: the certificate and key that this server shows as a
-    /// client. If both are empty, it shows `certificate`.
+    /// `--client-cert-file` and `--client-key-file`: the certificate and key that this server presents as a
+    /// client. If both are empty, it presents `certificate`.
     pub outgoing: [PathBuf; 2],
     /// `--cipher-suites`: names that etcd knows. If it is empty, all secure suites are on.
     pub suites: Vec<String>,
@@ -83,7 +81,7 @@ impl Settings {
         }
     }
 
-    /// True if clients have to show a certificate.
+    /// True if clients must present a certificate.
     pub fn requests_clients(&self) -> bool {
         self.names_clients || self.authorities.is_some()
     }

@@ -1,10 +1,10 @@
 //! The connections of one shard that use TLS, or may use it.
 //!
-//! Owns: each of these connections from its accept to its close. Takes: data of the socket and of the
-//! session, and the time.
-//! Gives: [`Event`]s, which have to be carried out in their order.
-//! Always true: a client that sends nothing costs only a small entry, and takes no place from other clients.
-//! Every handshake has a time limit. The session learns of a client only when the client was let in.
+//! Owns: each of these connections from its accept to its close.
+//! Takes: data from the socket and from the session, and the time.
+//! Gives: [`Event`]s, which must be handled in order.
+//! Always true: a client that sends nothing costs only a small entry, and does not crowd out other clients. Every
+//! handshake has a timeout. The session learns of a client only once it is accepted.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -26,7 +26,7 @@ use etchd_stdx::limits::tls::{
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
-/// Milliseconds that a client has to take the end of its connection. After that the connection is cut.
+/// How long a client has to receive the last bytes of a closing connection before it is cut off.
 const CLOSE_MILLISECONDS: u64 = 1_000;
 
 /// The protocol that a listener accepts.
@@ -44,7 +44,7 @@ pub enum Security {
 /// Something that the event loop has to do.
 #[derive(Debug)]
 pub enum Event {
-    /// The session has to be told that a client was let in.
+    /// Notify the session that a client was accepted.
     Accepted {
         /// The connection of the client.
         key: Key,
@@ -53,20 +53,20 @@ pub enum Event {
         /// The common name of the client's certificate, if it identifies the user.
         common_name: Option<Arc<str>>,
     },
-    /// The session gets this decrypted data. [`Clients::recycle`] takes the memory back.
+    /// Pass this decrypted data to the session. [`Clients::recycle`] takes the buffer back.
     Received(Key, Vec<u8>),
-    /// The session has to be told that the client sends nothing more, or, if the value is true, that the
-    /// connection is broken.
+    /// Notify the session that the client sends nothing more or, if the value is true, that the connection is
+    /// broken.
     Ended(Key, bool),
-    /// The session has to be told that its data has been sent.
+    /// Notify the session that its data has been sent.
     Sent(Key),
-    /// These bytes have to be sent.
+    /// Send these bytes.
     Send(Key, Vec<u8>),
-    /// No more bytes may be received on the connection until [`Event::Resume`].
+    /// Stop receiving on the connection until [`Event::Resume`].
     Pause(Key),
-    /// Receiving may continue after [`Event::Pause`].
+    /// Resume receiving after [`Event::Pause`].
     Resume(Key),
-    /// The connection has to be closed. It is already forgotten here.
+    /// Close the connection. Its state here is already gone.
     Close(Key),
 }
 
@@ -87,12 +87,12 @@ pub struct Clients {
     silent: VecDeque<(Monotonic, Key)>,
     silent_live: usize,
     silent_bytes: usize,
-    /// Clients that were told of the end of their connection.
+    /// Clients in [`Stage::Closing`], oldest first.
     closing: VecDeque<(Monotonic, Key)>,
     /// Clients whose handshake waits for a thread, in order. Some may be gone.
     ready: VecDeque<Key>,
     events: VecDeque<Event>,
-    /// Memory for the next decrypted data.
+    /// A reused buffer for decrypted data.
     plain: Vec<u8>,
     /// The time of the last turn.
     now: Monotonic,
@@ -103,9 +103,9 @@ struct Client {
     listener: usize,
     stage: Stage,
     outbox: Outbox,
-    /// True if the client has sent so much that it has to wait for the threads.
+    /// True if receiving is paused because too much input is waiting for the handshake threads.
     is_paused: bool,
-    /// True if the client sends nothing more, while not everything that it sent is processed yet.
+    /// True if the stream has ended, but some of its input is still unprocessed.
     is_over: bool,
 }
 
@@ -114,13 +114,13 @@ enum Stage {
     Silent(Vec<u8>, Option<SocketAddr>),
     /// The handshake waits for the client.
     Shaking(Box<Handshake>),
-    /// The handshake can continue, but the threads have no room.
+    /// The handshake can continue, but the threads' queue is full.
     Ready(Box<Handshake>),
-    /// A thread has the handshake. The bytes have arrived meanwhile.
+    /// A thread has the handshake. This holds the bytes that arrive meanwhile.
     Away(Vec<u8>),
     /// The handshake is complete.
     Open(Established),
-    /// The client was told of the end of the connection, and has a moment to read it.
+    /// The last bytes are being sent, for at most [`CLOSE_MILLISECONDS`].
     Closing,
 }
 
@@ -259,7 +259,7 @@ impl Clients {
         self.end(key);
     }
 
-    /// Gives a handshake to the threads, or lets it wait for them.
+    /// Passes a handshake to the threads, or queues it if they have too many.
     fn send_away(&mut self, key: Key) {
         let queue = self.queue.as_mut().expect("a listener with TLS has threads for it");
         let Some(client) = find(&mut self.clients, key) else {
@@ -277,8 +277,7 @@ impl Clients {
         }
     }
 
-    /// Takes the results of the threads, and closes connections whose time is over. Call this once in each
-    /// turn.
+    /// Collects the threads' results, and closes connections that have timed out. Call this once per turn.
     pub fn turn(&mut self, now: Monotonic) {
         self.now = now;
         while let Some((handshake, step)) = self.queue.as_mut().and_then(HandshakeQueue::receive) {
@@ -372,8 +371,8 @@ impl Clients {
         }
     }
 
-    /// Encrypts data of the session. Returns the bytes that have to be sent now; otherwise they follow the
-    /// send under way. [`Event::Sent`] reports when they have been sent.
+    /// Encrypts session data. Returns the bytes to send now, or `None` if they are queued behind the in-flight
+    /// send. [`Event::Sent`] reports when they have been sent.
     pub fn seal<'a>(&mut self, key: Key, pieces: impl Iterator<Item = &'a [u8]> + Clone) -> Option<Vec<u8>> {
         let client = find(&mut self.clients, key)?;
         let Stage::Open(open) = &mut client.stage else { return None };
@@ -389,7 +388,7 @@ impl Clients {
         }
     }
 
-    /// Handles the end of the send under way.
+    /// Handles the completion of the in-flight send.
     pub fn sent(&mut self, key: Key) {
         let Some(client) = find(&mut self.clients, key) else { return };
         let (next, is_for_session) = client.outbox.sent();
@@ -403,8 +402,8 @@ impl Clients {
         }
     }
 
-    /// Handles the end of a connection's input, or, with `is_broken`, of the whole connection. True if the
-    /// session has to be told.
+    /// Handles the end of a connection's input or, with `is_broken`, of the whole connection. Returns true if the
+    /// session must be notified.
     pub fn ended(&mut self, key: Key, is_broken: bool) -> bool {
         let Some(client) = find(&mut self.clients, key) else { return false };
         match &client.stage {
@@ -424,7 +423,7 @@ impl Clients {
         false
     }
 
-    /// Closes a connection for the session, and tells the client.
+    /// Closes a connection gracefully, with close_notify if it is established.
     pub fn end(&mut self, key: Key) {
         let Some(client) = find(&mut self.clients, key) else { return };
         let mut last = Vec::new();
@@ -459,12 +458,12 @@ impl Clients {
         true
     }
 
-    /// True if there are events to carry out.
+    /// True if there are events to handle.
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
-    /// True while some clients still have to read that their connection ends.
+    /// True while events are pending, or some connections are still sending their last bytes.
     pub fn is_informative(&self) -> bool {
         let is_closing = |client: &&Client| matches!(client.stage, Stage::Closing);
         self.has_events()
@@ -477,7 +476,7 @@ impl Clients {
         self.events.pop_front()
     }
 
-    /// Takes back memory that [`Event::Received`] has lent.
+    /// Takes back the buffer of an [`Event::Received`].
     pub fn recycle(&mut self, mut plain: Vec<u8>) {
         plain.clear();
         if plain.capacity() <= KEPT_BYTES {
@@ -505,15 +504,15 @@ fn find(clients: &mut [Option<Box<Client>>], key: Key) -> Option<&mut Client> {
     clients.get_mut(key.slot())?.as_deref_mut().filter(|client| client.key == key)
 }
 
-/// Keeps the bytes that a client sends while its handshake waits for a thread. True if receiving has to pause
-/// from now on.
+/// Buffers the bytes that a client sends while its handshake waits for a thread. Returns true if receiving must
+/// pause now.
 fn keep_early(input: &mut Vec<u8>, bytes: &[u8], is_paused: &mut bool) -> bool {
     input.extend_from_slice(bytes);
     input.len() > HANDSHAKE_BYTES_MAX && !mem::replace(is_paused, true)
 }
 
 fn reject(endpoint: &str, client: Option<SocketAddr>, Failure { error, advice }: Failure) {
-    // A member that is refused tries again several times a second.
+    // A rejected member retries several times a second.
     static REPEATS: Repeats = Repeats::new();
     let reason = format!("{endpoint} {:?} {error}", client.map(|client| client.ip()));
     let repeated = if endpoint == "peer" { REPEATS.count(reason, Clock.now()) } else { Some(0) };
@@ -523,7 +522,7 @@ fn reject(endpoint: &str, client: Option<SocketAddr>, Failure { error, advice }:
     tracing::warn!(%remote_addr, server_name = "", %error, repeated, what_to_do = advice, "rejected connection on {endpoint} endpoint");
 }
 
-/// The length of the type, the version and the length of a record.
+/// The size of a record header: type, version and length.
 const RECORD_HEAD_BYTES: usize = 5;
 
 /// The largest record that the protocol allows, in bytes.
@@ -537,7 +536,7 @@ fn has_record(input: &[u8]) -> bool {
     length > RECORD_BYTES_MAX || input.len() >= RECORD_HEAD_BYTES + length
 }
 
-/// The answer of Go's server to HTTP at an address with TLS.
+/// Go's response to plaintext HTTP on a TLS port.
 const HTTP_TO_HTTPS: &[u8] =
     b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 

@@ -80,7 +80,7 @@ fn of(names: &[String]) -> Result<Vec<SupportedCipherSuite>, String> {
     Ok(PREFERENCE.into_iter().filter(is_on).collect())
 }
 
-/// The cryptography for handshakes with these suites.
+/// The crypto provider with these suites.
 ///
 /// # Errors
 /// As for [`of`].
@@ -99,7 +99,7 @@ pub fn check(names: &[String]) -> Result<(), String> {
     of(names).map(drop)
 }
 
-/// True if the processor has instructions for AES.
+/// True if the CPU has AES instructions.
 pub(super) fn aes_is_fast() -> bool {
     #[cfg(target_arch = "x86_64")]
     return std::arch::is_x86_feature_detected!("aes");

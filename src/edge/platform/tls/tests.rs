@@ -1,5 +1,4 @@
-//! Handshakes in memory. Clients of rustls connect to the TLS connections of a shard, with certificates that
-//! the tests make.
+//! In-memory handshakes between rustls clients and a shard's TLS connections, with generated certificates.
 
 mod made;
 
@@ -89,7 +88,7 @@ impl Shard {
         key
     }
 
-    /// Carries out all events of the shard, and returns the bytes that it sends.
+    /// Handles all events of the shard, and returns the bytes that it sends.
     fn carry_out(&mut self, key: Key, heard: &mut Heard) -> Vec<u8> {
         let mut out = Vec::new();
         while let Some(event) = self.clients.poll() {
@@ -158,7 +157,7 @@ impl Shard {
     }
 }
 
-/// The files of a server, in a folder of their own.
+/// A server's files, in their own directory.
 struct Files {
     scratch: Scratch,
     authority: Authority,
@@ -232,8 +231,8 @@ fn connect(config: &Arc<ClientConfig>) -> ClientConnection {
         .expect("the configuration is whole")
 }
 
-/// Connects a client and waits for the first answer. Returns what the shard has reported, and the result of
-/// the client.
+/// Connects a client and waits for the first response. Returns what the shard has reported, and the client's
+/// result.
 fn visit(
     shard: &mut Shard,
     config: &Arc<ClientConfig>,
@@ -328,8 +327,7 @@ fn read(client: &mut ClientConnection, mut records: &[u8]) -> Vec<u8> {
     plain
 }
 
-/// Client certificates get the same verdicts as in etcd. `tests/compat` shows the same kinds of certificates
-/// to both servers.
+/// Client certificates get the same verdicts as in etcd. `tests/compat` presents the same kinds to both servers.
 #[test]
 fn certificates_of_clients() {
     let files = Files::new("tls-forms");
@@ -364,7 +362,7 @@ fn certificates_of_clients() {
     assert_eq!(visit(&mut shard, &files.client(Some(&old))).0.accepted, None, "its authority is not trusted");
 }
 
-/// While an authority is being replaced, one file has the old and the new one, often with the same name.
+/// During a CA rotation, one file has the old and the new CA, often with the same name.
 #[test]
 fn authorities_may_share_a_name() {
     let files = Files::new("tls-names");
@@ -503,7 +501,7 @@ fn members_that_are_dialled_may_have_a_new_authority() {
     }
 }
 
-/// A resumed session must not let in a client that would be rejected today.
+/// A resumed session must not admit a client that would now be rejected.
 #[test]
 fn resumed_sessions_are_checked_again() {
     let files = Files::new("tls-resumed");
@@ -520,7 +518,7 @@ fn resumed_sessions_are_checked_again() {
     files.write("crl", &files.authority.revoke(&[5, 0x0b0c]));
     let (heard, _, was) = visit(&mut shard, &config);
     assert_eq!((heard.accepted, heard.is_closed, was), (None, true, Some(HandshakeKind::Resumed)));
-    // If the revocation list can't be read, no client is let in.
+    // If the CRL can't be read, every client is rejected.
     files.write("crl", b"nonsense");
     let stranger = files.client(Some(&files.authority.issue("else", Form::Client)));
     assert_eq!(visit(&mut shard, &stranger).0.accepted, None);
@@ -615,7 +613,7 @@ fn a_new_certificate_is_shown_and_a_bad_one_is_not() {
     let files = Files::new("tls-reload");
     let mut shard = Shard::new(&files.settings(), Security::Tls);
     let mut shown = || {
-        // This client has no session to resume, because a resumed session shows no certificate.
+        // Use a new client, because the server presents no certificate on a resumed session.
         let (key, mut client, mut heard) = (shard.accept(), connect(&files.client(None)), Heard::default());
         shard.talk(key, &mut client, &mut heard).expect("is good");
         client.peer_certificates().expect("is shown")[0].clone()
@@ -627,7 +625,7 @@ fn a_new_certificate_is_shown_and_a_bad_one_is_not() {
     assert_ne!(shown(), first);
 }
 
-/// Whoever gives a file of another kind learns which.
+/// The error says what kind of file was given instead.
 #[test]
 fn a_file_that_can_not_be_used_is_named_for_what_it_is() {
     let files = Files::new("tls-mistakes");

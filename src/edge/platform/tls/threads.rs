@@ -1,7 +1,7 @@
-//! The threads that make and check signatures, so that no core that serves clients has to.
+//! The handshake threads, which create and verify signatures so that no shard has to.
 //!
-//! Always true: each job comes back once, as long as its shard exists. No thread waits for room in a queue,
-//! and no handshake waits for the name lookups of another one.
+//! Always true: each job returns once, as long as its shard exists. No thread blocks on a full queue, and no
+//! handshake waits for the DNS lookups of another.
 
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
@@ -41,7 +41,7 @@ impl Secure {
     }
 }
 
-/// The way back to a shard.
+/// The reply channel to a shard.
 #[derive(Clone)]
 struct Reply {
     results: Sender<(Box<Handshake>, Step)>,
@@ -53,7 +53,7 @@ pub(super) struct HandshakeQueue {
     threads: HandshakeThreads,
     reply: Reply,
     results: Receiver<(Box<Handshake>, Step)>,
-    /// The number of handshakes that the threads have.
+    /// The number of handshakes in flight on the threads.
     away: usize,
 }
 
@@ -76,7 +76,7 @@ impl HandshakeThreads {
                         (handshake.needs_lookup(&server, &step), Arc::clone(&server));
                     let finish = move || {
                         let step = handshake.admit(&server, step);
-                        // A shard that has ended does not take results any more.
+                        // This fails if the shard has ended.
                         if reply.results.send((handshake, step)).is_ok() {
                             reply.waker.wake();
                         }
@@ -89,7 +89,7 @@ impl HandshakeThreads {
         Ok(HandshakeThreads { jobs })
     }
 
-    /// Returns a connection for the shard that `waker` wakes.
+    /// Creates the queue for the shard that `waker` wakes.
     fn queue(&self, waker: Waker) -> HandshakeQueue {
         // The channel is bounded by the number of handshakes that the threads may have.
         let (results, back) = channel();
@@ -97,11 +97,11 @@ impl HandshakeThreads {
     }
 }
 
-/// Does work on a thread of its own, or on this one if the system allows no more threads.
-/// `HANDSHAKES_AT_ONCE` bounds their number, and only clients with a valid certificate get this far.
+/// Runs `work` on a new thread, or on this one if spawning fails. `HANDSHAKES_AT_ONCE` limits the number of such
+/// threads, and only clients with a valid certificate get this far.
 fn run_aside<F: FnOnce() + Send + 'static>(work: F) {
     let (give, take) = channel::<F>();
-    // A thread that was not started has dropped its receiver.
+    // If spawning fails, the receiver is dropped, and the send below returns the work.
     drop(Builder::new().name("etchd-lookup".into()).spawn(move || take.recv().map(|work| work())));
     if let Err(rejected) = give.send(work) {
         rejected.0();

@@ -20,7 +20,7 @@ impl Tickets {
         Ok(Tickets(RwLock::new(Ticketer::new()?)))
     }
 
-    /// Invalidates all tickets, so that clients show their certificates again. Without random numbers the
+    /// Invalidates all tickets, so that clients present their certificates again. Without random numbers the
     /// tickets stay valid, which is safe because each resumed session is checked anyway.
     pub(super) fn forget(&self) {
         if let Ok(fresh) = Ticketer::new() {

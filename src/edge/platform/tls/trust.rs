@@ -1,4 +1,4 @@
-//! The trusted CAs, which follow their file.
+//! The trusted CAs, reloaded when their file changes.
 //!
 //! A CA that was loaded at startup stays until a restart, as in etcd. One that is added later counts from the next
 //! handshake, and is dropped once a complete file has lacked it for [`CA_REMOVAL_SECONDS`].
@@ -137,7 +137,7 @@ struct Added {
     der: CertificateDer<'static>,
     /// When to drop it. `None` unless a complete file lacks it.
     deadline: Option<Monotonic>,
-    /// True once the log has said that it is kept beyond its deadline.
+    /// True once a warning was logged that it is kept beyond its deadline.
     is_kept: bool,
 }
 
@@ -208,8 +208,8 @@ impl<T: Send + Sync + 'static> TrustStore<T> {
         }
     }
 
-    /// Without this, the delay of a removal would only begin with the next handshake, which could be that of a
-    /// certificate from the removed CA. Returns false if the thread has not started.
+    /// Starts a thread that polls the files. Without it, the removal delay would begin only with the next
+    /// handshake, which could use a certificate from the removed CA. Returns false if spawning fails.
     fn poll_in_background(&self) -> bool {
         let shared = Arc::downgrade(&self.0);
         let poll = move || {

@@ -1,4 +1,4 @@
-//! Verifies the certificates of clients, and has the checks that they share with those of servers.
+//! Verifies client certificates, and has the checks that server certificates share with them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ impl Verifier {
     }
 }
 
-/// The names of which a certificate has to contain one. If there are none, every certificate is allowed.
+/// The allowed names. A certificate must contain one, unless there are none.
 #[derive(Clone, Debug)]
 pub(super) struct Allowed {
     /// Common names.
@@ -65,8 +65,8 @@ impl Allowed {
         Err(Error::InvalidCertificate(CertificateError::NotValidForName))
     }
 
-    /// The names are logged here, because an error of rustls that carries a text would send the other side
-    /// another alert than etcd does.
+    /// The names are logged here, because a rustls error that carries a text would send a different alert than
+    /// etcd does.
     fn log_rejection(&self, certificate: &Certificate<'_>) {
         static REPEATS: Repeats = Repeats::new();
         let whose = match self.callers {

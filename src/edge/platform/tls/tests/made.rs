@@ -1,4 +1,4 @@
-//! Makes certificates of every kind that users have.
+//! Generates test certificates of every kind that users have.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,7 +15,7 @@ pub(crate) struct Made {
     pub key: Vec<u8>,
 }
 
-/// An authority that signs certificates.
+/// A test CA.
 pub(crate) struct Authority {
     pub made: Made,
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -30,7 +30,7 @@ pub(crate) enum Form {
     Client,
     /// A certificate that may sign others.
     Authority,
-    /// A certificate for the server `localhost` that may sign others, as `openssl req -x509` makes it.
+    /// A certificate for the server `localhost` that may sign others, as `openssl req -x509` creates it.
     ServerAndAuthority,
     /// A certificate that expired yesterday.
     Expired,
@@ -38,8 +38,8 @@ pub(crate) enum Form {
     ForServers,
 }
 
-/// The certificate of an authority, and a certificate of X.509 version 1 that it has signed for the client
-/// `old`. No library makes such certificates any more. This one was made with
+/// A CA certificate, and an X.509 version 1 certificate that it has signed for the client `old`. No library
+/// generates such certificates any more. This one was created with
 /// `openssl x509 -req -CA ca.pem -CAkey ca.key -days 36500`, without a file of extensions.
 pub(crate) fn old() -> (Vec<u8>, Made) {
     let certificate = include_bytes!("old/client.pem").to_vec();

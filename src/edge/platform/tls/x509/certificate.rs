@@ -13,7 +13,8 @@ pub(crate) const MALFORMED: &str = "x509: malformed certificate";
 /// id-at-commonName, 2.5.4.3.
 const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 
-/// The outline of a certificate. A member needs no more to present its own, whatever Go thinks of the contents.
+/// The outer structure of a certificate. It suffices for presenting a member's own, even if Go would reject the
+/// contents.
 pub(crate) struct Fields<'a> {
     pub(super) der: &'a [u8],
     /// The TBSCertificate, which the signature covers.
@@ -65,12 +66,12 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// The serial number as CRLs are searched for it.
+    /// The serial number in the form used for CRL lookups.
     pub(crate) fn serial(&self) -> Vec<u8> {
         der::magnitude(self.serial)
     }
 
-    /// The list of extensions. Earlier versions than 3 have none, whatever follows their key.
+    /// The list of extensions. Versions before 3 have none, whatever follows their key.
     fn extensions(&self) -> Option<Der<'a>> {
         let mut rest = self.rest;
         if self.version >= 1 {
@@ -84,7 +85,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// A certificate that Go parses too.
+/// A certificate that Go would also parse.
 pub(crate) struct Certificate<'a> {
     pub(super) fields: Fields<'a>,
     /// Empty if the subject has none. Of several, the last one counts.
