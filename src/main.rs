@@ -16,7 +16,7 @@ use etchd_tool::output::{complain, print};
 static HEAP: Heap = Heap;
 
 pub(crate) fn main() {
-    // This comes before anything that may take long, such as an import.
+    // This must precede anything slow, such as an import.
     signals::set_up();
     stack::run_with_enough(dispatch);
 }
@@ -39,7 +39,7 @@ fn dispatch() {
     });
 }
 
-/// Runs a command of the program with this name. Returns the exit code, or what is wrong with the arguments.
+/// Runs a subcommand of the program `name`. Returns the exit code, or a usage error.
 fn run(name: &str, command: &Command, arguments: &[OsString]) -> Result<i32, String> {
     let program = match command.name {
         "get" => keys::get,

@@ -1,16 +1,15 @@
-//! The description of a command, by which its arguments are read and its help page is made.
+//! The description of a subcommand, which drives its argument parsing and its help page.
 
 use etchd_stdx::text::wrapped;
 
-/// A program that is started by a word after `etchd` or `etchd-backup`.
+/// A subcommand of `etchd` or `etchd-backup`.
 #[derive(Clone, Copy, Debug)]
 pub struct Command {
-    /// The word that starts the program.
+    /// The subcommand's name on the command line.
     pub name: &'static str,
-    /// The arguments of a usual call. If the first one stands for a file or a folder, it is called `SOURCE`
-    /// or `DIR`.
+    /// The arguments on the usage line. If the first one is a file or a directory, it is called `SOURCE` or `DIR`.
     pub arguments: &'static str,
-    /// What the program does, in one sentence.
+    /// What the subcommand does, in one sentence.
     pub summary: &'static str,
     /// The arguments of each example, without the names of the program and the command. A newline marks where
     /// a long example continues on the next line.
@@ -24,9 +23,9 @@ pub struct Command {
 pub enum Row {
     /// A paragraph.
     Text(&'static str),
-    /// A word that the program takes, what stands for its value, and its meaning. A flag begins with two
-    /// dashes. `DIR` and `FILE` stand for paths, words with `|` between them for themselves, and an empty
-    /// text for no value. An empty meaning is that of the server's flag.
+    /// A flag or keyword, its value placeholder, and its description. A flag begins with two dashes. The
+    /// placeholders `DIR` and `FILE` mean paths, `a|b` lists literal choices, and an empty one means no value. An
+    /// empty description means that of the server flag with the same name.
     Word(&'static str, &'static str, &'static str),
     /// Like [`Row::Word`], for a flag whose values accumulate when it is repeated.
     Repeatable(&'static str, &'static str, &'static str),
@@ -49,42 +48,42 @@ impl Row {
     }
 }
 
-/// The text before the flags of programs that ask running servers.
+/// The paragraph before the flags of subcommands that connect to running servers.
 pub const REMOTE: Row = Text("These flags also work as environment variables, such as ETCDCTL_ENDPOINTS.");
 /// The flag for a user with the role root.
 pub const USER: Row =
     Word("--user", "NAME[:PASSWORD]", "User with the root role, if authentication is enabled.");
-/// The flag for the password of a user.
+/// The flag for the user's password.
 pub const PASSWORD: Row = Word(
     "--password",
     "PASSWORD",
     "Password for --user. If neither flag includes it, you are prompted for it.",
 );
-/// The flag for the authorities of a server.
+/// The flag for the CAs that verify the server.
 pub const CACERT: Row = Word("--cacert", "FILE", "CA bundle for verifying the server's certificate.");
-/// The flag for the certificate of a client.
+/// The flag for the client certificate.
 pub const CERT: Row = Word("--cert", "FILE", "Client certificate to present to the server (mTLS).");
-/// The flag for the key of that certificate.
+/// The flag for the client certificate's private key.
 pub const KEY: Row = Word("--key", "FILE", "Private key for --cert.");
-/// The flag that accepts every certificate.
+/// The flag that disables verification of the server certificate.
 pub const SKIP_VERIFY: Row =
     Word("--insecure-skip-tls-verify", "", "Do not verify the server's certificate.");
-/// The flag that asks for TLS without naming a file.
+/// The flag that enables TLS without naming a file.
 pub const INSECURE_TRANSPORT: Row =
     Word("--insecure-transport", "", "Set to false to use TLS for endpoints without http:// or https://.");
-/// The flag for the time that a connection may take.
+/// The flag for the connect timeout.
 pub const DIAL_TIMEOUT: Row =
     Word("--dial-timeout", "TIME", "How long to wait for a connection. The default is at most 5s.");
-/// The flag for the time that a server has.
+/// The flag for the per-server request timeout.
 pub const TIMEOUT: Row =
     Word("--command-timeout", "TIME", "How long to wait for each server. The default is 5s.");
-/// The last row of a command that etcdctl has, too.
+/// The last row of a command that etcdctl also has.
 pub const SEE_ETCDCTL: Row = Text(
     "etcd's own etcdctl has more flags and commands, covering ranges, leases, transactions, members and \
      users.",
 );
 
-/// What is between a word and its value.
+/// The separator between a flag or keyword and its value.
 pub fn sign(word: &str, value: &str) -> &'static str {
     match () {
         () if value.is_empty() => "",
@@ -104,8 +103,7 @@ impl Command {
         self.help_with(program, |_, help| help.to_owned())
     }
 
-    /// Works like [`Command::help`]. `meaning` gets each word with its text in the table, and says what is
-    /// shown.
+    /// Like [`Command::help`], but `meaning` maps each word and its description in the table to the text to show.
     pub fn help_with(&self, program: &str, meaning: fn(&str, &str) -> String) -> String {
         let call = format!("{program} {} {}", self.name, self.arguments);
         let mut page = format!("Usage:\n\n  {}\n{}", call.trim_end(), filled(self.summary, 4));
@@ -143,7 +141,7 @@ pub fn examples_section(prefix: &str, examples: &[&str]) -> String {
     format!("\nExamples:\n\n{}", example_lines(prefix, examples))
 }
 
-/// The text in lines that fit a terminal, each of which begins with this many spaces.
+/// Wraps the text to terminal width, indenting each line by `indent` spaces.
 pub fn filled(text: &str, indent: usize) -> String {
     wrapped(&format!("{:indent$}{text}\n", ""), indent)
 }

@@ -1,10 +1,9 @@
-//! Reads the arguments of the programs beside the server, by the rows of their [`Command`].
+//! Parses a subcommand's arguments according to the rows of its [`Command`].
 //!
-//! As with etcd's own flags, one dash is as good as two, and a value follows `=` or is the next argument.
-//! Flags and other words may come in any order, and `--` ends the flags.
+//! As with etcd's own flags, one dash is equivalent to two, and a value follows `=` or is the next argument. Flags
+//! and positional arguments may be in any order, and `--` ends the flags.
 //!
-//! No value of a repeated flag is dropped in silence: all of them count, or the last one does and there is a
-//! warning.
+//! No value of a repeated flag is dropped silently: either all are used, or the last one wins with a warning.
 
 use std::ffi::{OsStr, OsString};
 use std::io::Write as _;
@@ -16,17 +15,16 @@ use crate::command::{Command, REMOTE, Row};
 /// The flags that have a short name.
 const SHORT: [(&str, &str); 3] = [("h", "help"), ("w", "write-out"), ("y", "yes")];
 
-/// The arguments of a program in their order: each flag with its name, and the other words with `None`. Paths
-/// need not be UTF-8.
+/// The arguments in order: each flag with its name, and positional arguments with `None`. Paths need not be UTF-8.
 #[derive(Debug, Default)]
 pub struct CommandLine(pub Vec<(Option<&'static str>, OsString)>);
 
 impl CommandLine {
-    /// Reads the arguments that follow the program's word. Returns `None` if only help is wanted. Warnings go
-    /// to the standard error.
+    /// Parses the arguments after the subcommand's name. Returns `None` if help is requested. Warnings go to
+    /// stderr.
     ///
     /// # Errors
-    /// A text that names the wrong argument.
+    /// A message that names the invalid argument.
     pub fn parse(command: &Command, arguments: &[OsString]) -> Result<Option<CommandLine>, String> {
         let (mut given, mut rest) = (Vec::new(), arguments.iter());
         while let Some(argument) = rest.next() {
@@ -59,7 +57,7 @@ impl CommandLine {
         Ok(Some(line))
     }
 
-    /// The flags that take one value, and were given different ones.
+    /// The single-valued flags that were repeated with different values.
     pub fn overridden(&self, command: &Command) -> impl Iterator<Item = &'static str> {
         command.rows.iter().filter_map(|row| {
             let Row::Word(word, ..) = row else { return None };
@@ -68,12 +66,12 @@ impl CommandLine {
         })
     }
 
-    /// The arguments that are no flags.
+    /// The positional arguments.
     pub fn words(&self) -> Vec<&OsStr> {
         self.0.iter().filter(|(name, _)| name.is_none()).map(|(_, word)| &**word).collect()
     }
 
-    /// Those arguments as texts.
+    /// The positional arguments as strings.
     ///
     /// # Errors
     /// One of them is not UTF-8.
@@ -81,10 +79,10 @@ impl CommandLine {
         self.words().into_iter().map(text).collect()
     }
 
-    /// Makes sure that there are at most so many arguments that are no flags.
+    /// Checks that there are at most `count` positional arguments.
     ///
     /// # Errors
-    /// A text that names the first further one, unless it may be a secret, as in `--user root PASSWORD`.
+    /// A message that names the first extra one, unless it may be a secret, as in `--user root PASSWORD`.
     pub fn limit_words(&self, count: usize) -> Result<(), String> {
         match self.words().get(count) {
             None => Ok(()),
@@ -105,7 +103,7 @@ impl CommandLine {
         self.0.iter().rfind(|(name, _)| *name == Some(flag)).map(|(_, value)| &**value)
     }
 
-    /// That value as a text.
+    /// The last value of a flag, as a string.
     ///
     /// # Errors
     /// It is not UTF-8.
@@ -113,18 +111,18 @@ impl CommandLine {
         self.value(flag).map(text).transpose()
     }
 
-    /// True if a flag without a value is given, and not as `=false`.
+    /// True if a boolean flag is given, and not as `=false`.
     ///
     /// # Errors
-    /// It has another value.
+    /// Its value is not a boolean.
     pub fn is_set(&self, flag: &str) -> Result<bool, String> {
         is_true(flag, self.text(flag)?.unwrap_or_default())
     }
 
-    /// What the value of a flag stands for. Without the flag it is the first choice.
+    /// Maps a flag's value to one of `choices`. The first choice is the default.
     ///
     /// # Errors
-    /// A text with the choices.
+    /// A message that lists the choices.
     pub fn choice<T: Copy>(&self, flag: &str, choices: &[(T, &str)]) -> Result<T, String> {
         let given = self.text(flag)?.unwrap_or(choices[0].1);
         choices.iter().find(|(_, word)| *word == given).map(|(choice, _)| *choice).ok_or_else(|| {
@@ -135,8 +133,8 @@ impl CommandLine {
     }
 }
 
-/// Finds the command that the arguments name, and returns it with the other arguments. As with etcdctl, the
-/// flags of a command that asks servers may come before its name.
+/// Finds the command that the arguments name, and returns it with the other arguments. As with etcdctl, the flags
+/// of a command that connects to servers may precede its name.
 pub fn find_command<'a>(
     commands: &'a [Command],
     arguments: &[OsString],
@@ -161,14 +159,14 @@ fn name_and_value(flag: &[u8]) -> (String, Option<&OsStr>) {
     (name.to_owned(), parts.next())
 }
 
-/// The name of a flag in the table, and what stands for its value there.
+/// Looks up a flag in the command's table, and returns its name and value placeholder.
 fn find_flag(command: &Command, name: &str) -> Option<(&'static str, &'static str)> {
     command.rows.iter().filter_map(Row::flag).find(|(flag, _)| *flag == name)
 }
 
-/// True if a value that should name a file looks like a key instead, so that no message may repeat it.
+/// True if a value that should be a path looks like a private key instead. No message may echo it.
 pub fn is_key_itself(value: &OsStr) -> bool {
-    /// The shortest private key, one of Ed25519, has so many letters in base64.
+    /// The base64 length of the shortest private key (Ed25519).
     const KEY_LETTERS_MIN: usize = 64;
     let text = value.to_string_lossy().to_uppercase();
     let has_mark =
@@ -178,7 +176,7 @@ pub fn is_key_itself(value: &OsStr) -> bool {
     (has_mark || is_base64) && !Path::new(value).exists()
 }
 
-/// A flag without a value that may be joined to it, as in `-uroot:PASSWORD` or `"--user root:PASSWORD"`.
+/// Strips a value that may be attached to a flag, as in `-uroot:PASSWORD` or `"--user root:PASSWORD"`.
 fn without_value(flag: &str) -> String {
     let letters = match flag {
         _ if flag.starts_with("--password") => "--password".len(),
@@ -191,13 +189,13 @@ fn without_value(flag: &str) -> String {
     if shown == flag { shown } else { shown + "..." }
 }
 
-/// Says on the standard error that only the last value of a flag or a setting counts. It shows none, as they
+/// Warns on stderr that only the last value of a flag or setting is used. The values are not shown, because they
 /// may be passwords.
 pub fn warn_of_repetition(name: &str) {
     drop(writeln!(std::io::stderr(), "warning: {name} is given more than once; only the last value is used"));
 }
 
-/// The error for a flag that the program does not have. It leaves out the value, which may be a password.
+/// The error for an unknown flag. It omits the value, which may be a password.
 fn unknown(command: &Command, argument: &OsStr, name: &str) -> String {
     let argument = argument.to_string_lossy();
     let flag = argument.split('=').next().unwrap_or_default();
@@ -217,7 +215,7 @@ fn text(argument: &OsStr) -> Result<&str, String> {
     argument.to_str().ok_or_else(|| "an argument is not UTF-8".to_owned())
 }
 
-/// Reads the value of a flag that needs none.
+/// Parses the value of a boolean flag.
 ///
 /// # Errors
 /// It is neither empty, nor one of Go's spellings of true and false.
@@ -229,9 +227,9 @@ pub fn is_true(flag: &str, value: &str) -> Result<bool, String> {
     }
 }
 
-/// The known word that is closest to a typed one, if few letters differ or one of them begins with the other.
+/// The known word closest to `typed`, if their edit distance is small or one is a prefix of the other.
 pub fn nearest<T: AsRef<str>>(typed: &str, known: impl IntoIterator<Item = T>) -> Option<T> {
-    // Shorter beginnings say too little.
+    // Shorter prefixes are too ambiguous.
     const BEGINNING_MIN: usize = 3;
     let rank = |word: T| {
         let text = word.as_ref();

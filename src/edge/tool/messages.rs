@@ -1,4 +1,4 @@
-//! The fields of etcd's answers that the programs read. `schema/etcd` describes the whole messages.
+//! The fields of etcd's responses that subcommands read. `schema/etcd` describes the full messages.
 #![allow(missing_docs, reason = "schema/etcd describes the fields")]
 
 use bytes::Bytes;
@@ -69,7 +69,7 @@ pub struct MemberListResponse {
     pub members: Vec<ListedMember>,
 }
 
-/// etcd 3.5 has no quota here.
+/// etcd 3.5 does not report `db_size_quota`.
 #[derive(Message)]
 pub struct StatusResponse {
     #[prost(message, required, tag = "1")]

@@ -1,19 +1,17 @@
-//! Writes to the standard output and the standard error, and quotes words for the commands that are printed.
+//! Writes to stdout and stderr, and shell-quotes the arguments of printed commands.
 
 use std::io::{IsTerminal as _, Write as _};
 
 use etchd_stdx::text::wrapped;
 
-/// Writes a line to the standard error. In a terminal it is broken between words. If that fails, the exit
-/// code has to be enough.
+/// Writes a line to stderr, word-wrapped on a terminal. Write errors are ignored: the exit code has to suffice.
 pub fn complain(text: &str) {
     let mut errors = std::io::stderr();
     let text = if errors.is_terminal() { wrapped(text, 2) } else { text.to_owned() };
     drop(errors.write_all(format!("{text}\n").as_bytes()));
 }
 
-/// Writes to the standard output, and returns the exit code. A reader such as `head` may have gone, which is
-/// no failure.
+/// Writes to stdout, and returns the exit code. A broken pipe, as when `head` exits, is not a failure.
 pub fn print(text: &str) -> i32 {
     print_bytes(text.as_bytes())
 }
@@ -29,7 +27,7 @@ pub fn print_bytes(bytes: &[u8]) -> i32 {
     }
 }
 
-/// A text as one word that a shell only passes on, and that a terminal only shows.
+/// Quotes text as one shell word that neither a shell nor a terminal interprets.
 pub fn quoted(text: &str) -> String {
     quoted_bytes(text.as_bytes())
 }

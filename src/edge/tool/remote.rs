@@ -1,7 +1,7 @@
-//! What the programs have in common that ask running members.
+//! Shared code for the subcommands that connect to running members.
 //!
-//! They take the flags and variables with which etcdctl reaches a server. When TLS fails, the error names the
-//! flag that helps.
+//! They accept etcdctl's connection flags and environment variables. When TLS fails, the error names the flag that
+//! fixes it.
 
 use std::fmt;
 use std::io::IsTerminal as _;
@@ -28,10 +28,10 @@ use etchd_stdx::types::LeaseId;
 
 const SKIP_VERIFY: &str = "insecure-skip-tls-verify";
 
-/// How long a server may take to greet and to log the user in before the next one is tried beside it.
+/// How long a server's handshake and login may take before the next server is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(500);
 
-/// The variable that stands for a flag of etcdctl.
+/// The environment variable for an etcdctl flag.
 pub fn variable_of(flag: &str) -> String {
     format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"))
 }
@@ -41,7 +41,7 @@ fn of_environment(name: &str) -> Option<String> {
     std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }
 
-/// The value of a flag of etcdctl, or else that of its variable. It is empty if there is neither.
+/// The value of an etcdctl flag, or else of its environment variable. Empty if neither is set.
 ///
 /// # Errors
 /// The flag is not UTF-8.
@@ -57,15 +57,15 @@ fn setting_in(
     Ok(line.text(flag)?.map(str::to_owned).or_else(|| variable(&variable_of(flag))).unwrap_or_default())
 }
 
-/// The error for the variable of a flag that only etcdctl has.
+/// The error for the environment variable of a flag that only etcdctl supports.
 pub fn not_followed(flag: &str) -> String {
     format!("{} is set, but this command does not support it: unset it, or use etcdctl", variable_of(flag))
 }
 
-/// Makes sure that the variables of these flags are not set.
+/// Checks that the environment variables of these flags are not set.
 ///
 /// # Errors
-/// A text that names the first one that is.
+/// A message that names the first one that is set.
 pub fn reject_variables(flags: &[&str]) -> Result<(), String> {
     let is_set = |flag: &&&str| of_environment(&variable_of(flag)).is_some_and(|value| !value.is_empty());
     flags.iter().find(is_set).map_or(Ok(()), |flag| Err(not_followed(flag)))
@@ -76,7 +76,7 @@ fn split_endpoints(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(|piece| piece.trim().trim_matches('"')).filter(|piece| !piece.is_empty())
 }
 
-/// Reads a list of endpoints.
+/// Parses a list of endpoints.
 fn endpoints_of(list: &str) -> Result<Vec<String>, String> {
     if list.is_empty() {
         return Ok(vec!["127.0.0.1:2379".to_owned()]);
@@ -91,7 +91,7 @@ fn endpoints_of(list: &str) -> Result<Vec<String>, String> {
     Ok(endpoints)
 }
 
-/// Reads the servers and the way to them from the flags, or else from the variables of etcdctl.
+/// Reads the endpoints and connection settings from the flags, or else from etcdctl's environment variables.
 /// `usual_timeout` is the default of `--command-timeout`.
 fn read(
     line: &CommandLine,
@@ -128,7 +128,7 @@ fn read(
     };
     let dial_timeout = match flag("dial-timeout")?.as_str() {
         "" => timeout.min(Duration::from_secs(5)),
-        // For etcdctl, zero means that a connection has no limit of its own.
+        // In etcdctl, zero means no separate connect timeout.
         text if spans::parse(text) == Ok(Duration::ZERO) => timeout,
         text => spans::above_zero("dial-timeout", text)?,
     };
@@ -146,7 +146,7 @@ fn read(
     Ok((endpoints, access))
 }
 
-/// What has come of connecting to one server.
+/// The outcome of connecting to one server.
 pub struct Attempt {
     /// Its address, as it was given.
     pub endpoint: String,
@@ -154,7 +154,7 @@ pub struct Attempt {
     pub connection: Result<Connection, String>,
 }
 
-/// The servers that a program asks.
+/// The servers that a subcommand connects to.
 #[derive(Clone)]
 pub struct Servers {
     /// Their addresses, as they were given.
@@ -164,10 +164,10 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// The servers that the arguments name. This asks for the password if only a user is given.
+    /// The servers that the arguments name. Prompts for the password if only a user is given.
     ///
     /// # Errors
-    /// What is wrong with the arguments, or with the files that they name.
+    /// An argument, or a file that one names, is invalid.
     pub fn of(line: &CommandLine, usual_timeout: Duration) -> Result<Servers, String> {
         reject_variables(&["discovery-srv", "auth-jwt-token"])?;
         let (endpoints, mut access) = read(line, usual_timeout, &of_environment)?;
@@ -178,13 +178,13 @@ impl Servers {
         Ok(Servers { endpoints, tls: Arc::new(tls), access })
     }
 
-    /// The time that a server has for an answer.
+    /// The request timeout.
     pub fn timeout(&self) -> Duration {
         self.access.request_timeout
     }
 
-    /// Connects to the servers in their order, as far as the caller reads on. A silent one is overtaken by
-    /// the next. Only logins run side by side, so the caller alone decides where a request goes.
+    /// Connects to the servers lazily and in order. If one does not respond within `HEAD_START`, the next is tried
+    /// in parallel. Only connecting and logging in overlap, so the caller alone decides where a request goes.
     pub fn attempts(&self) -> impl Iterator<Item = Attempt> {
         let (sender, results) = mpsc::sync_channel(self.endpoints.len());
         let mut untried = self.endpoints.iter().cloned();
@@ -194,7 +194,7 @@ impl Servers {
                 let sender = sender.clone();
                 std::thread::spawn(move || {
                     let connection = servers.connect(&endpoint);
-                    // Nobody listens if another server has done the work.
+                    // The receiver is dropped if another server has already handled the request.
                     drop(sender.send(Attempt { endpoint, connection }));
                 });
                 if let Ok(attempt) = results.recv_timeout(HEAD_START) {
@@ -206,7 +206,7 @@ impl Servers {
         std::iter::from_fn(next).take(self.endpoints.len())
     }
 
-    /// Whoever uses TLS has agreed to credentials in the clear only for the addresses that they have named.
+    /// If any endpoint uses TLS, credentials may be sent in plaintext only to addresses that the user specified.
     fn check_way_of_credentials(&self, endpoint: &str) -> Result<(), String> {
         let uses_tls = self.endpoints.iter().any(|given| self.access.encrypts(given));
         let is_given = self.endpoints.iter().any(|given| given == endpoint);
@@ -217,7 +217,7 @@ impl Servers {
         Ok(())
     }
 
-    /// Connects to one of them with the token of another connection, if that has one.
+    /// Connects to one server, reusing the auth token of another connection, if any.
     ///
     /// # Errors
     /// As for [`Servers::connect`].
@@ -230,13 +230,13 @@ impl Servers {
         Ok(connection)
     }
 
-    /// Connects to one of them, and logs in.
+    /// Connects to one server, and logs in.
     ///
     /// # Errors
-    /// Returns the reason why there is no connection, as text that is safe in a terminal.
+    /// Why connecting failed, as text that is safe to print in a terminal.
     pub fn connect(&self, endpoint: &str) -> Result<Connection, String> {
         match self.open(&self.access, endpoint) {
-            // A learner refuses logins, but knows the tokens that a voter has given out.
+            // A learner rejects logins, but accepts tokens that a voter has issued.
             Err(why) if why == NOT_SUPPORTED_FOR_LEARNER.message => {
                 let mut others = self.endpoints.iter().filter(|other| *other != endpoint);
                 let voter = others.find_map(|other| self.open(&self.access, other).ok());
@@ -262,28 +262,27 @@ impl Servers {
     }
 }
 
-/// The addresses of a member that are tried. The flags were chosen for one kind of address, and a password
-/// must not go to a plain one because TLS has failed.
+/// The URLs of a member to try: those that match `is_secure`, or all if none does. The flags were chosen for one
+/// kind of URL, and a TLS failure must not send the password to a plaintext one.
 pub fn usable_urls(urls: &[String], is_secure: bool) -> Vec<String> {
     let is_alike = |url: &&String| (url.starts_with("https:") || url.starts_with("unixs:")) == is_secure;
     let has_alike = urls.iter().any(|url| is_alike(&url));
     urls.iter().filter(|url| !has_alike || is_alike(url)).cloned().collect()
 }
 
-/// Why a call has no answer.
+/// Why a call failed.
 #[derive(Debug)]
 pub enum CallError {
-    /// The connection can't be used any more. The server may have done what was asked.
+    /// The connection is no longer usable. The server may have executed the request.
     Failed(String),
-    /// The server has answered with an error.
+    /// The server responded with an error.
     Rejected(Rejection),
-    /// The server does not know the call.
+    /// The server does not implement the RPC.
     Unimplemented,
 }
 
 impl CallError {
-    /// True if a learner has refused the call. It does so before it looks at the request, so nothing was
-    /// done.
+    /// True if a learner rejected the call. It does so before processing the request, so the call had no effect.
     pub fn is_of_learner(&self) -> bool {
         matches!(self, CallError::Rejected(rejection) if rejection.text == NOT_SUPPORTED_FOR_LEARNER.message)
     }
@@ -301,10 +300,10 @@ impl fmt::Display for CallError {
     }
 }
 
-/// Makes a call, and reads its answer.
+/// Performs a unary call, and decodes its response.
 ///
 /// # Errors
-/// Why there is no answer.
+/// Why the call failed.
 pub fn call<A: Message + Default>(
     connection: &mut Connection,
     rpc: Rpc,
@@ -313,10 +312,10 @@ pub fn call<A: Message + Default>(
     decode(connection.call(rpc.row().path, request))
 }
 
-/// Reads what a connection has returned for a call, or for a stream.
+/// Decodes what a connection returned for a call or a stream.
 ///
 /// # Errors
-/// Why there is no answer.
+/// Why the call failed.
 pub fn decode<A: Message + Default>(response: Result<CallResult, String>) -> Result<A, CallError> {
     match response.map_err(CallError::Failed)? {
         Ok(response) => A::decode(&response[..])
@@ -326,27 +325,27 @@ pub fn decode<A: Message + Default>(response: Result<CallResult, String>) -> Res
     }
 }
 
-/// The TTL in seconds with which a lease was granted; `None` if it has ended.
+/// The TTL in seconds with which a lease was granted, or `None` if the lease no longer exists.
 ///
 /// # Errors
-/// Why there is no answer.
+/// Why the call failed.
 pub fn granted_ttl(connection: &mut Connection, id: LeaseId) -> Result<Option<i64>, CallError> {
     let response: LeaseTimeToLiveResponse =
         call(connection, Rpc::LeaseTimeToLive, &encode(&LeaseTimeToLiveRequest { id, keys: false }))?;
     Ok(Some(response.granted_ttl).filter(|ttl| *ttl > 0))
 }
 
-/// The first key and the end of the range of all keys with a prefix.
+/// The `key` and `range_end` that cover all keys with a prefix.
 pub fn range_of_prefix(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
     let end = match prefix.iter().rposition(|byte| *byte < u8::MAX) {
         Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
-        // This stands for a range without an end.
+        // This means an unbounded range.
         None => vec![0],
     };
     (if prefix.is_empty() { vec![0] } else { prefix }, end)
 }
 
-/// Puts the flags in front of the reason why one of their files can't be used.
+/// Prefixes the error about an unusable TLS file with the flags that name the file.
 fn with_flag(why: &str, security: &tls::ClientSettings) -> String {
     let is_about = |path: &PathBuf| why.contains(&format!(" {}:", path.display()));
     let flags =
@@ -354,7 +353,7 @@ fn with_flag(why: &str, security: &tls::ClientSettings) -> String {
     format!("{flags}: {why}")
 }
 
-/// Says what does not fit, and which flag mends it. `why` is what has happened on the connection.
+/// Describes a TLS mismatch, and the flag that fixes it. `why` is the connection's error.
 fn advice(mismatch: &Mismatch, why: &str, endpoint: &str, security: &tls::ClientSettings) -> String {
     let (scheme, address) = endpoint.split_once("://").unwrap_or(("", endpoint));
     let plain = if scheme.starts_with("unix") { "unix" } else { "http" };
@@ -396,7 +395,7 @@ fn advice(mismatch: &Mismatch, why: &str, endpoint: &str, security: &tls::Client
     }
 }
 
-/// Reads a password from the standard input, as etcdctl does. A terminal does not show it.
+/// Reads a password from stdin, as etcdctl does. A terminal does not echo it.
 fn prompt_for_password() -> Result<String, String> {
     let mut input = std::io::stdin().lock();
     let line = if input.is_terminal() {

@@ -1,12 +1,12 @@
-//! Reads the spans of time of all programs beside the server, whose own flags follow Go as etcd's do.
+//! Parses durations for all subcommands. The server's own flags follow Go's syntax instead, as etcd's do.
 //!
-//! It takes all of Go's notation, and also words, blanks, capitals and units above an hour.
+//! It accepts all of Go's notation, plus spelled-out units, spaces, uppercase, and units larger than an hour.
 
 use std::time::Duration;
 
 const SECOND: i128 = 1_000_000_000;
 const DAY: i128 = 86_400 * SECOND;
-/// A longer span means "for ever" as well, and this one fits 63 bits of nanoseconds.
+/// Durations are capped at this, which is effectively forever and fits in 63 bits of nanoseconds.
 const LONGEST: i128 = 100_000 * DAY;
 
 /// The nanoseconds of each unit, and its names. A month has 30.44 days, and a year 365.25.
@@ -26,10 +26,10 @@ const UNITS: [(i128, &[&str]); 10] = [
 const NO_SPAN: &str = "is not a duration such as 500ms, 90m or 7d";
 const AMBIGUOUS: &str = "uses the unit M, which could mean minutes or months; write min or months";
 
-/// Reads a span such as `1h30m`, `7D` or `1.5 days`. It may be zero, and is cut to 100,000 days.
+/// Parses a duration such as `1h30m`, `7D` or `1.5 days`. It may be zero, and is capped at 100,000 days.
 ///
 /// # Errors
-/// What is wrong, in words that follow the text.
+/// The problem, phrased to follow the input in a message.
 pub fn parse(text: &str) -> Result<Duration, &'static str> {
     let text = text.trim();
     let (mut rest, mut total) = (text.strip_prefix('+').unwrap_or(text), 0);
@@ -50,10 +50,10 @@ pub fn parse(text: &str) -> Result<Duration, &'static str> {
     }
 }
 
-/// Reads the value of a flag that has to be above zero.
+/// Parses the value of a flag that must be a positive duration.
 ///
 /// # Errors
-/// A text that names the flag, and is safe in a terminal.
+/// A message that names the flag, and is safe to print in a terminal.
 pub fn above_zero(flag: &str, text: &str) -> Result<Duration, String> {
     parse(text)
         .and_then(|span| if span.is_zero() { Err("must be greater than zero") } else { Ok(span) })
@@ -77,7 +77,7 @@ pub fn scaled(number: &str, scale: i128) -> Option<i128> {
     Some(whole * scale + fraction)
 }
 
-/// Removes the letters of one kind from the beginning, with the blanks after them.
+/// Consumes the leading characters that match `is_wanted`, and any whitespace after them.
 fn take<'a>(rest: &mut &'a str, is_wanted: impl Fn(char) -> bool) -> &'a str {
     let (taken, tail) = rest.split_at(rest.find(|letter| !is_wanted(letter)).unwrap_or(rest.len()));
     *rest = tail.trim_start();

@@ -1,9 +1,8 @@
-//! Numbers in the short forms that tables show. All of it is ASCII, so that a byte takes one column.
+//! Compact number formats for tables. The output is ASCII, so one byte is one column.
 
 use std::time::Duration;
 
-/// A number with three digits at most, after it was divided by `step` until it fits, with the unit that it
-/// has then.
+/// Divides a number by `step` until it has at most three digits, and appends the matching unit.
 fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
     let mut unit = 0;
     while number >= 999.5 && unit + 1 < units.len() {
@@ -24,24 +23,23 @@ pub fn bytes(number: f64) -> String {
     scaled(number, 1_024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
 }
 
-/// Bytes in at most four columns, such as `1.5M`, with the powers of 1,024 that `--quota-backend-bytes`
-/// takes.
+/// Bytes in at most four columns, such as `1.5M`. The units are powers of 1,024, as in `--quota-backend-bytes`.
 pub fn short_bytes(number: u64) -> String {
     scaled(number as f64, 1_024.0, &["B", "K", "M", "G", "T", "P", "E"])
 }
 
-/// A part of 1, such as `35%`.
+/// A fraction as a percentage, such as `35%`.
 pub fn percent(part: f64) -> String {
     format!("{:.0}%", 100.0 * part)
 }
 
-/// Nanoseconds as milliseconds. A member measures from turn to turn, so it can't tell the shortest times
-/// apart.
+/// Nanoseconds as milliseconds. A member reads its clock once per event loop turn, so it can't resolve shorter
+/// times than 0.1 ms.
 pub fn milliseconds(nanoseconds: u64) -> String {
     if nanoseconds < 100_000 { "<0.1".to_owned() } else { count(nanoseconds as f64 / 1e6) }
 }
 
-/// A time in its largest fitting unit, rounded down, such as `47 hours`.
+/// A duration in the largest suitable unit, rounded down, such as `47 hours`.
 pub fn span(time: Duration) -> String {
     let (number, unit) = match time.as_secs() {
         seconds @ ..120 => (seconds, "second"),

@@ -1,14 +1,14 @@
-//! What the names in a place say: what can be restored, and from which objects.
+//! Derives from the object names in backup storage what can be restored, and from which objects.
 
 use crate::clock::Steps;
 use crate::names::{ChainId, Kind, Object, Time};
 use etchd_stdx::types::Revision;
 
-/// The objects of a place.
+/// The objects in backup storage.
 #[derive(Clone, Debug, Default)]
 pub struct Catalogue(Vec<Object>);
 
-/// The objects of one chain, each kind in its order.
+/// The objects of one chain, by kind and sorted.
 #[derive(Clone, Copy, Debug)]
 #[allow(missing_docs, reason = "`Kind` describes them")]
 pub struct Chain<'a> {
@@ -27,70 +27,69 @@ pub struct Position {
     pub time: Time,
 }
 
-/// Revisions of one chain, each of which can be restored. Its times are those of the machine's clock as it
-/// was last set.
+/// A contiguous range of restorable revisions in one chain. Its times use the last setting of the system clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// The chain that has them.
+    /// The chain that holds the revisions.
     pub chain: ChainId,
     /// The revision and the time of its first base.
     pub first: Position,
     /// The newest revision, and the latest time.
     pub last: Position,
-    /// The oldest revision that the history in that base gives. The times before the base are not known.
+    /// The oldest revision in that base's history. The times of revisions before the base are unknown.
     pub oldest: Revision,
 }
 
-/// A time that no span of a cluster has.
+/// A period that no span of a cluster covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// The span at whose end it begins.
+    /// The span before the gap.
     pub before: Span,
-    /// The span at whose beginning it ends.
+    /// The span after the gap.
     pub after: Span,
-    /// True if a run has noted that the earlier span may be the end of its history.
+    /// True if the earlier chain has a `kept` note, so it may be the end of its history.
     is_noted: bool,
 }
 
-/// What a user wants to go back to.
+/// A restore point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Point {
     /// The newest state.
     Newest,
     /// The state after this revision.
     Revision(Revision),
-    /// The state after the last revision that is known to have been made by this time.
+    /// The state after the last revision known to have been committed by this time.
     Time(Time),
 }
 
 /// The objects that a restore reads.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan<'a> {
-    /// The snapshot that it begins with.
+    /// The snapshot to start from.
     pub base: Object,
-    /// The changes from the base on, without a gap. The last one may go beyond the point.
+    /// The contiguous change objects from the base on. The last one may extend past the restore point.
     pub changes: &'a [Object],
 }
 
 impl Gap {
-    /// True if a time of day lies in it.
+    /// True if a wall-clock time falls within the gap.
     pub fn has(&self, time: Time) -> bool {
         self.before.last.time < time && time < self.after.first.time
     }
 
-    /// True if the later span has all revisions that were made meanwhile. Otherwise the gap is a hole.
+    /// True if the later span has all revisions committed during the gap. Otherwise the gap is a hole.
     pub fn is_filled(&self) -> bool {
         !self.is_noted && (self.after.oldest..=self.after.first.revision).contains(&self.before.last.revision)
     }
 
-    /// The first revision after the gap's beginning that can be restored.
+    /// The first restorable revision after the start of the gap.
     pub fn resumes_at(&self) -> Revision {
         (self.before.last.revision + 1).max(self.after.oldest).min(self.after.first.revision)
     }
 }
 
 impl Span {
-    /// True if both have some time in common.
+    /// True if the two spans overlap in time.
     pub fn overlaps(&self, other: &Span) -> bool {
         self.first.time <= other.last.time && other.first.time <= self.last.time
     }
@@ -115,23 +114,23 @@ impl Catalogue {
         Catalogue(objects)
     }
 
-    /// All objects in their order.
+    /// All objects, sorted.
     pub fn objects(&self) -> &[Object] {
         &self.0
     }
 
-    /// Forgets the objects for which `is_kept` is false.
+    /// Removes the objects for which `is_kept` is false.
     pub fn retain(&mut self, is_kept: impl FnMut(&Object) -> bool) {
         self.0.retain(is_kept);
     }
 
-    /// The chains that have more than notes, in the order of their names.
+    /// The chains that have a base or changes, sorted by id.
     pub fn chains(&self) -> impl Iterator<Item = Chain<'_>> {
         let all = self.0.chunk_by(|one, next| one.chain == next.chain);
         all.filter(|objects| objects[0].kind <= Kind::Changes).map(|objects| self.chain(objects[0].chain))
     }
 
-    /// The objects of a chain, which may be none.
+    /// The objects of a chain. There may be none.
     pub fn chain(&self, id: ChainId) -> Chain<'_> {
         let at = |kind| self.0.partition_point(|object| (object.chain, object.kind) < (id, kind));
         let end = self.0.partition_point(|object| object.chain <= id);
@@ -143,14 +142,14 @@ impl Catalogue {
         }
     }
 
-    /// All that can be restored, cluster by cluster, in the order of the first times.
+    /// All restorable spans, sorted by cluster and then by start time.
     pub fn spans(&self) -> Vec<Span> {
         let mut spans: Vec<Span> = self.chains().flat_map(|chain| chain.spans()).collect();
         spans.sort_by_key(|span| (span.chain.cluster, span.first.time));
         spans
     }
 
-    /// The gaps between those spans.
+    /// The gaps between the spans of each cluster.
     pub fn gaps(&self) -> Vec<Gap> {
         let mut reached: Option<Span> = None;
         let gap_before = |after: Span| {
@@ -162,7 +161,7 @@ impl Catalogue {
         self.spans().into_iter().filter_map(gap_before).collect()
     }
 
-    /// The end of a span that is closest to a point which no span has.
+    /// The start or end of a span that is closest to `point`, which no span covers.
     pub fn nearest(&self, point: Point) -> Option<(ChainId, Position)> {
         let spans = self.spans().into_iter().map(|span| match point {
             Point::Revision(_) => Span { first: Position { revision: span.oldest, ..span.first }, ..span },
@@ -179,12 +178,12 @@ impl Catalogue {
 }
 
 impl<'a> Chain<'a> {
-    /// The steps that the clock of its machine has made.
+    /// The system clock steps recorded during this chain.
     pub fn steps(&self) -> Steps {
         Steps::of(self.id, self.notes)
     }
 
-    /// True if a run has noted that its last state stays.
+    /// True if the chain has a `kept` note, so its last state never expires.
     pub fn is_kept(&self) -> bool {
         self.notes.last().is_some_and(|note| note.kind == Kind::Kept)
     }
@@ -201,7 +200,7 @@ impl<'a> Chain<'a> {
         Some(Span { chain: self.id, first, last, oldest })
     }
 
-    /// What it can restore, in the order of the revisions.
+    /// The restorable spans, in revision order.
     pub fn spans(&self) -> Vec<Span> {
         let (mut spans, steps) = (Vec::<Span>::new(), self.steps());
         for base in self.bases {
@@ -219,13 +218,13 @@ impl<'a> Chain<'a> {
         spans
     }
 
-    /// The oldest revision that a base gives.
+    /// The oldest revision that can be restored from a base.
     pub fn oldest(&self, base: &Object) -> Revision {
         let is_its = |it: &&Object| (it.kind, it.last, it.time) == (Kind::History, base.last, base.time);
         self.notes.iter().find(is_its).map_or(base.last, |note| note.after)
     }
 
-    /// The changes that it must once have had, each as the objects before and after them.
+    /// The missing change objects, each range given as the objects before and after it.
     pub fn missing(&self) -> Vec<[Object; 2]> {
         let mut missing = Vec::new();
         let mut before = self.bases.first().map(|base| Object { last: base.after, ..*base });
@@ -236,7 +235,7 @@ impl<'a> Chain<'a> {
         missing
     }
 
-    /// The objects that give a point, beginning with the newest base that fits. A time is one of the chain's
+    /// The objects needed to restore a point, starting from the newest suitable base. A time refers to the chain's
     /// steady clock.
     pub fn plan(&self, point: Point) -> Option<Plan<'a>> {
         let fits = |base: &Object, Position { revision, time }: Position| match point {
@@ -259,8 +258,8 @@ impl<'a> Chain<'a> {
         Some(Plan { base, changes: &following[..count.min(following.len())] })
     }
 
-    /// The last revision and time that a base can restore, and the changes that follow it without a gap.
-    /// `None` if it lacks changes up to its upper bound.
+    /// The last revision and time restorable from a base, and the contiguous changes that follow it. `None` if
+    /// changes up to the base's upper bound are missing.
     pub(crate) fn reach(&self, base: &Object) -> Option<(Position, &'a [Object])> {
         let is_before = |object: &Object| object.last <= base.after && object.after < base.after;
         let following = &self.changes[self.changes.partition_point(is_before)..];
@@ -272,7 +271,7 @@ impl<'a> Chain<'a> {
             last = Position { revision: last.revision.max(object.last), time: last.time.max(object.time) };
             count += 1;
         }
-        // A later base can show that nothing has changed after the last changes.
+        // A later base can prove that nothing changed after the last change object.
         let later = self.bases[..self.bases.partition_point(|it| it.after <= last.revision)].iter();
         last.time =
             later.rev().find(|it| it.last <= last.revision).map_or(last.time, |it| it.time.max(last.time));
@@ -284,8 +283,7 @@ impl<'a> Chain<'a> {
 pub(crate) mod tests {
     use super::*;
 
-    /// Reads objects such as `b1:2-3@40`, which is a base of the chain that began at 1, with the bounds 2 and
-    /// 3 and the time 40.
+    /// Parses objects such as `b1:2-3@40`: a base of the chain that began at 1, with bounds 2 and 3 and time 40.
     pub(crate) fn catalogue(text: &str) -> Catalogue {
         let object = |word: &str| {
             let numbers: Vec<u64> =

@@ -1,4 +1,4 @@
-//! The contents of an object of changes, as a protobuf message.
+//! The contents of a change object, as a protobuf message.
 
 use std::ops::RangeInclusive;
 
@@ -12,8 +12,7 @@ pub use etchd_state::api::key_value::KeyValue;
 use etchd_stdx::crc;
 use etchd_stdx::types::{LeaseId, Revision};
 
-/// Whole revisions in their order. Two encoded messages, one after the other, are the message with the
-/// contents of both.
+/// Complete revisions, in order. Concatenating two encoded messages merges their contents.
 #[derive(Message)]
 pub struct Changes {
     /// The revisions, without a gap.
@@ -22,10 +21,10 @@ pub struct Changes {
     /// Leases that these or earlier revisions have used.
     #[prost(message, repeated, tag = "2")]
     pub leases: Vec<Lease>,
-    /// The chain has every revision that was made before this time. Earlier releases do not say it.
+    /// The chain has every revision committed before this time. Older releases do not record it.
     #[prost(uint64, optional, tag = "3")]
     pub complete_until: Option<Time>,
-    /// How often the clock was set since the chain began. It shows that a note of the clock is missing.
+    /// The number of system clock steps since the chain began. It reveals a missing `clock` note.
     #[prost(uint32, tag = "4")]
     pub clock_steps: u32,
     /// The observations before and after each change to the users, and then the newest one. Releases up to
@@ -55,24 +54,24 @@ pub struct UsersSeen {
     /// The cluster had this revision before the request.
     #[prost(int64, tag = "2")]
     pub after_revision: Revision,
-    /// The steady time of the request.
+    /// When the request was sent, on the steady clock.
     #[prost(uint64, tag = "3")]
     pub after_time: Time,
 }
 
-/// All events of one revision. etcd has no clock in its data, so only bounds of its time are known.
+/// All events of one revision. etcd stores no timestamps, so only bounds on the commit time are known.
 #[derive(Message)]
 pub struct Commit {
-    /// The number of the revision.
+    /// The revision number.
     #[prost(int64, tag = "1")]
     pub revision: Revision,
-    /// It was made at this time or later.
+    /// It was committed at or after this time.
     #[prost(uint64, tag = "2")]
     pub earliest: Time,
-    /// It was made at this time or earlier.
+    /// It was committed at or before this time.
     #[prost(uint64, tag = "3")]
     pub latest: Time,
-    /// The events as the watch has delivered them.
+    /// The events as the watch delivered them.
     #[prost(message, repeated, tag = "4")]
     pub events: Vec<Event>,
 }
@@ -108,7 +107,7 @@ impl From<schema::Lease> for Lease {
     }
 }
 
-/// What is compared of one revision.
+/// A summary of one revision's events, for comparing histories.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Digest {
     sum: u32,
@@ -129,20 +128,20 @@ impl Digest {
 }
 
 impl Event {
-    /// The key and its value, which share the memory of the event.
+    /// Decodes the key and value, which share the event's buffer.
     ///
     /// # Errors
-    /// The event is damaged.
+    /// The event is corrupt.
     pub fn key_value(&self) -> Result<KeyValue, String> {
         KeyValue::decode(self.kv.clone()).map_err(|error| format!("an event can't be read: {error}"))
     }
 }
 
 impl Changes {
-    /// Reads the contents of an object.
+    /// Decodes the contents of an object.
     ///
     /// # Errors
-    /// They are damaged, or are not the revisions that its name says.
+    /// They are corrupt, or the revisions do not match the object's name.
     pub fn of(object: &Object, contents: Bytes) -> Result<Changes, String> {
         let changes =
             Changes::decode(contents).map_err(|error| format!("its contents can't be read: {error}"))?;
@@ -151,10 +150,10 @@ impl Changes {
         if is_whole { Ok(changes) } else { Err("its revisions do not match its name".to_owned()) }
     }
 
-    /// Takes revisions from the history in the database of a base. All get the same bounds of their time.
+    /// Extracts revisions from the history in a base's database. All of them get the given time bounds.
     ///
     /// # Errors
-    /// The database is damaged.
+    /// The database is corrupt.
     pub fn in_base(
         database: &Bytes,
         revisions: RangeInclusive<Revision>,

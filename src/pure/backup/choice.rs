@@ -1,8 +1,8 @@
-//! Decides which chain gives the state at a point, or why none may be chosen.
+//! Selects the chain to restore a point from, or explains why none qualifies.
 //!
-//! Clusters that were started with the same flags have the same id, and a restored cluster passes its
-//! revisions again. So chains count as one history only if nothing speaks against it: where several could be
-//! meant, their contents are compared.
+//! Clusters started with the same flags have the same id, and a restored cluster reuses revision numbers. So
+//! chains count as one history only if no evidence contradicts it: where several could be meant, their contents
+//! are compared.
 
 use std::cmp::Reverse;
 
@@ -13,35 +13,35 @@ use crate::names::{ChainId, Object, Time};
 use crate::replay::{Problem, Source, State, replay};
 use etchd_stdx::types::Revision;
 
-/// Milliseconds by which two clocks, or two settings of one, may differ about a state. The earlier state is
-/// then given as unsure.
+/// The tolerated skew in milliseconds between two clocks, or two settings of one. Within it, the earlier state is
+/// returned and marked as uncertain.
 const SKEW_MAX: Time = 2_000;
-/// Milliseconds by which a chain may end in the future before its clock counts as wrong.
+/// How far in the future a chain may end, in milliseconds, before its clock is considered wrong.
 const AHEAD_MAX: Time = 60_000;
-/// So many of the last objects of a chain are tried, to find one that can be read.
+/// How many of a chain's last objects are tried in order to find a readable one.
 const LAST_OBJECTS: usize = 4;
 
-/// Why there is no state.
+/// Why no state can be returned.
 #[derive(Debug)]
 pub enum Rejection {
-    /// No chain has this point, perhaps because of this object.
+    /// No chain covers this point, possibly because of this problem with an object.
     Absent(Point, Option<Problem>),
-    /// The user has to choose among these.
+    /// The user has to choose among these spans.
     Ambiguous(Doubt, Vec<Span>),
-    /// The clock of this chain was set, so that the time may mean about any of these revisions.
+    /// This chain's system clock was stepped, so the time could mean roughly any of these revisions.
     ClockSet(ChainId, Vec<Revision>),
-    /// The place or this machine has failed.
+    /// Backup storage or the local machine failed.
     Failed(String),
 }
 
 /// Why chains do not count as one history.
 #[derive(Debug)]
 pub enum Doubt {
-    /// They have different ids.
+    /// They have different cluster ids.
     Clusters,
     /// They have different keys at the same revision.
     Keys,
-    /// Their revisions do not fit their times.
+    /// Their revisions are inconsistent with their times.
     Times,
     /// The latest one ends at a lower revision than another, as after a data loss.
     Rewound,
@@ -49,14 +49,14 @@ pub enum Doubt {
     Unreadable(Problem),
 }
 
-/// What the user should know about a state.
+/// A caveat about a returned state.
 #[derive(Debug)]
 pub enum Warning {
-    /// Other objects have given the same state.
+    /// An object was unusable, but other objects produced the same state.
     Bypassed(Problem),
-    /// This chain might have had the point, but lacks its base or some changes.
+    /// This chain might have covered the point, but lacks its base or some changes.
     Broken(Span),
-    /// This chain may be of another history.
+    /// This chain may belong to a different history.
     Other(Span),
     /// This chain has later times, but the chosen one continues it.
     Overtaken(Span),
@@ -64,18 +64,18 @@ pub enum Warning {
 
 /// The search for one state.
 pub struct Choice<'a, S> {
-    /// The objects. Those that prove to be damaged are taken out.
+    /// The objects. Those found to be corrupt are removed.
     pub catalogue: &'a mut Catalogue,
     /// Their contents.
     pub source: &'a S,
-    /// The time of day of whoever asks.
+    /// The caller's wall-clock time.
     pub now: Time,
-    /// What was noticed on the way.
+    /// The warnings collected so far.
     pub warnings: Vec<Warning>,
 }
 
 impl<S: Source> Choice<'_, S> {
-    /// The state at a point. It has [`State::next`] only if that revision may have been made before the
+    /// The state at a point. [`State::next`] is set only if the next revision may have been committed before the
     /// point.
     ///
     /// # Errors
@@ -106,8 +106,7 @@ impl<S: Source> Choice<'_, S> {
             && latest.last.revision > latest.first.revision
             && self.compare(&latest, None, &highest).is_ok()
         {
-            // Only a wrong clock explains this. A restored cluster would have made other changes than the
-            // first time.
+            // Only a wrong clock explains this. A restored cluster would not have repeated the same changes.
             self.warnings.push(Warning::Overtaken(latest));
             span = highest;
         } else if latest.last.time > self.now.saturating_add(AHEAD_MAX) {
@@ -119,7 +118,7 @@ impl<S: Source> Choice<'_, S> {
             let last = chain.changes.last().unwrap_or(later).last;
             return Err(Rejection::Absent(Point::Revision(last), None));
         }
-        // The latest state may be that of a cluster which has lost its data, and started empty.
+        // The latest state may be from a cluster that lost its data and restarted empty.
         if let Some(higher) = spans.iter().find(|it| it.last.revision > span.last.revision) {
             return Err(Rejection::Ambiguous(Doubt::Rewound, vec![span, *higher]));
         }
@@ -139,7 +138,7 @@ impl<S: Source> Choice<'_, S> {
         Ok((*span, state))
     }
 
-    /// Finds a revision that no run has watched in the history of a later base.
+    /// Looks in the history of a later base for a revision that no run watched.
     fn in_history(&mut self, spans: &[Span], revision: Revision) -> Result<(Span, State), Rejection> {
         let having =
             require_one_id(spans.iter().filter(|it| (it.oldest..it.first.revision).contains(&revision)))?;
@@ -152,7 +151,7 @@ impl<S: Source> Choice<'_, S> {
         if let Some(before) = earlier.max_by_key(|it| it.last) {
             self.compare(&span, None, before)?;
         }
-        // If the cluster was restored since, the newest base has another history.
+        // If the cluster has been restored since, the newest base has a different history.
         if having[0] != span {
             self.compare_at(revision, &span, Some(&state), &having[0])?;
         }
@@ -174,7 +173,7 @@ impl<S: Source> Choice<'_, S> {
             .first()
             .is_some_and(|(_, (other, _))| other.table.reached().revision > state.table.reached().revision)
         {
-            // Another run has seen the next revision by then.
+            // Another run had already seen the next revision by then.
             if state.next.is_some_and(|(earliest, _)| earliest > latest.saturating_add(SKEW_MAX)) {
                 return Err(Rejection::Ambiguous(Doubt::Times, having));
             }
@@ -188,7 +187,7 @@ impl<S: Source> Choice<'_, S> {
         Ok((span, state))
     }
 
-    /// The state of a span at the earliest moment that a time may mean, and the latest such moment.
+    /// The state of a span at the earliest steady time that `time` may mean, and the latest such steady time.
     fn read_time(&mut self, span: &Span, time: Time) -> Result<(State, Time), Rejection> {
         let chain = self.catalogue.chain(span.chain);
         let moments = chain.steps().moments(time);
@@ -211,14 +210,14 @@ impl<S: Source> Choice<'_, S> {
         Ok((state, latest))
     }
 
-    /// True if the place has lost a note of the clock, so that no time of the chain is known.
+    /// True if a `clock` note is missing from backup storage, so that none of the chain's times can be trusted.
     fn lacks_notes(&self, chain: ChainId) -> bool {
         let noted = self.catalogue.chain(chain).steps().count();
         self.last_changes(chain).is_some_and(|last| last.clock_steps as usize > noted)
     }
 
-    /// True if the run of a span was so far behind at its end that a later one may continue it, although
-    /// their times overlap.
+    /// True if the run that wrote `span` ended so far behind that `later` may continue it, although their times
+    /// overlap.
     fn lags_behind(&self, span: &Span, later: &Span) -> bool {
         let complete_until = self.last_changes(span.chain).and_then(|last| last.complete_until);
         let steps = self.catalogue.chain(span.chain).steps();
@@ -231,8 +230,8 @@ impl<S: Source> Choice<'_, S> {
         last.find_map(|object| self.source.changes(object).next()?.ok())
     }
 
-    /// Nobody knows when the revisions of a gap were made, so each of its times gives the state before them,
-    /// as unsure.
+    /// The commit times of revisions in a gap are unknown, so any time in the gap yields the state before them,
+    /// marked as uncertain.
     fn in_gap(&mut self, time: Time) -> Result<(Span, State), Rejection> {
         let mut gaps = self.catalogue.gaps();
         gaps.retain(|gap| gap.has(time));
@@ -249,8 +248,8 @@ impl<S: Source> Choice<'_, S> {
         Ok((gap.before, state))
     }
 
-    /// Chains that ran at the same time are of one history only if they have the same contents. Those beside
-    /// the chosen one have to, and of any others that do not, the user is warned.
+    /// Chains written concurrently share a history only if their contents match. A mismatch with the chosen chain
+    /// is an error, and one between other chains is a warning.
     fn check_twins(&mut self, spans: &[Span], span: &Span, state: &State) -> Result<(), Rejection> {
         let spans: Vec<&Span> = spans.iter().filter(|it| it.chain.cluster == span.chain.cluster).collect();
         let extents: Vec<_> = spans.iter().map(|it| self.catalogue.chain(it.chain).extent()).collect();
@@ -266,8 +265,8 @@ impl<S: Source> Choice<'_, S> {
                 Lineage::Different(_) if one == span => {
                     return Err(Rejection::Ambiguous(Doubt::Keys, vec![*one, *other]));
                 }
-                // Twins may get the same writes for a while. All keys cost a restore, so they are compared
-                // only once without need.
+                // Twin clusters may receive the same writes for a while. Comparing all keys costs a restore, so
+                // when the events match it is done only once.
                 Lineage::Same if !is_beside || is_compared => {}
                 _ if is_beside => is_compared = self.compare(span, Some(state), other).map(|()| true)?,
                 Lineage::Unknown if lineage(Depth::Keys(self.source)) == Lineage::Same => {}
@@ -294,7 +293,7 @@ impl<S: Source> Choice<'_, S> {
             .flat_map(|later| spans().map(move |earlier| (earlier, later)))
             .filter(|(earlier, later)| precedes(earlier, later));
         let found = pairs.find(|&(earlier, later)| {
-            // Keys cost two more restores. Only the runner-up for the newest state is worth that.
+            // Comparing keys costs two more restores. Only the runner-up for the newest state is worth that.
             let is_rival = point == Point::Newest && later == chosen && Some(earlier) == predecessor;
             let depth = if is_rival { Depth::Keys(self.source) } else { Depth::Names };
             let is_explained =
@@ -307,7 +306,7 @@ impl<S: Source> Choice<'_, S> {
         }
     }
 
-    /// Adds at most one such warning for each cluster id.
+    /// Adds at most one [`Warning::Other`] per cluster id.
     fn warn_of_other(&mut self, other: &Span) {
         let cluster = other.chain.cluster;
         if !self.warnings.iter().any(|it| matches!(it, Warning::Other(span) if span.chain.cluster == cluster))
@@ -316,7 +315,7 @@ impl<S: Source> Choice<'_, S> {
         }
     }
 
-    /// Warns of a chain whose objects go beyond what it can restore, and cover the point.
+    /// Warns of a chain whose objects cover the point, but which cannot restore it.
     fn warn_of_broken(&mut self, span: &Span, point: Point) {
         let broken = self.catalogue.chains().filter(|it| it.id != span.chain).find_map(|chain| {
             let covers = |it: &Span| match point {
@@ -335,8 +334,8 @@ impl<S: Source> Choice<'_, S> {
         self.compare_at(span.last.revision.min(other.last.revision), span, known, other)
     }
 
-    /// Requires the same keys at a revision. Unlike [`Lineage`], this is about one state, which diverged
-    /// histories may share. `known` is a state of the first span, which may spare reading it.
+    /// Requires the same keys at a revision. Unlike [`Lineage`], this compares one state, which diverged histories
+    /// may share. `known` is an already loaded state of `span`, which may save a read.
     fn compare_at(
         &mut self,
         revision: Revision,
@@ -364,7 +363,7 @@ impl<S: Source> Choice<'_, S> {
         }
     }
 
-    /// Replays a chain up to a revision or a steady time. If a base is damaged, an earlier one is used.
+    /// Replays a chain up to a revision or a steady time. If a base is corrupt, an earlier one is used.
     fn read(&mut self, chain: ChainId, point: Point) -> Result<State, Rejection> {
         let (steps, mut cause) = (self.catalogue.chain(chain).steps(), None);
         while let Some(plan) = self.catalogue.chain(chain).plan(point) {

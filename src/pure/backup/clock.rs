@@ -1,27 +1,27 @@
-//! The steady clock of a run, and what a time means after the clock of the machine was set.
+//! The steady clock of a run, and how times are interpreted after the system clock is stepped.
 //!
-//! A run reads the time of day at its start, and from then on follows no step of it. So the times of a chain
-//! have the order of its revisions, and the right distances. Each step gets a note, from which a reader
-//! learns what the machine's clock has shown.
+//! A run reads the wall clock at startup and ignores later steps. So a chain's times are ordered like its
+//! revisions, and the intervals between them are correct. Each step is recorded in a `clock` note, from which a
+//! reader reconstructs what the system clock showed.
 
 use crate::names::{ChainId, Kind, Object, Time};
 use etchd_stdx::time::Monotonic;
 
-/// Milliseconds of the largest step that gets no note. Both clocks are slewed together, so only steps move
+/// The largest step, in milliseconds, that is not recorded. Both clocks are slewed together, so only steps move
 /// them apart.
 const UNNOTED_MAX: u64 = 100;
 
-/// A moment by two clocks.
+/// The current time on both clocks.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// The clock for all waiting.
+    /// The monotonic time, used for all timers.
     pub monotonic: Monotonic,
-    /// The time of day.
+    /// The wall-clock time.
     pub unix: Time,
 }
 
 impl Now {
-    /// The time of day at a later moment, if the clock is not set meanwhile.
+    /// The wall-clock time at a later instant, assuming that the clock is not stepped meanwhile.
     pub fn at(&self, later: Monotonic) -> Time {
         self.unix + later.0.saturating_sub(self.monotonic.0).div_ceil(1_000_000)
     }
@@ -31,37 +31,35 @@ impl Now {
 #[derive(Default)]
 pub(crate) struct SteadyClock {
     start: Option<Now>,
-    /// Milliseconds by which the clock of the machine is ahead.
+    /// How far the system clock is ahead of this one, in milliseconds.
     shift: i64,
     last: Time,
 }
 
 impl SteadyClock {
-    /// The steady time of a moment, and the milliseconds of the step that the machine's clock has made since
-    /// the last call.
+    /// Returns the steady time of `now`, and the system clock's step since the last call in milliseconds, if any.
     pub(crate) fn read(&mut self, now: Now) -> (Time, Option<i64>) {
         let shift = now.unix.wrapping_sub(self.start.get_or_insert(now).at(now.monotonic)).cast_signed();
         let step = Some(shift - self.shift).filter(|step| step.unsigned_abs() > UNNOTED_MAX);
         self.shift += step.unwrap_or(0);
-        // Each note needs a time of its own, which gives their order.
+        // Notes are ordered by time, so each needs a distinct one.
         self.last = now.unix.saturating_add_signed(-self.shift).max(self.last + u64::from(step.is_some()));
         (self.last, step)
     }
 
-    /// A steady time by the machine's clock as it is set now.
+    /// Converts a steady time to the system clock's current setting.
     pub(crate) fn shown(&self, time: Time) -> Time {
         time.saturating_add_signed(self.shift)
     }
 
-    /// The note that says how the machine's clock is set from a steady time on.
+    /// The note that records the system clock's setting from a steady time on.
     pub(crate) fn note(&self, chain: ChainId, time: Time, is_encrypted: bool) -> Object {
         let shown = self.shown(time).cast_signed();
         Object { chain, kind: Kind::Clock, after: shown, last: shown, time, is_encrypted }
     }
 }
 
-/// The settings of the machine's clock during a chain, each with the steady time from which it held, and with
-/// its shift.
+/// The settings of the system clock during a chain: the steady time at which each took effect, and its offset.
 pub struct Steps(Vec<(Time, i64)>);
 
 impl Steps {
@@ -73,31 +71,31 @@ impl Steps {
         Steps(steps)
     }
 
-    /// How often the clock was set.
+    /// The number of clock steps.
     pub fn count(&self) -> usize {
         self.0.len() - 1
     }
 
-    /// A steady time by the clock as it was last set.
+    /// Converts a steady time to the system clock's last setting.
     pub fn shown(&self, time: Time) -> Time {
         time.saturating_add_signed(self.0[self.count()].1)
     }
 
-    /// A steady time as the clock showed it at that moment.
+    /// Converts a steady time to what the system clock showed at that moment.
     pub fn shown_then(&self, time: Time) -> Time {
         time.saturating_add_signed(
             self.0.iter().rfind(|(from, _)| *from <= time).map_or(0, |(_, shift)| *shift),
         )
     }
 
-    /// The reverse of [`Steps::shown`].
+    /// The inverse of [`Steps::shown`].
     pub fn steady(&self, time: Time) -> Time {
         time.saturating_add_signed(-self.0[self.count()].1)
     }
 
-    /// The steady times that a time of day may mean, in their order. The last setting is taken to be right.
-    /// An earlier one may have been right while it held, because the steady clock stands still while a
-    /// machine sleeps.
+    /// The steady times that a wall-clock time may mean, sorted. The last setting is assumed to be correct. An
+    /// earlier one may also have been correct while in effect, because the steady clock stops while a machine is
+    /// suspended.
     pub fn moments(&self, time: Time) -> Vec<Time> {
         let mut moments = vec![self.steady(time)];
         for pair in self.0.windows(2) {

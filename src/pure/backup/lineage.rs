@@ -88,12 +88,12 @@ impl Lineage {
 
 /// The comparisons that read objects. Every [`Source`] provides them.
 pub trait Contents {
-    /// Whether two chains have the same keys at the last revision of the one that ends lower. `None` if one
-    /// can't give that state.
+    /// Whether two chains have the same keys at the lower of their last revisions. `None` if either can't restore
+    /// that state.
     fn have_same_keys(&self, chains: [Chain<'_>; 2]) -> Option<bool>;
 
-    /// Whether the last revisions that two chains have in common have the same events. `None` if they can't
-    /// be read, or prove too little, because none of them is a put.
+    /// Whether the last common revisions of two chains have the same events. `None` if they can't be read, or are
+    /// inconclusive because none of them has a put.
     fn have_same_events(&self, chains: [Chain<'_>; 2]) -> Option<bool>;
 }
 
@@ -114,7 +114,7 @@ impl<S: Source> Contents for S {
         let digests = |chain: Chain<'_>| {
             let mut digests = BTreeMap::new();
             let objects = chain.changes.iter().rev().filter(|it| it.after.max(first) < it.last.min(last));
-            // One object at a time keeps the memory of a run small.
+            // Reading one object at a time limits the memory use of a run.
             for object in objects.take(COMPARED_OBJECTS_MAX) {
                 let changes = self.changes(std::slice::from_ref(object)).next()?.ok()?;
                 let commits = changes.commits.iter().filter(|it| first < it.revision && it.revision <= last);
@@ -146,7 +146,7 @@ mod tests {
         const NOTED: &str = "k1:2-2@10 b50:9-9@51";
         let (same, forked) = (Storage::default(), Storage::forked_at(7));
         let large = |storage| Storage { is_too_large: true, ..storage };
-        // The results are those by names, by events and by keys.
+        // The expected results for `Depth::Names`, `Depth::Events` and `Depth::Keys`.
         for (other, storage, expected) in [
             (OVERLAPS, same, [Unknown, Same, Same]),
             (OVERLAPS, forked, [Unknown, Different(Events), Different(Keys)]),

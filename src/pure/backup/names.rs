@@ -1,25 +1,23 @@
-//! The names of chains and objects. They say all that is needed to plan a restore, and contain nothing of the
-//! data.
+//! The names of chains and objects. They hold everything needed to plan a restore, but no user data.
 
 use std::fmt;
 
 use etchd_stdx::types::Revision;
 
-/// Milliseconds of Unix time. In objects and their names they are counted by the [steady clock](crate::clock)
-/// of the run.
+/// Milliseconds of Unix time. Objects and their names use the run's [steady clock](crate::clock).
 pub type Time = u64;
 
-/// Revisions and times in names are below this, so that each has a next one.
+/// Revisions and times in names are below this, so that adding one cannot overflow.
 const NUMBER_END: u64 = i64::MAX as u64;
 
-/// One unbroken history of one cluster. Only the run that has begun it adds bases and changes to it.
+/// One contiguous history of one cluster. Only the run that started it adds bases and changes to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChainId {
     /// When it began.
     pub began: Time,
     /// The id of the cluster.
     pub cluster: u64,
-    /// Tells chains apart that began together.
+    /// Distinguishes chains that began at the same time.
     pub random: u32,
 }
 
@@ -29,20 +27,20 @@ impl fmt::Display for ChainId {
     }
 }
 
-/// What an object holds. A note has no contents, because its name says everything.
+/// What an object holds. A note is an empty object whose name carries all its information.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// A snapshot, which does not tell its revision. With the changes between the two bounds it gives the
-    /// state at the second.
+    /// A snapshot, whose exact revision is unknown. Applying the changes between the two bounds yields the state
+    /// at the upper bound.
     Base,
-    /// All events after the first bound, up to the second. With equal bounds it says that nothing has changed
-    /// up to its time.
+    /// All events after the lower bound, up to the upper bound. Equal bounds mean that nothing changed up to the
+    /// object's time.
     Changes,
     /// A note that the base with the same upper bound and time also has every state from the lower bound on.
     History,
-    /// A note that the clock of the machine was set. Both bounds are what it showed at the time of the note.
+    /// A note that the system clock was stepped. Both bounds hold its reading at the note's time.
     Clock,
-    /// A note that no other chain is known to continue this one, so that its last state stays. Any run may
+    /// A note that no other chain is known to continue this one, so its last state never expires. Any run may
     /// write it.
     Kept,
 }
@@ -55,7 +53,7 @@ impl Kind {
     }
 }
 
-/// A file of a backup. Objects sort by their chains, then by their kinds, and then by their revisions.
+/// A file in a backup. Objects sort by chain, then by kind, then by revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Object {
     /// The chain that it belongs to.
@@ -66,14 +64,14 @@ pub struct Object {
     pub after: Revision,
     /// The upper bound.
     pub last: Revision,
-    /// The revision `last` was made at this time or earlier.
+    /// Revision `last` was committed at or before this time.
     pub time: Time,
     /// True if it is encrypted with age.
     pub is_encrypted: bool,
 }
 
 impl fmt::Display for Object {
-    /// Writes its path in the place.
+    /// Writes its path in backup storage.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Object { chain, kind, after, last, time, is_encrypted } = self;
         let kind = kind.word();
@@ -83,7 +81,7 @@ impl fmt::Display for Object {
 }
 
 impl Object {
-    /// Reads a path. Returns `None` unless a run would have written exactly this one.
+    /// Parses a path. Returns `None` unless it is exactly what a run would have written.
     pub fn parse(path: &str) -> Option<Object> {
         let mut parts = path.split(['/', '-', '.']);
         let [cluster, began, random, kind, after, last, time] =

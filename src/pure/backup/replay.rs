@@ -1,4 +1,4 @@
-//! The state that the objects of one chain give.
+//! Rebuilds a state from the objects of one chain.
 
 use bytes::Bytes;
 
@@ -8,26 +8,27 @@ use crate::names::{ChainId, Object, Time};
 use crate::table::Table;
 use etchd_sequencer::etcd::source;
 
-/// The search for TTLs ends after so many objects in a row that have none of them. A lease that ended at once
-/// is in no object.
+/// The search for TTLs stops after this many consecutive objects without a wanted one. A lease that ended
+/// immediately is in no object.
 const FRUITLESS_OBJECTS: usize = 300;
 
 /// Why something could not be read.
 #[derive(Clone, Debug)]
 pub enum Problem {
-    /// The text follows the name of the object. With `true`, its whole chain is concerned.
+    /// An object is unusable. The text follows its name in messages, and `true` means that its whole chain is
+    /// affected.
     Object(Object, String, bool),
-    /// The place or this machine has failed.
+    /// Backup storage or the local machine failed.
     Other(String),
 }
 
 impl Problem {
-    /// Makes the problem of an object whose contents are wrong.
+    /// Returns a function that builds the problem for a corrupt object.
     pub fn corrupt(object: &Object) -> impl Fn(String) -> Problem {
         move |why| Problem::Object(*object, format!("is corrupt: {why}"), false)
     }
 
-    /// Says what is wrong.
+    /// The error message.
     pub fn text(&self) -> String {
         match self {
             Problem::Object(object, why, _) => format!("{object} {why}"),
@@ -35,7 +36,7 @@ impl Problem {
         }
     }
 
-    /// Leaves out of a catalogue what the problem concerns.
+    /// Removes the affected objects from a catalogue.
     pub fn remove_from(&self, catalogue: &mut Catalogue) {
         if let Problem::Object(bad, _, is_of_chain) = self {
             catalogue.retain(|object| object != bad && !(*is_of_chain && object.chain == bad.chain));
@@ -43,29 +44,28 @@ impl Problem {
     }
 }
 
-/// Gives the contents of objects.
+/// Provides the contents of objects.
 pub trait Source {
-    /// The database of a base, and the contents of objects of changes. Together they may be larger than the
-    /// memory.
+    /// Loads the database of a base, and the contents of change objects. Together they may exceed memory.
     ///
     /// # Errors
     /// The first object that can't be read.
     fn load(&self, base: &Object, changes: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem>;
 
-    /// Objects of changes, one after the other.
+    /// Reads change objects one at a time.
     fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>>;
 }
 
 /// The keys at a point.
 pub struct State {
-    /// The chain that has given them.
+    /// The chain that they were restored from.
     pub chain: ChainId,
-    /// The base, whose users it has.
+    /// The base, which supplies the users.
     pub base: Object,
     /// The keys.
     pub table: Table,
-    /// For a time: the bounds of the steady time of the next revision. At the end of the objects, the upper
-    /// one is that time itself.
+    /// For a [`Point::Time`]: bounds on the steady time of the next revision. If the objects hold no next
+    /// revision, the upper bound is the requested time itself.
     pub next: Option<(Time, Time)>,
 }
 
@@ -90,8 +90,8 @@ pub fn replay(source: &impl Source, plan: Plan<'_>, point: Point) -> Result<Stat
 }
 
 impl State {
-    /// Looks for the TTLs that the run has learnt only later, and in the next base for those that it had no
-    /// time to ask for. What can't be read stays unknown.
+    /// Searches later objects for TTLs that the run learned afterwards, and the next base for those that it had no
+    /// time to query. TTLs in unreadable objects stay unknown.
     pub fn find_ttls(&mut self, source: &impl Source, catalogue: &Catalogue) {
         let (revision, changes) = (self.table.reached().revision, catalogue.chain(self.chain).changes);
         let mut later = source.changes(&changes[changes.partition_point(|object| object.after < revision)..]);

@@ -1,9 +1,9 @@
-//! Decides what has expired in the folder of a cluster, and which last states stay.
+//! Decides which objects in a cluster's directory have expired, and which final states are kept.
 //!
-//! The time of day is never asked, because it may be wrong. The age of an object is the steady time for which
-//! runs have gone on since it was made. A chain goes as a whole only if another one continues its history.
-//! Otherwise its last state stays, and it gets a note that says so, because the chains that show the
-//! difference expire, too.
+//! The wall clock is never read, because it may be wrong. An object's age is the steady time for which runs have
+//! been active since it was created. A whole chain is deleted only if another one continues its history. Otherwise
+//! its last state is kept, and a `kept` note records that, because the chains that prove the difference expire
+//! too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::names::{ChainId, Kind, Object, Time};
 use crate::replay::Source;
 use etchd_stdx::time::Monotonic;
 
-/// A chain that has got no object for so long has ended. A run stores one each minute.
+/// A chain without a new object for this long has ended. A run stores one every minute.
 pub(crate) const SILENCE_OF_ENDED: Duration = Duration::from_secs(180);
-/// So many of the longest pauses between runs add nothing to an age, because a wrong clock looks like a
-/// pause. The others count, for a backup that runs only now and then.
+/// This many of the longest pauses between runs do not count towards an age, because a wrong clock looks like a
+/// pause. The others count, for backups that run only occasionally.
 const DOUBTED_PAUSES: usize = 3;
 
 /// What a run remembers from one pass to the next.
@@ -25,14 +25,14 @@ pub struct Retention {
     /// Milliseconds for which every state is kept.
     keep: Time,
     ends: BTreeMap<ChainId, End>,
-    /// When the last pass was made.
+    /// When the last pass ran.
     passed_at: Option<Monotonic>,
-    /// The injected bug that takes all chains with one id for one history.
+    /// The injected bug that treats all chains with the same cluster id as one history.
     #[cfg(feature = "testing")]
     pub trusts_ids: bool,
 }
 
-/// The last base and the last changes of a chain.
+/// The last base and the last change object of a chain.
 #[derive(Clone, Copy)]
 struct End {
     objects: [Option<Object>; 2],
@@ -41,16 +41,16 @@ struct End {
     seen_at: Monotonic,
 }
 
-/// The work of one pass.
+/// The result of one pass.
 #[derive(Debug, Default)]
 pub struct Expired {
     /// The objects to remove, in this order.
     pub objects: Vec<Object>,
-    /// The notes to store afterwards, when there is room for them.
+    /// The notes to store after the removals have freed space.
     pub notes: Vec<Object>,
 }
 
-/// A chain with what its names say.
+/// A chain, with the facts derived from its object names.
 struct Entry<'a> {
     chain: Chain<'a>,
     extent: Span,
@@ -68,19 +68,19 @@ struct Age {
     excluded_pauses: [Time; DOUBTED_PAUSES],
 }
 
-/// What becomes of a chain.
+/// What a pass does with a chain.
 #[derive(Clone, Copy, PartialEq)]
 enum Disposition {
     Stays,
-    /// It loses the states that are too old, but not its last one.
+    /// Its expired states are removed, but not its last one.
     Trimmed,
-    /// It gets its note.
+    /// It is trimmed, and gets a `kept` note.
     Noted,
     Goes,
 }
 
 impl Retention {
-    /// The retention of a run that has listed nothing yet.
+    /// Creates the state before the first pass.
     pub fn new(keep: Duration) -> Retention {
         Retention {
             keep: keep.as_millis().try_into().unwrap_or(Time::MAX),
@@ -91,8 +91,8 @@ impl Retention {
         }
     }
 
-    /// Judges a whole listing of the folder in which `own` is. `empty` has the objects without a byte, and
-    /// `catalogue` the others.
+    /// Finds what has expired in a complete listing of the directory that contains `own`. `empty` has the
+    /// zero-length objects, and `catalogue` the others.
     pub fn expired(
         &mut self,
         (catalogue, empty): (&Catalogue, &[Object]),
@@ -120,7 +120,7 @@ impl Retention {
                 }
             }
         }
-        // Until the notes are stored, their reasons have to stay visible. Old bases make room meanwhile.
+        // The evidence for the notes must remain until they are stored. Meanwhile, removing old bases frees space.
         let is_free = expired.notes.is_empty();
         let is_expired = |object: &&Object| match (cuts.get(&object.chain), object.kind) {
             (None, _) | (Some(Some(_)), Kind::Clock | Kind::Kept) => false,
@@ -132,7 +132,7 @@ impl Retention {
         expired
     }
 
-    /// The chains with their ages, the one that ends last first.
+    /// The chains with their ages, sorted by end time, latest first.
     fn entries<'a>(&mut self, catalogue: &'a Catalogue, own: ChainId, now: Monotonic) -> Vec<Entry<'a>> {
         let (before, unseen_at) = (std::mem::take(&mut self.ends), self.passed_at.replace(now));
         let since = |at: Monotonic| now.since(at).as_millis() as Time;
@@ -148,17 +148,17 @@ impl Retention {
         entries.sort_by_key(|entry| std::cmp::Reverse((entry.extent.last.time, entry.chain.id)));
         for at in 0..entries.len() {
             let ages = entries[..at].iter().filter_map(|later| later.age_of(&entries[at].extent));
-            // Of equal ages, that by way of the nearest chain has left out the least.
+            // On a tie, prefer the age derived from the nearest chain, which has excluded the least time.
             let older = |one: Age, next: Age| if next.millis >= one.millis { next } else { one };
             let (id, age) = (entries[at].chain.id, ages.fold(entries[at].age, older));
-            // Whatever the clock of a chain says, what this run has seen arrive is no older than that.
+            // Whatever a chain's clock says, an object that this run saw appear is no older than its appearance.
             let arrival = if id == own { Some(self.ends[&id].seen_at) } else { self.ends[&id].unseen_at };
             entries[at].age = Age { millis: age.millis.min(arrival.map_or(Time::MAX, since)), ..age };
         }
         entries
     }
 
-    /// The fate of another chain than the run's own.
+    /// The disposition of a chain other than the run's own.
     fn outcome(
         &self,
         entry: &Entry<'_>,
@@ -187,7 +187,7 @@ impl Retention {
         }
         let mut beside = others().filter(|it| it.extent.overlaps(&extent)).peekable();
         if age < self.keep {
-            // A run that goes on may keep its chain for longer.
+            // A run that is still active may have a longer retention period.
             let has_ended = beside.peek().is_none() && Duration::from_millis(age) >= SILENCE_OF_ENDED;
             return if has_ended { Disposition::Trimmed } else { Disposition::Stays };
         }
@@ -209,7 +209,7 @@ impl Retention {
         outcome
     }
 
-    /// The newest base from which a chain gives all states that are not too old, and its last state.
+    /// The newest base from which a chain can restore all its unexpired states and its last state.
     fn first_needed(&self, Entry { chain, extent, span, age }: &Entry<'_>) -> Option<Object> {
         let (steps, last) = (chain.steps(), span.as_ref()?.last.time);
         let limit = steps.steady(extent.last.time).saturating_add(age.millis).checked_sub(self.keep)?;
@@ -221,14 +221,14 @@ impl Retention {
 }
 
 impl Entry<'_> {
-    /// The least age of its first base.
+    /// A lower bound on the age of its first base.
     fn age_of_start(&self) -> Time {
         let began = self.chain.bases.first().map_or(Time::MAX, |base| self.chain.steps().shown(base.time));
         self.age.millis.saturating_add(self.extent.last.time.saturating_sub(began))
     }
 
-    /// The least age of the end of an earlier chain, counted from where both the revisions and the times of
-    /// this one have passed it.
+    /// A lower bound on the age of an earlier chain's end, counted from where this chain passed it in both
+    /// revision and time.
     fn age_of(&self, earlier: &Span) -> Option<Age> {
         let Position { revision, time } = earlier.last;
         let first_beyond = |objects: &[Object]| {
@@ -268,8 +268,7 @@ mod tests {
     #[test]
     fn only_what_is_surely_old_and_continued_goes() {
         const OLD: &str = "b1:2-2@10 c1:2-5@20 b1:6-6@31 c1:5-9@40";
-        // The last chain is the run's own. Each row has the times of the objects that go, and the number of
-        // notes.
+        // The last chain is the run's own. Each row has the times of the removed objects, and the number of notes.
         for (what, later, gone, notes) in [
             ("young", "b50:9-9@51 c50:9-12@150", &[][..], 0),
             ("continued", "b50:9-9@51 c50:9-12@151", &[10, 31, 20, 40], 0),

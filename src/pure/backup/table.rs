@@ -16,41 +16,41 @@ use etchd_sequencer::etcd::source::Source;
 use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
 
-/// The TTL in seconds of a lease that had ended before the run could ask for it.
+/// The TTL in seconds for a lease that ended before the run could query it.
 pub const UNKNOWN_TTL: i64 = 60;
 
-/// The newest version of each key. Keys and values stay in the memory of the base and the changes.
+/// The newest version of each key. Keys and values share the buffers of the base and the changes.
 pub struct Table {
-    /// All but the keys and the leases, as it was in the base.
+    /// Everything except keys and leases, unchanged from the base.
     tables: Tables,
     keys: HashMap<Bytes, Version, FixedState>,
     pub(crate) ttls: Ttls,
-    /// The last revision that was applied, and a time by which it was made.
+    /// The last applied revision, and a time by which it was committed.
     reached: Position,
     /// The upper bound of the base.
     base_last: Revision,
-    /// The revision at which its snapshot was taken. Changes up to it are already in the keys.
+    /// The revision at which the base's snapshot was taken. Changes up to it are already in the keys.
     snapshot_revision: Revision,
     /// The revision and the key of the last delete that was read.
     tombstone: (Revision, Bytes),
 }
 
 struct Version {
-    /// The revision, and the position in it.
+    /// The main revision and the sub-revision.
     place: (Revision, i64),
     create_revision: Revision,
     version: i64,
     lease: LeaseId,
-    /// An encoded [`KeyValue`] that was checked.
+    /// An encoded [`KeyValue`], already validated.
     record: Bytes,
 }
 
 impl Table {
-    /// Reads the database of a base. The table is right once the changes up to the upper bound of the base
-    /// are applied. For a revision below that bound, the later records are left out.
+    /// Loads the database of a base. The table is correct once the changes up to the base's upper bound are
+    /// applied. If `point` is a revision below that bound, later records are skipped.
     ///
     /// # Errors
-    /// The database is damaged, or is compacted beyond that revision.
+    /// The database is corrupt, or is compacted beyond that revision.
     pub fn new(base: &Object, database: &Bytes, point: Point) -> Result<Table, String> {
         let Source { mut tables, mut records, .. } =
             Source::of_database(database).map_err(|error| error.to_string())?;
@@ -105,7 +105,7 @@ impl Table {
 
     fn insert(&mut self, &Record { main, sub, key, change }: &Record<'_>, record: &Bytes) {
         match change {
-            // etcdutl raises the revision with a record that has no key.
+            // etcdutl bumps the revision with a record that has no key.
             _ if key.is_empty() => {}
             Change::Delete => {
                 let former = self.keys.remove(key);
@@ -128,8 +128,8 @@ impl Table {
         }
     }
 
-    /// Applies the next changes up to a point, but at least up to the upper bound of the base. Returns the
-    /// bounds of the time of the first revision that is left out.
+    /// Applies the next changes up to a point, but at least up to the base's upper bound. Returns the time bounds
+    /// of the first revision that was not applied.
     ///
     /// # Errors
     /// An event is malformed, or contradicts the state of its key.
@@ -167,7 +167,7 @@ impl Table {
         Users { revision: self.tables.auth.revision.max(1), enabled: self.tables.auth.is_enabled }
     }
 
-    /// The revision of the table, and a time by which it was made.
+    /// The revision of the table, and a time by which it was committed.
     pub fn reached(&self) -> Position {
         self.reached
     }
@@ -177,7 +177,7 @@ impl Table {
         self.keys.len()
     }
 
-    /// The keys that begin with a prefix, in their order.
+    /// The keys with a prefix, sorted.
     pub fn with_prefix(&self, prefix: &[u8]) -> Vec<KeyValue> {
         let found = self.keys.iter().filter(|(key, _)| key.starts_with(prefix));
         let mut found: Vec<KeyValue> = found.map(|(_, version)| version.key_value()).collect();
@@ -185,7 +185,7 @@ impl Table {
         found
     }
 
-    /// A key that is not the same in both tables.
+    /// A key that differs between the two tables, if any.
     pub fn difference(&self, other: &Table) -> Option<Bytes> {
         let differs = |(key, own): &(&Bytes, &Version)| {
             other.keys.get(*key).is_none_or(|it| it.key_value() != own.key_value())
@@ -199,13 +199,13 @@ impl Table {
             .cloned()
     }
 
-    /// The leases that have keys, each with its TTL if that is known. They are in the order of a snapshot.
+    /// The leases that have keys, each with its TTL if known, in snapshot order.
     pub fn leases(&self) -> Vec<(LeaseId, Option<i64>)> {
         self.ttls.in_use()
     }
 
-    /// Gives the database of a snapshot to `put`, part by part and with its whole length. It has `revision`,
-    /// which is at least that of the table. It is compacted there, because a day of history would exceed the
+    /// Streams a snapshot database to `put` in chunks, each with the total length. The snapshot is at `revision`,
+    /// which is at least the table's. It is compacted at that revision, because a day of history would exceed the
     /// quota.
     ///
     /// # Errors
@@ -216,7 +216,7 @@ impl Table {
         mut put: impl FnMut(&[u8], u64) -> Result<(), E>,
     ) -> Result<(), E> {
         const PART_BYTES: usize = 1 << 20;
-        // A cluster that was never written to has the revision 1, and has not been compacted.
+        // A cluster that was never written to is at revision 1, and has not been compacted.
         let compaction = Some(revision).filter(|revision| *revision > 1);
         let tables = Tables {
             scheduled_compaction: compaction,
@@ -227,8 +227,8 @@ impl Table {
         let mut records: Vec<((Revision, i64), &[u8])> =
             self.keys.values().map(|version| (version.place, &version.record[..])).collect();
         records.sort_unstable_by_key(|(place, _)| *place);
-        // etcdutl takes the revision of a snapshot from its last record. Without a put or a delete at that
-        // revision, the file gets a record without a key, as etcdutl itself makes one.
+        // etcdutl takes a snapshot's revision from its last record. If there is no put or delete at that revision,
+        // add a record without a key, as etcdutl itself does.
         let lacks_last = revision > records.last().map_or(1, |((main, _), _)| *main);
         let deleted = (lacks_last && self.tombstone.0 == revision).then(|| self.tombstone.1.clone());
         let last =

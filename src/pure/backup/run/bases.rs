@@ -1,8 +1,8 @@
 //! Decides when a base is taken, and when it may be stored.
 //!
-//! A snapshot comes over a connection of its own, and the cluster may have been restored just before. So it
-//! waits until the watch has delivered its revisions, and until a new watch has then shown that the cluster
-//! still has these.
+//! A snapshot uses its own connection, and the cluster may have been restored just before. So its upload is
+//! deferred until the watch has delivered its revisions, and a new watch has then shown that the cluster still has
+//! them.
 
 use std::time::Duration;
 
@@ -12,24 +12,24 @@ use crate::changes::Users;
 use crate::names::ChainId;
 use etchd_stdx::time::Monotonic;
 
-/// The shortest time between two bases of a chain, unless their interval is shorter.
+/// The minimum time between two bases of a chain, unless the base interval is shorter.
 const GAP: Duration = Duration::from_secs(300);
-/// So many changes to the users get a base at once. The allowance returns at the rate of one per gap, because
+/// This many changes to the users each trigger a base immediately. The allowance refills at one per gap, because
 /// some clusters create users constantly.
 const USER_BURST: u32 = 3;
-/// A base is due when the changes since the last one have so many times its size, and at least so many bytes.
+/// A base is due when the changes since the last one reach both this multiple of its size and this many bytes.
 const GROWTH: (u64, u64) = (4, 256 << 20);
 
-/// The steps of one base. The numbers are those of watches.
+/// The stages of one base. The `u64`s are watch numbers.
 #[derive(Clone, Copy)]
 pub(super) enum Step {
     None,
     Taking(u64),
-    /// It waits for its revisions from this watch.
+    /// Waiting for this watch to deliver its revisions.
     Taken(u64, Base),
-    /// It waits for a new watch to pass its check.
+    /// Waiting for a new watch to pass its check.
     Checking(Base),
-    /// It waits for the place.
+    /// Waiting to be uploaded.
     Ready(Base),
     Storing(Base),
 }
@@ -45,12 +45,11 @@ pub(super) struct Bases {
     burst_full_at: Monotonic,
     /// When the first attempt failed after the last base was stored.
     pub failing_since: Option<Monotonic>,
-    /// True from a pause of the watch until it has caught up. The next pause would waste a base, and so delay
-    /// the one after it.
+    /// True from when the watch is paused until it has caught up. Another pause would waste a base, and so delay
+    /// the next one.
     pub awaits_watch: bool,
     pub storing: Retry,
-    /// Every snapshot costs the cluster something, so each one delays the next, until all has been calm for a
-    /// while.
+    /// Snapshots load the cluster, so each one extends the backoff for the next. A quiet period resets it.
     taking: Retry,
     taken_at: Monotonic,
 }
@@ -71,24 +70,24 @@ impl Bases {
         }
     }
 
-    /// The shortest time between two bases.
+    /// The minimum time between two bases.
     pub(crate) fn gap(config: &Config) -> Duration {
         GAP.min(config.base_interval)
     }
 
-    /// The last base that was stored, if it is of this chain.
+    /// The last stored base, if it belongs to this chain.
     pub(crate) fn of(&self, chain: ChainId) -> Option<(Base, Monotonic)> {
         self.last.filter(|(base, _)| base.object.chain == chain)
     }
 
-    /// Goes back to a step after an attempt has failed.
+    /// Returns to `step` after a failed attempt.
     pub(crate) fn fail(&mut self, step: Step, now: Monotonic) {
         self.step = step;
         self.failing_since.get_or_insert(now);
     }
 
-    /// True if bases have failed for so long that the alert has to fire. The users get old meanwhile, and
-    /// nothing expires.
+    /// True if bases have been failing long enough for the alert to fire. Meanwhile the backed-up users go stale,
+    /// and nothing expires.
     pub(crate) fn is_overdue(&self, config: &Config, now: Monotonic) -> bool {
         self.failing_since.is_some_and(|since| now.since(since) > Bases::gap(config))
     }
@@ -104,7 +103,7 @@ impl Bases {
         self.taking = Retry::default();
     }
 
-    /// Begins a base if one is due, and returns whether it has. `users` are the newest that were seen.
+    /// Starts a base if one is due, and returns whether it did. `users` is the newest version seen.
     pub(crate) fn begin(
         &mut self,
         config: &Config,
@@ -147,7 +146,7 @@ mod tests {
     use super::*;
     use crate::catalogue::tests::catalogue;
 
-    /// The seconds at which bases begin, if the users of each second are given.
+    /// The seconds at which bases start, given the users at each second.
     fn begins(seconds: u64, users_at: impl Fn(u64) -> Users) -> Vec<u64> {
         let (object, mut bases) = (catalogue("b1:1-1@1").objects()[0], Bases::new());
         let config = Config { base_interval: 100 * GAP, ..Config::default() };

@@ -1,7 +1,7 @@
-//! The chain that a run adds to: it turns the events of watches into whole revisions with their times.
+//! The chain that a run appends to. It assembles watch events into complete, timestamped revisions.
 //!
-//! A restored cluster may have its old id, and may pass the old revision again with other events. So each new
-//! watch begins with revisions that the chain has already, and has to deliver the same events for them.
+//! A restored cluster may keep its id, and may reach the old revision again with different events. So each new
+//! watch starts at revisions that the chain already has, and must deliver the same events for them.
 
 use std::collections::VecDeque;
 
@@ -15,34 +15,33 @@ use crate::changes::{Users, UsersSeen};
 use crate::names::{ChainId, Kind, Object, Time};
 use etchd_stdx::types::Revision;
 
-/// The most probes that wait for their revisions. Further ones only make times less exact.
+/// The most probes that may wait for their revisions. Dropping further ones only makes times less precise.
 const PROBES_MAX: usize = 100_000;
 
-/// The end of a chain.
+/// The tail of a chain.
 pub(super) struct Chain {
     pub id: ChainId,
-    /// The last whole revision.
+    /// The last complete revision.
     pub received: Revision,
-    /// The revisions up to that one. There is none before the first event.
+    /// Digests of the revisions up to `received`. Empty before the first event.
     recent: Recent,
     check: Check,
-    /// True if the cluster has failed to answer since the last watch began.
+    /// True if the cluster has failed to respond since the last watch began.
     was_away: bool,
-    /// The events of a revision of which more may come.
+    /// The events of a revision that may still be incomplete.
     open: Commit,
-    /// The last revision in an earlier object, and the contents of the next one.
+    /// The last revision in a sealed object. `contents` is the body of the next object.
     sealed: Revision,
     contents: Vec<u8>,
-    /// Probes that have shown a revision which has not come yet: the revision, and the times of the question
-    /// and the answer.
+    /// Probes whose revision the watch has not delivered yet: the revision, and the request and response times.
     probes: VecDeque<(Revision, Time, Time)>,
-    /// Every revision that was made before this time has come.
+    /// Every revision committed before this time has been received.
     pub complete_until: Time,
     /// No later revision or object gets an earlier time than this.
     time: Time,
-    /// The notes of the clock that it has got.
+    /// The number of `clock` notes in this chain.
     pub clock_steps: u32,
-    /// The revision that the last probe has shown.
+    /// The revision that the last probe returned.
     pub probed_revision: Revision,
     /// The newest observation of the users.
     users_seen: Option<UsersSeen>,
@@ -50,7 +49,7 @@ pub(super) struct Chain {
     is_locked_out: bool,
 }
 
-/// What the present watch has proven.
+/// What the current watch has proven.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Check {
     /// There is no watch, or it has to deliver this revision next.
@@ -61,7 +60,7 @@ enum Check {
 }
 
 impl Chain {
-    /// Begins a chain at a revision that a probe has shown.
+    /// Starts a chain at a revision that a probe returned.
     pub(crate) fn new(id: ChainId, revision: Revision) -> Chain {
         Chain {
             id,
@@ -82,18 +81,18 @@ impl Chain {
         }
     }
 
-    /// Forgets what the watch has proven, and what it has left incomplete.
+    /// Discards what the watch has proven, and any incomplete revision.
     pub(crate) fn watch_ended(&mut self) {
         self.check = Check::Comparing(self.oldest());
         self.open = Commit::default();
     }
 
-    /// Notes that the cluster has failed to answer, as it does while it is restored.
+    /// Records that the cluster failed to respond, as it does while being restored.
     pub(crate) fn note_absence(&mut self) {
         self.was_away = true;
     }
 
-    /// The revision at which a new watch begins, in a cluster that is at the revision `present`.
+    /// The start revision for a new watch, given that the cluster is at revision `present`.
     pub(crate) fn watch_from(&mut self, present: Revision) -> Result<Revision, Break> {
         let was_away = std::mem::take(&mut self.was_away);
         if self.recent.digests.is_empty() {
@@ -113,11 +112,10 @@ impl Chain {
         self.received - self.recent.digests.len().saturating_sub(1) as Revision
     }
 
-    /// Lets the next watch begin after a compaction, if enough is left to compare.
+    /// Moves the start of the next watch past a compaction, if enough revisions remain to compare.
     pub(crate) fn compacted(&mut self, revision: Revision) -> Result<(), Break> {
         let is_update = self.oldest() < revision;
-        // Older releases of etcd lose the deletes of the compact revision, so that one is spared if it can
-        // be.
+        // Older etcd releases lose the deletes of the compact revision, so skip that revision too if possible.
         while self.oldest() <= revision && self.recent.forget_oldest() {}
         if is_update && self.oldest() >= revision { Ok(()) } else { Err(Break::Compacted) }
     }
@@ -127,17 +125,17 @@ impl Chain {
         matches!(self.check, Check::Comparing(..))
     }
 
-    /// True while the events of the first revision may still come.
+    /// True while the events of the first revision may still arrive.
     pub(crate) fn is_learning(&self) -> bool {
         self.check == Check::Learning && self.received > 1
     }
 
-    /// True if the cluster is known to have revisions that have not come.
+    /// True if the cluster is known to have revisions that the watch has not delivered.
     pub(crate) fn is_behind(&self) -> bool {
         !self.probes.is_empty()
     }
 
-    /// True if those include revisions that the chain does not have.
+    /// True if some undelivered revisions are new to the chain, not just repeats for the comparison.
     pub(crate) fn lacks_revisions(&self) -> bool {
         self.probes.back().is_some_and(|(revision, ..)| *revision > self.received)
     }
@@ -147,10 +145,10 @@ impl Chain {
         self.recent.bytes
     }
 
-    /// Notes that the cluster was at a revision between two times.
+    /// Records that the cluster was at a revision at some point between two times.
     pub(crate) fn probed(&mut self, revision: Revision, requested: Time, responded: Time) {
-        // The cluster was restored to a revision that has not come yet. The chain may go on, but not with the
-        // times of the old history.
+        // The cluster was restored to a revision that the chain has not received yet. The chain may continue, but
+        // not with the times of the old history.
         if self.probes.back().is_some_and(|(earlier, ..)| *earlier > revision) {
             self.probes.clear();
         }
@@ -161,13 +159,13 @@ impl Chain {
         self.pass_probes();
     }
 
-    /// The newest users that a probe has shown.
+    /// The newest version of the users that a probe returned.
     pub(crate) fn users(&self) -> Option<Users> {
         self.users_seen.map(|seen| seen.users)
     }
 
-    /// Notes the users in the response to a probe that was sent at `asked`. This comes before
-    /// [`Chain::probed`]. Only a change makes an object due, so that an idle cluster costs no more.
+    /// Records the users returned by a probe sent at `requested`. Call it before [`Chain::probed`]. Only a change
+    /// makes an object due, so that an idle cluster costs nothing extra.
     pub(crate) fn saw_users(&mut self, users: Users, requested: Time) {
         self.is_locked_out = false;
         let seen = UsersSeen { users, after_revision: self.probed_revision, after_time: requested };
@@ -176,8 +174,8 @@ impl Chain {
         }
     }
 
-    /// Notes that the cluster has rejected credentials that it accepted before. That takes at least one change,
-    /// which no base snapshot can save any more.
+    /// Records that the cluster has rejected credentials that it accepted before. That implies at least one change
+    /// to the users, which no base snapshot can capture any more.
     pub(crate) fn locked_out(&mut self, requested: Time) {
         if let Some(Users { revision, enabled }) = self.users().filter(|_| !self.is_locked_out) {
             self.saw_users(Users { revision: revision + u64::from(enabled), enabled: true }, requested);
@@ -195,7 +193,7 @@ impl Chain {
         }
     }
 
-    /// Takes a message of the watch, and gives the events of each new, complete revision to `on_event`.
+    /// Handles a watch response, and passes the events of each new, complete revision to `on_event`.
     pub(crate) fn watched(
         &mut self,
         response: WatchResponse,
@@ -213,7 +211,7 @@ impl Chain {
         if response.fragment { Ok(()) } else { self.close(now, &mut on_event) }
     }
 
-    /// Ends the open revision.
+    /// Completes the open revision.
     fn close(&mut self, now: Time, on_event: &mut impl FnMut(&KeyValue)) -> Result<(), Break> {
         let mut commit = std::mem::take(&mut self.open);
         if commit.events.is_empty() {
@@ -236,8 +234,8 @@ impl Chain {
             _ if commit.revision != self.received + 1 => return Err(Break::Restored),
             _ => {
                 self.recent.push(digest);
-                // After a pause of the watch, the first probe that has shown a revision is far closer to its
-                // time than its arrival.
+                // After the watch was paused, the first probe that saw a revision is far closer to its commit time
+                // than its arrival is.
                 self.time =
                     self.time.max(self.probes.front().map_or(now, |(.., note_response)| *note_response));
                 self.received = commit.revision;
@@ -261,18 +259,17 @@ impl Chain {
         changes.encode(&mut self.contents).expect("a vector grows");
     }
 
-    /// The bytes of the next object so far.
+    /// The current size of the next object.
     pub(crate) fn bytes(&self) -> usize {
         self.contents.len()
     }
 
-    /// True if an object without contents would have a later time than all before it, and so a name of its
-    /// own.
+    /// True if an empty object would have a later time than all previous ones, and so a unique name.
     pub(crate) fn has_later_time(&self) -> bool {
         self.complete_until > self.time
     }
 
-    /// Ends the next object.
+    /// Finishes the next object, and returns it with its contents.
     pub(crate) fn seal(&mut self, is_encrypted: bool) -> (Object, Bytes) {
         let is_empty = self.sealed == self.received;
         self.time = self.complete_until.max(self.time + u64::from(is_empty));

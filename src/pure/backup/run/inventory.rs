@@ -1,8 +1,7 @@
-//! The objects that a restore of the newest state needs, and the checks that the place still has them.
+//! Tracks the objects needed to restore the newest state, and checks that backup storage still has them.
 //!
-//! Each check asks for the base and for one page of changes, so its cost does not grow with the chain. Every
-//! second check takes the newest changes, which a disk loses most often, and the others go round through all
-//! of them.
+//! Each check covers the base and one page of changes, so its cost does not grow with the chain. Every second
+//! check covers the newest changes, which a disk is most likely to lose. The others cycle through all pages.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,16 +11,16 @@ use super::retry::Retry;
 use crate::names::{Kind, Object};
 use etchd_stdx::time::Monotonic;
 
-/// The objects that one page of a listing of S3 has.
+/// The number of objects in one page of an S3 listing.
 const PAGE: usize = 1_000;
-/// While changes are stored, checks are so many intervals apart, within the bounds. Otherwise the upper bound
-/// holds.
+/// While changes are being stored, checks are this many intervals apart, clamped to `PAUSE`. Otherwise its upper
+/// limit applies.
 const INTERVALS: u32 = 10;
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// The longest pause after checks that have failed. The run may have only the right to write.
+/// The longest backoff after failed checks. The run may only have write permission.
 const FAILED_PAUSE_MAX: Duration = Duration::from_secs(3_600);
 
-/// An object with the bytes that it has in the place.
+/// An object with its stored size in bytes.
 type Stored = (Object, u64);
 
 /// The last base of a run, and the changes that follow it.
@@ -29,7 +28,7 @@ type Stored = (Object, u64);
 pub(super) struct Inventory {
     base: Option<Stored>,
     changes: VecDeque<Stored>,
-    /// The objects of the check that is under way.
+    /// The objects of the check in flight.
     requested: Vec<Stored>,
     checks: usize,
     checked_at: Monotonic,
@@ -38,7 +37,7 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
-    /// Notes an object that was stored.
+    /// Records an object that was stored.
     pub(crate) fn add(&mut self, object: Object, bytes: u64) {
         match object.kind {
             Kind::Base => self.base = Some((object, bytes)),
@@ -52,7 +51,7 @@ impl Inventory {
         }
     }
 
-    /// Begins a check if one is due. The last base has to be one of the present chain.
+    /// Starts a check if one is due. The last base must belong to the current chain.
     pub(crate) fn check(&mut self, config: &Config, now: Monotonic) -> Option<Effect> {
         let busy_pause = config.interval.saturating_mul(INTERVALS).clamp(PAUSE.0, PAUSE.1);
         let is_due = now.since(self.checked_at) >= if self.has_updates { busy_pause } else { PAUSE.1 };
@@ -72,7 +71,7 @@ impl Inventory {
         Some(Effect::Check(base.0, self.requested[1..].iter().map(|(object, _)| *object).collect()))
     }
 
-    /// Takes the answer of the place if there is one, and returns an object that is lost.
+    /// Handles the result of a check, which is `None` if it failed. Returns a lost object, if any.
     pub(crate) fn checked(&mut self, lengths: Option<&[Option<u64>]>, now: Monotonic) -> Option<Object> {
         let requested = std::mem::take(&mut self.requested);
         self.checked_at = now;
@@ -80,7 +79,7 @@ impl Inventory {
             Some(_) => self.retry = Retry::default(),
             None => self.retry.delay(now, FAILED_PAUSE_MAX),
         }
-        // After a later base, these objects may have expired.
+        // If a newer base was stored meanwhile, these objects may have expired.
         if requested.first() != self.base.as_ref() {
             return None;
         }

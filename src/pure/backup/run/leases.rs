@@ -1,7 +1,7 @@
-//! The leases whose TTLs a run has to ask for, because events have only their ids.
+//! The leases whose TTLs a run has to query, because events only carry lease ids.
 //!
-//! An id can be granted again with another TTL, and no event shows that. But a lease can't end without its
-//! keys being deleted. So the run tracks one key of each lease, and asks again once that key has left it.
+//! An id can be granted again with a different TTL, and no event shows that. But a lease can't end without its
+//! keys being deleted. So the run tracks one key per lease, and queries again once that key is detached from it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher;
@@ -14,10 +14,9 @@ use crate::changes::{KeyValue, Lease};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LeaseId, Revision};
 
-/// The most leases that are remembered, and the most that wait. Beyond that some are asked for twice, or
-/// never.
+/// The limit on tracked leases, and on waiting ones. Beyond it, some are queried twice or never.
 const LEASES_MAX: usize = 100_000;
-/// The most leases in one piece of work.
+/// The most leases in one request.
 const BATCH: usize = 64;
 /// The pause after a batch that was not full, so that a busy lock does not cost a request per use.
 const BATCH_PAUSE: Duration = Duration::from_millis(50);
@@ -45,7 +44,7 @@ struct Request {
 }
 
 impl Leases {
-    /// Takes each new event, in order. A delete has no lease.
+    /// Handles each new event, in order. A delete has no lease.
     pub(crate) fn see(&mut self, KeyValue { key, lease, .. }: &KeyValue) {
         let hash = FixedState::default().hash_one(key);
         if self.by_key.get(&hash) == Some(lease) {
@@ -78,7 +77,7 @@ impl Leases {
         }
     }
 
-    /// The leases to ask for now, when the chain has reached `revision`.
+    /// The leases to query now. `revision` is the chain's last revision.
     pub(crate) fn next_request(&mut self, revision: Revision, now: Monotonic) -> Option<Vec<LeaseId>> {
         if self.in_flight.is_some()
             || self.waiting.is_empty()
@@ -103,7 +102,7 @@ impl Leases {
         self.retry.delay(now, PAUSE_MAX);
     }
 
-    /// Takes a response, and returns the TTLs to add to the current chain.
+    /// Handles a response, and returns the TTLs to add to the current chain.
     pub(crate) fn note_response(&mut self, leases: Vec<Lease>) -> Vec<Lease> {
         let Request { count, revision } = self.in_flight.take().expect("it was asked for");
         self.waiting.drain(..count);

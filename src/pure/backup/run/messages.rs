@@ -1,4 +1,4 @@
-//! What the state machine of a run is told, and what it asks for.
+//! The inputs and outputs of the run state machine.
 
 use std::time::Duration;
 
@@ -15,23 +15,23 @@ use etchd_stdx::types::{LeaseId, Revision};
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(test, derive(Default))]
 pub struct Config {
-    /// The number of servers, which are tried in turn. It is above zero.
+    /// The number of servers, which are tried in turn. It is at least one.
     pub endpoints: usize,
-    /// The longest time for which an event waits for further ones. The revision of the cluster is read as
-    /// often.
+    /// The longest time that an event waits to be batched with others. Also the interval at which the cluster's
+    /// revision is probed.
     pub interval: Duration,
     /// The longest time between two bases.
     pub base_interval: Duration,
-    /// For how long every revision is kept; `None` keeps all.
+    /// How long every revision is kept. `None` keeps all.
     pub keep: Option<Duration>,
-    /// Bytes of changes that wait for the place. Beyond that the watch ends, and the history of the cluster
-    /// is the buffer.
+    /// The limit on bytes of changes waiting for upload. Above it the watch is closed, and the cluster's history
+    /// serves as the buffer.
     pub waiting_bytes_max: usize,
-    /// Bytes of the longest message of a watch that is taken in one piece.
+    /// The size limit in bytes for an unfragmented watch message.
     pub message_bytes_max: usize,
     /// True if the objects are encrypted.
     pub is_encrypted: bool,
-    /// The source of the random parts of names.
+    /// The seed for the random part of chain names.
     pub seed: u64,
 }
 
@@ -51,101 +51,101 @@ pub struct WatchResponse {
     pub events: Vec<Event>,
 }
 
-/// What a linearizable read has shown.
+/// The result of a linearizable read.
 #[derive(Clone, Copy, Debug)]
 pub struct Probe {
     /// The id of the cluster.
     pub cluster: u64,
     /// Its revision.
     pub revision: Revision,
-    /// The state of its users, if that was asked for.
+    /// The version of its users, if requested.
     pub users: Option<Users>,
 }
 
 /// A watch of all keys.
 #[derive(Clone, Copy, Debug)]
 pub struct Watch {
-    /// Tells the messages of this watch from those of earlier ones.
+    /// Distinguishes the messages of this watch from those of earlier ones.
     pub number: u64,
     /// Its first revision.
     pub from: Revision,
-    /// True if it asks for fragments. Otherwise a message above [`Config::message_bytes_max`] ends it.
+    /// True if it requests fragments. Otherwise a message above [`Config::message_bytes_max`] ends it.
     pub is_fragmented: bool,
 }
 
-/// A snapshot that waits on the machine of the run.
+/// A snapshot held locally until it is uploaded.
 #[derive(Clone, Copy, Debug)]
 pub struct Base {
     /// Its name.
     pub object: Object,
     /// Its length before compression.
     pub bytes: u64,
-    /// The state of the users before it was taken.
+    /// The version of the users before it was taken.
     pub users: Option<Users>,
-    /// The oldest revision that the cluster had not compacted afterwards.
+    /// The cluster's oldest uncompacted revision, read after the snapshot.
     pub oldest: Revision,
 }
 
-/// Work for the threads of a run. Each kind is asked for again only after its [`Outcome`].
+/// Work for the threads of a run. Each kind is issued again only after its [`Outcome`].
 #[derive(Debug)]
 pub enum Effect {
-    /// Makes a [`Probe`] at the server with this number. With `true` it includes the users.
+    /// Probes the server with this index. With `true`, the [`Probe`] includes the users.
     Probe(usize, bool),
-    /// Asks that server for the TTLs of these leases.
+    /// Queries that server for the TTLs of these leases.
     RequestTtls(usize, Vec<LeaseId>),
-    /// Begins a watch at that server.
+    /// Starts a watch on that server.
     Watch(usize, Watch),
     /// Ends the watch. It has no outcome.
     Unwatch,
-    /// Takes a snapshot for this chain, and keeps it in the place of an earlier one. Its time is counted from
-    /// this moment.
+    /// Takes a snapshot for this chain, replacing any earlier local one. Its timestamp is computed relative to
+    /// this `Now`.
     TakeBase(usize, ChainId, Now),
     /// Stores that snapshot.
     StoreBase(Object),
-    /// Stores an object of changes, or a note.
+    /// Stores a change object or a note.
     Store(Object, Bytes),
-    /// Asks the place for the lengths of a base, and of neighbouring objects of changes.
+    /// Queries backup storage for the lengths of a base and of consecutive change objects.
     Check(Object, Vec<Object>),
     /// Removes what has [expired](crate::retention) for the run of this chain.
     Prune(ChainId),
-    /// Tells the operator something. It has no outcome.
+    /// Reports an event to the operator. It has no outcome.
     Report(Report),
 }
 
-/// The result of an [`Effect`]. Errors are texts for the log.
+/// The result of an [`Effect`]. Errors are log messages.
 #[derive(Debug)]
 #[allow(missing_docs, reason = "each is named after its effect")]
 pub enum Outcome {
     Probed(Result<Probe, String>),
     Ttls(Result<Vec<Lease>, String>),
     Watched(u64, Result<WatchResponse, String>),
-    /// The watch with this number has ended at a message that is too long.
+    /// The watch with this number ended because a message was too long.
     TooLong(u64),
     BaseTaken(Result<Base, String>),
-    /// The number is the length of the object in the place, as for `Stored`.
+    /// The number is the object's stored length, as for `Stored`.
     BaseStored(Result<u64, String>),
     Stored(Result<u64, String>),
-    /// The base comes first. An object that is gone has no length.
+    /// The lengths, with the base first. A missing object has `None`.
     Checked(Result<Vec<Option<u64>>, String>),
     Pruned(Result<(), String>),
 }
 
-/// News for the operator.
+/// An event to report to the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
     /// A chain has begun at this revision.
     Began(ChainId, Revision),
     /// The chain ends at this revision, for this reason.
     Broke(Revision, Break),
-    /// A base is in the place.
+    /// A base was stored.
     BaseStored(Object),
-    /// Work has failed, and will be tried again. The number is that of the server, if one was asked.
+    /// An operation failed and will be retried. The number is the server's index, if one was involved.
     Failed(&'static str, Option<usize>, String),
-    /// The place is so far behind that the watch pauses.
+    /// Uploads are so far behind that the watch is paused.
     Paused,
-    /// The clock of the machine was set, by so many milliseconds.
+    /// The system clock was stepped by this many milliseconds.
     ClockSet(i64),
-    /// The place does not say which objects it has, for this reason. A run may have only the right to write.
+    /// Listing backup storage failed for this reason. A run may only have write permission.
     Unchecked(String),
 }
 
@@ -156,7 +156,7 @@ pub enum Stopped {
     Complete,
     /// All changes to keys, but no base with the newest users.
     StaleUsers,
-    /// No base, so nothing of its chain can be restored.
+    /// No base, so nothing in its chain can be restored.
     NoBase,
 }
 
@@ -165,24 +165,24 @@ pub enum Stopped {
 pub enum Break {
     /// The cluster has compacted revisions that the run needs.
     Compacted,
-    /// The cluster has another id, a lower revision, other events or older users.
+    /// The cluster has a different id, a lower revision, different events or older users.
     Restored,
     /// Nothing proves that the cluster still has the same history.
     Unproven,
-    /// The place has lost this object of the chain, or has it with another length.
+    /// This object of the chain is missing from backup storage, or has the wrong length.
     Lost(Object),
 }
 
-/// The figures of a run.
+/// The metrics of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// All that the cluster had acknowledged by this time of the machine's clock can be restored; 0 while
-    /// there is no base.
+    /// Everything that the cluster acknowledged by this system clock time can be restored. 0 while there is no
+    /// base.
     pub safe_until: Time,
     /// The newest revision that can be restored.
     pub revision: Revision,
-    /// The chains that have broken.
+    /// The number of broken chains.
     pub holes: u64,
-    /// The pieces of work that have failed.
+    /// The number of failed operations.
     pub errors: u64,
 }

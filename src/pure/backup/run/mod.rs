@@ -1,11 +1,10 @@
 //! The state machine of `etchd-backup run`.
 //!
-//! Owns: the chain that is added to, the changes that wait for the place, and all pauses and repetitions.
-//! Takes: the [`Outcome`] of each piece of work, and a [`Run::turn`] at least every [`TICK`]. Gives:
-//! [`Effect`]s.
-//! Always true: objects are stored in their order. What waits is bounded, apart from one revision, and the
-//! cluster never waits.
-//! Not here: how the work is done.
+//! Owns: the current chain, the changes waiting for upload, and all backoffs and retries.
+//! Takes: the [`Outcome`] of each effect, and a [`Run::turn`] at least every [`TICK`]. Gives: [`Effect`]s.
+//! Always true: objects are stored in order. Buffered data is bounded, apart from one revision, and the cluster
+//! never waits for the backup.
+//! Not here: how effects are executed.
 
 mod bases;
 mod chain;
@@ -40,14 +39,14 @@ use etchd_stdx::types::Revision;
 
 /// The longest time between two turns.
 pub const TICK: Duration = Duration::from_millis(50);
-/// An object ends when it has this share of the bytes that may wait.
+/// An object is sealed when it reaches `waiting_bytes_max` divided by this.
 const OBJECTS_WAITING: usize = 8;
 /// How often the users are probed. Each probe is a write to the Raft log.
 const USERS_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a stop waits for its last probe of the users, and then for a base with them.
 const LAST_PROBE_MAX: Duration = Duration::from_secs(3);
 const LAST_BASE_MAX: Duration = Duration::from_secs(15);
-/// How often a quiet cluster gets an object that says so.
+/// How often an empty object is stored for an idle cluster, to record that nothing has changed.
 const QUIET_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a base waits for the events of the first revision of a chain.
 const LEARNING_MAX: Duration = Duration::from_secs(2);
@@ -62,23 +61,23 @@ pub struct InjectedBugs {
     pub trusts_watches: bool,
     /// A fragment counts as the end of its revision.
     pub ends_at_fragments: bool,
-    /// The clock of the machine is used as it is.
+    /// The system clock is used directly, without step detection.
     pub trusts_clock: bool,
-    /// An object that the place has lost ends no chain.
+    /// Continues the chain although an object is missing from backup storage.
     pub ignores_losses: bool,
     /// Changes to the users are neither recorded nor snapshotted.
     pub ignores_users: bool,
 }
 
-/// A run.
+/// The state of one `etchd-backup run` process.
 pub struct Run {
     config: Config,
     prng: Prng,
     effects: VecDeque<Effect>,
     clock: SteadyClock,
-    /// Its time is one of the steady clock.
+    /// Its `safe_until` is on the steady clock.
     status: Status,
-    /// The number of the server that is asked.
+    /// The index of the server in use.
     endpoint: usize,
     chain: Option<Chain>,
     watching: Watching,
@@ -87,35 +86,35 @@ pub struct Run {
     inventory: Inventory,
     bases: Bases,
     leases: Leases,
-    /// When expired objects are removed next; `None` while that is under way.
+    /// When expired objects are next removed. `None` while that is in progress.
     prune_at: Option<Monotonic>,
-    /// The pause after that, unless a tenth of the time to keep is shorter.
+    /// The pause after the next pruning, capped at a tenth of the retention period.
     prune_pause: Duration,
     /// True if the last chain with a base ended before it had one with its newest users.
     has_ended_without_users: bool,
-    /// When a stop was requested. The run goes on until it has saved the users of that moment.
+    /// When a stop was requested. The run continues until it has saved the users as of that moment.
     stop_requested_at: Option<Monotonic>,
-    /// True once it only stores what it has.
+    /// True once the run only uploads what it already has.
     is_stopping: bool,
-    /// The bugs that are on.
+    /// The enabled bugs.
     #[cfg(feature = "testing")]
     pub bugs: InjectedBugs,
 }
 
 #[derive(Default)]
 struct Probing {
-    /// The time of the probe that is under way, and the last revision that had come by then.
+    /// The send time of the probe in flight, and the last revision received by then.
     requested: Option<(Time, Revision)>,
     next_at: Monotonic,
     /// When the users are to be probed next.
     users_at: Monotonic,
-    /// True if the probe in flight includes them.
+    /// True if the probe in flight includes the users.
     has_users: bool,
     retry: Retry,
 }
 
 impl Run {
-    /// A run that has asked nobody yet.
+    /// Creates a run that has not contacted any server yet.
     pub fn new(config: Config) -> Run {
         Run {
             config,
@@ -132,7 +131,7 @@ impl Run {
             bases: Bases::new(),
             leases: Leases::default(),
             prune_at: Some(Monotonic(0)),
-            // The second pass is the first one that can tell that the chain of an earlier run has ended.
+            // The second pass is the first that can detect that an earlier run's chain has ended.
             prune_pause: SILENCE_OF_ENDED,
             has_ended_without_users: false,
             stop_requested_at: None,
@@ -142,22 +141,22 @@ impl Run {
         }
     }
 
-    /// Takes the next piece of work.
+    /// Returns the next effect to execute.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    /// The figures for monitoring.
+    /// The metrics for monitoring.
     pub fn status(&self) -> Status {
         let safe_until = Some(self.status.safe_until).filter(|time| *time > 0);
         Status { safe_until: safe_until.map_or(0, |time| self.clock.shown(time)), ..self.status }
     }
 
-    /// Saves the current users, and then stores what has come without waiting for more. Call it before each
-    /// turn, until it returns the result.
+    /// Saves the current users, and then stores the changes received so far without waiting for more. Call it
+    /// before each turn until it returns `Some`.
     pub fn stop(&mut self, now: Monotonic) -> Option<Stopped> {
         let requested_at = self.stop_requested_at.unwrap_or_else(|| {
-            // A supervisor may not wait for the base.
+            // Seal now, because a supervisor may kill the process before the base is done.
             self.seal(now);
             self.bases.hurry();
             (self.probing.users_at, self.probing.next_at) = (Monotonic(0), Monotonic(0));
@@ -202,7 +201,7 @@ impl Run {
         self.is_stopping
     }
 
-    /// Handles the result of a piece of work. A turn has to follow.
+    /// Handles the outcome of an effect. A turn must follow.
     pub fn handle(&mut self, outcome: Outcome, now: Now) {
         let now = self.steady(now);
         match outcome {
@@ -213,7 +212,7 @@ impl Run {
                     self.probing.users_at = Monotonic(0);
                 }
                 match result {
-                    // A chain has to know the users from its first object on.
+                    // A chain must record the users from its first object on.
                     Ok(_) if self.chain.is_none() && !has_users => self.probing.next_at = Monotonic(0),
                     Ok(probe) => self.probed(probe, requested, now),
                     Err(why) => {
@@ -233,7 +232,7 @@ impl Run {
                 self.watching.wants_fragments = true;
                 self.unwatch();
             }
-            // A watch that has lost its permission has a compact revision, too, but also a reason.
+            // A watch canceled for lack of permission also has a compact revision, but it has a reason as well.
             Outcome::Watched(_, Ok(response))
                 if response.compact_revision > 0 && response.cancel_reason.is_empty() =>
             {
@@ -280,7 +279,7 @@ impl Run {
         }
     }
 
-    /// Begins what is due.
+    /// Starts any work that is due.
     pub fn turn(&mut self, now: Now) {
         let now = self.steady(now);
         self.turn_outbox(now.monotonic);
@@ -294,7 +293,7 @@ impl Run {
         }
         self.turn_bases(now);
         let (Some(chain), now) = (&self.chain, now.monotonic) else { return };
-        // This does not wait for a base, for which a full place may have no room.
+        // Pruning does not wait for a base, which may not fit if backup storage is full.
         if self.config.keep.is_some() && self.prune_at.take_if(|at| *at <= now).is_some() {
             self.effects.push_back(Effect::Prune(chain.id));
         }
@@ -312,8 +311,7 @@ impl Run {
         }
     }
 
-    /// Gives a moment the time of the steady clock. If the clock of the machine was set, the chain gets a
-    /// note.
+    /// Converts `now` to the steady clock. If the system clock was stepped, adds a `clock` note to the chain.
     fn steady(&mut self, now: Now) -> Now {
         #[cfg(feature = "testing")]
         if self.bugs.trusts_clock {
@@ -343,15 +341,14 @@ impl Run {
         self.fail(work, Some(self.endpoint), why);
         self.unwatch();
         self.chain.iter_mut().for_each(Chain::note_absence);
-        // A probe that is under way will fail at the same server, and must not make the run skip the next
-        // one.
+        // A probe in flight will fail on the same server, and must not make the run skip the next server.
         if self.probing.requested.is_none() {
             self.endpoint = (self.endpoint + 1) % self.config.endpoints;
         }
         self.probing.retry.delay(now, PAUSE_MAX);
     }
 
-    /// Ends the watch. The next probe begins a new one.
+    /// Ends the watch. The next probe starts a new one.
     fn unwatch(&mut self) {
         self.probing.next_at = Monotonic(0);
         if let Some(chain) = self.chain.as_mut()
@@ -435,7 +432,7 @@ impl Run {
             Some(Verdict::Silent) => {
                 self.leave_server("watch", "the watch stopped responding".to_owned(), at)
             }
-            // A base that is under way depends on this watch.
+            // A base in progress depends on this watch.
             Some(Verdict::CaughtUp) if matches!(self.bases.step, Step::None) => {
                 self.watching.wants_fragments = false;
                 self.unwatch();
@@ -460,7 +457,7 @@ impl Run {
 
     fn turn_outbox(&mut self, now: Monotonic) {
         let (bytes, is_idle) = (self.chain.as_ref().map_or(0, Chain::bytes), self.outbox.is_empty());
-        // Another run must not take a quiet chain for one that has expired.
+        // Another run must not mistake an idle chain for an expired one.
         let quiet = self.config.keep.map_or(QUIET_INTERVAL, |keep| QUIET_INTERVAL.min(keep / 4));
         let is_due = match bytes {
             0 => now.since(self.outbox.sealed_at) >= quiet,
@@ -469,7 +466,7 @@ impl Run {
         if bytes == 0 {
             self.outbox.empty_at = now;
         }
-        // While the place is busy, one large object is better than many small ones.
+        // While an upload is pending, one large object is better than many small ones.
         if is_due && is_idle || bytes >= self.config.waiting_bytes_max / OBJECTS_WAITING {
             self.seal(now);
         }
@@ -481,7 +478,7 @@ impl Run {
         }
     }
 
-    /// Ends the next object, unless it would say nothing.
+    /// Seals the next object, unless it would carry no information.
     fn seal(&mut self, now: Monotonic) {
         let Some(chain) = self.chain.as_mut().filter(|chain| chain.bytes() > 0 || chain.has_later_time())
         else {
@@ -496,7 +493,7 @@ impl Run {
         let lost = self.inventory.checked(result.as_deref().ok(), now);
         if let Err(why) = result {
             self.effects.push_back(Effect::Report(Report::Unchecked(why)));
-            // Only an object shows whether the place is away, or just gives no right to list.
+            // Only an upload shows whether backup storage is unreachable, or merely denies listing.
             self.seal(now);
         }
         #[cfg(feature = "testing")]
@@ -536,7 +533,7 @@ impl Run {
                     self.outbox.push_note(Object { kind: Kind::History, after: base.oldest, ..base.object });
                 }
             }
-            // The notes say what the base means, so they have to be there first.
+            // The notes are needed to interpret the base, so they must be stored first.
             (Step::Ready(base), _) if self.bases.storing.is_due(now) && !self.outbox.has_notes() => {
                 self.bases.step = Step::Storing(base);
                 self.effects.push_back(Effect::StoreBase(base.object));

@@ -1,4 +1,4 @@
-//! The changes and notes on their way to the place. They are stored one at a time, and in their order.
+//! The upload queue for change objects and notes. They are stored one at a time, in order.
 
 use std::collections::VecDeque;
 
@@ -10,20 +10,20 @@ use crate::names::{ChainId, Kind, Object, Time};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
-/// The objects that wait.
+/// The objects waiting for upload.
 #[derive(Default)]
 pub(super) struct Outbox {
-    /// Changes have the time until which their chain is complete with them.
+    /// For a change object, the time is its chain's `complete_until` when it was sealed.
     objects: VecDeque<(Object, Bytes, Time)>,
     bytes: usize,
     is_storing: bool,
-    /// True from the moment at which too much waits, until half of it is stored.
+    /// Set when the queue reaches its byte limit, and cleared when it has drained to half of that.
     pub is_full: bool,
     retry: Retry,
-    /// The last moment at which the next object of changes had no contents, and the end of the last one.
+    /// When the next change object was last empty. `sealed_at` is when the previous one was sealed.
     pub empty_at: Monotonic,
     pub sealed_at: Monotonic,
-    /// The last changes that were stored, and that time of them.
+    /// The last stored change object, and its `complete_until`.
     stored: Option<(Object, Time)>,
 }
 
@@ -47,12 +47,12 @@ impl Outbox {
         self.objects.push_back((note, Bytes::new(), 0));
     }
 
-    /// True once each time that it becomes full.
+    /// True once each time the queue becomes full.
     pub(crate) fn has_filled(&mut self, config: &Config) -> bool {
         self.bytes >= config.waiting_bytes_max && !std::mem::replace(&mut self.is_full, true)
     }
 
-    /// Begins to store the next object, if that is due.
+    /// Starts uploading the next object, if that is due.
     pub(crate) fn store(&mut self, now: Monotonic) -> Option<Effect> {
         let (object, contents, _) = self.objects.front()?;
         if self.is_storing || !self.retry.is_due(now) {
@@ -67,7 +67,7 @@ impl Outbox {
         self.retry.delay(now, PAUSE_MAX);
     }
 
-    /// Takes out the object that the place has now.
+    /// Dequeues the object whose upload has succeeded.
     pub(crate) fn stored(&mut self, config: &Config) -> Object {
         let (object, contents, complete_until) = self.objects.pop_front().expect("it was being stored");
         if object.kind == Kind::Changes {
@@ -80,7 +80,7 @@ impl Outbox {
         object
     }
 
-    /// The last revision of a chain that the place has, and the time until which it has all.
+    /// The last stored revision of a chain, and the time up to which the stored chain is complete.
     pub(crate) fn reached(&self, chain: ChainId) -> Option<(Revision, Time)> {
         self.stored.filter(|(object, _)| object.chain == chain).map(|(object, time)| (object.last, time))
     }

@@ -1,15 +1,15 @@
 //! Checksums of the last revisions of a chain, which each new watch has to deliver again.
 //!
-//! One revision proves too little, because a restored cluster may well get the same write again. Deletes
-//! alone prove even less.
+//! One revision is weak evidence, because a restored cluster may well receive the same write again. Deletes alone
+//! are weaker still.
 
 use std::collections::VecDeque;
 
 use crate::changes::Digest;
 
-/// The revisions and their bytes that are compared, unless more are needed to reach a put.
+/// The limits on revisions and bytes to compare, unless more are needed to include a put.
 const ENOUGH: (usize, usize) = (1_000, 1 << 20);
-/// So many revisions are enough even without a put.
+/// This many revisions are enough even without a put.
 const REVISIONS_MAX: usize = 100_000;
 
 /// The last revisions, the oldest first.
@@ -28,12 +28,12 @@ impl Recent {
         while (self.digests.len() > ENOUGH.0 || self.bytes > ENOUGH.1) && self.forget_oldest() {}
     }
 
-    /// True if a cluster with these revisions is taken to have the same history.
+    /// True if a cluster with these revisions can be assumed to have the same history.
     pub(crate) fn is_enough(&self) -> bool {
         self.puts > 0 || self.digests.len() >= ENOUGH.0
     }
 
-    /// Forgets the oldest revision, unless the rest would prove too little. Returns whether it has.
+    /// Drops the oldest revision, unless the rest would be too weak as evidence. Returns whether it did.
     pub(crate) fn forget_oldest(&mut self) -> bool {
         let may_go =
             |oldest: &Digest| self.puts > usize::from(oldest.has_put) || self.digests.len() > REVISIONS_MAX;

@@ -1,4 +1,4 @@
-//! Pauses that grow between attempts.
+//! Exponential backoff.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use etchd_stdx::time::Monotonic;
 
 /// The first pause.
 const FIRST: Duration = Duration::from_millis(100);
-/// The longest pause after a failure of a server or of the place.
+/// The longest pause after a failure of a server or of backup storage.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// When the next attempt may be made. The default allows one at once.
+/// When the next attempt is allowed. The default allows one immediately.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Retry {
     at: Monotonic,
@@ -21,7 +21,7 @@ impl Retry {
         self.at <= now
     }
 
-    /// Waits twice as long as the last time, but at most for `longest`.
+    /// Doubles the pause, up to `longest`.
     pub(crate) fn delay(&mut self, now: Monotonic, longest: Duration) {
         self.pause = (2 * self.pause).max(FIRST).min(longest);
         self.at = now + self.pause;

@@ -1,8 +1,8 @@
-//! The watch of a run: whether it asks for fragments, and for how long it may be silent.
+//! The watch of a run: whether it requests fragments, and how long it may be silent.
 //!
-//! etcd needs quadratic time to cut many small events into fragments. Without them it sends a watcher that is
-//! behind 1,000 revisions in one message, however large they are. So a watch asks for fragments only after a
-//! message was too long, until it has caught up.
+//! etcd takes quadratic time to split many small events into fragments. Without fragments, it sends a lagging
+//! watcher 1,000 revisions in one message, however large they are. So a watch requests fragments only after a
+//! message was too long, and until it has caught up.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use etchd_stdx::types::Revision;
 
 /// How long a watch may be silent although it has something to deliver.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// How often that time is doubled for the next watch. A long message takes its time in etcd, and on a narrow
-/// link.
+/// How many times that timeout may double for successive watches. A large message is slow to build in etcd, and to
+/// send over a slow link.
 const DOUBLINGS_MAX: u32 = 4;
-/// Events that take this part of the longest message are delivered quickly.
+/// Events up to `message_bytes_max` divided by this are expected to arrive quickly.
 const SHORT_PART: usize = 8;
 
 /// Why a watch has to end.
@@ -25,15 +25,15 @@ pub(super) enum Verdict {
     Silent,
     /// It does not deliver the last revisions of the chain again, so the cluster seems to lack their events.
     Unproven,
-    /// It needs no fragments any more.
+    /// It no longer needs fragments.
     CaughtUp,
 }
 
-/// The watches of a run, of which one runs at most.
+/// The watches of a run. At most one is active.
 #[derive(Default)]
 pub(super) struct Watching {
     count: u64,
-    /// When the one that runs began.
+    /// When the active watch began.
     began: Option<Monotonic>,
     /// When it last delivered something, or had nothing to deliver.
     heard: Monotonic,
@@ -42,12 +42,12 @@ pub(super) struct Watching {
 }
 
 impl Watching {
-    /// The number of the watch that runs.
+    /// The number of the active watch.
     pub(crate) fn number(&self) -> Option<u64> {
         self.began.map(|_| self.count)
     }
 
-    /// For how long it has run.
+    /// How long the active watch has been running.
     pub(crate) fn age(&self, now: Monotonic) -> Option<Duration> {
         self.began.map(|began| now.since(began))
     }
@@ -68,7 +68,7 @@ impl Watching {
         self.heard = now;
     }
 
-    /// Says why the watch has to end now, if it has to.
+    /// Returns why the watch must end now, if it must.
     pub(crate) fn classify(&mut self, chain: &Chain, config: &Config, now: Monotonic) -> Option<Verdict> {
         self.began?;
         let repeats_little = chain.repeated_bytes() <= config.message_bytes_max / SHORT_PART;
