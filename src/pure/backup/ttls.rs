@@ -26,7 +26,7 @@ struct Usage {
 }
 
 impl Ttls {
-    /// Notes that a key changes its lease at a revision. The id 0 means no lease or no key.
+    /// Records that a key moves between leases at a revision. The id 0 means no lease or no key.
     pub(crate) fn move_key(&mut self, from: LeaseId, to: LeaseId, revision: Revision) {
         if to != 0 {
             let usage = self.leases.entry(to).or_default();
@@ -45,7 +45,7 @@ impl Ttls {
         }
     }
 
-    /// Takes TTLs in the order in which they were read. One without a revision counts as current.
+    /// Records a TTL. Call it in the order in which TTLs were read. One without a revision counts as current.
     pub(crate) fn learn(&mut self, Lease { id, ttl, read_after }: Lease) {
         let usage = self.leases.entry(id).or_default();
         if usage.keys == 0 || self.unconfirmed.contains(&id) {

@@ -1,7 +1,7 @@
-//! Tells whether a restored state has the users and roles of its time.
+//! Checks whether a restored state has the users and roles of its time.
 //!
-//! Only a base snapshot has users, and snapshots are rate-limited. So a chain also records what its backup
-//! process saw of them, and a restore checks that the target does not lie behind a change that its base lacks.
+//! Only a base snapshot has users, and snapshots are rate-limited. So a chain also records what its backup process
+//! saw of them, and a restore checks that the target does not follow a change that its base lacks.
 
 use crate::catalogue::{Catalogue, Point};
 use crate::changes::UsersSeen;
@@ -9,7 +9,7 @@ use crate::names::Object;
 use crate::replay::{Source, State};
 use etchd_stdx::types::Revision;
 
-/// So many objects are tried, to find one that can be read.
+/// How many objects are tried in order to find a readable one.
 const ATTEMPTS: usize = 4;
 
 /// The users may have changed between a state's base snapshot and the state.

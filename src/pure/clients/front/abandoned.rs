@@ -1,17 +1,17 @@
-//! Withdraws the writes and keepalives that wait for a leader when their clients have gone.
+//! Cancels the writes and keepalives that are waiting for a leader after their clients have left.
 //!
-//! A client whose write has passed its deadline repeats it at another member, and goes on. If this member
-//! proposed the first attempt when it finds a leader again, an old value would replace a newer one, and an
-//! old Unlock would free a lock that is held again. etcd drops such a write, too.
+//! A client whose write timed out retries it on another member, and moves on. If this member proposed the first
+//! attempt once it had a leader again, an old value would overwrite a newer one, and an old Unlock would release a
+//! lock that is held again. etcd drops such a write too.
 //!
-//! While a leader is known, it gets each write at once. So writes are not indexed by their streams, and are
-//! searched here.
+//! While there is a leader, each write is passed to it immediately. So writes are not indexed by stream, and this
+//! module scans for them.
 
 use super::calls::State;
 use super::connections::registry::Connections;
 use super::context::Context;
 
-/// Tells the sequencer of all proposals for which no client waits any more.
+/// Notifies the sequencer of all proposals that no client is waiting for any more.
 #[cold]
 pub(super) fn give_up_proposals(
     Context { calls, sequencer, .. }: &mut Context,
@@ -32,8 +32,8 @@ pub(super) fn give_up_proposals(
     }
 }
 
-/// Tells the sequencer of all keepalives whose stream has ended. If it repeated them, the lock of a dead
-/// client would last longer.
+/// Notifies the sequencer of all keepalives whose stream has ended. Retrying them would prolong a dead client's
+/// lock.
 #[cold]
 pub(super) fn give_up_renewals(Context { calls, sequencer, has_abandoned_renewals, .. }: &mut Context) {
     *has_abandoned_renewals = false;

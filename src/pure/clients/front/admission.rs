@@ -1,11 +1,10 @@
-//! Decides whether a request may run. Every handler asks here.
+//! Authorizes requests. Every handler goes through here.
 //!
-//! Owns: nothing. It takes an RPC's row of the table, the sender, and what the request wants, and returns a
-//! proof or a refusal.
-//! Always true: only [`admit`] makes an [`Admission`], and it takes the identity of the request at the same
-//! time.
-//! Not here: the rules themselves (`pure/state/auth/rules`), and the check when an entry is applied, which
-//! decides about everything in the log.
+//! Owns: nothing. It takes an RPC's row in the RPC table, the sender and the requested access, and returns a proof
+//! of admission or an error.
+//! Always true: only [`admit`] creates an [`Admission`], and it consumes the request's identity in doing so.
+//! Not here: the rules themselves (`pure/state/auth/rules`), and the check at apply time, which is authoritative
+//! for everything in the Raft log.
 
 use bytes::Bytes;
 
@@ -18,18 +17,18 @@ use etchd_state::api::status::{self, Status};
 use etchd_state::auth::{AccessKind, Auth, AuthError, Caller, rules};
 use etchd_stdx::types::LeaseId;
 
-/// What a request wants to access, besides what its RPC always does.
+/// The access that a request needs, beyond what its RPC always does.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Wanted<'a> {
     /// Nothing more than the RPC itself.
     Nothing,
-    /// An entry of the log. Apply checks which keys it touches.
+    /// To propose a log entry. Apply checks which keys it touches.
     Entry,
     /// To read keys. The fields are the key and the range end.
     Keys(&'a [u8], &'a [u8]),
     /// To watch keys, as the client names them.
     Watch(&'a [u8], &'a [u8]),
-    /// To read what a transaction without writes looks at.
+    /// To read the keys of a read-only transaction.
     Reads(&'a TxnRequest),
     /// To renew a lease, for which its keys have to be writable.
     Renewal(LeaseId),
@@ -40,7 +39,7 @@ pub(super) enum Wanted<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    /// What a range request wants.
+    /// The access that a range request needs.
     pub(super) fn range(request: &'a RangeRequest) -> Wanted<'a> {
         Wanted::Keys(&request.key, &request.range_end)
     }
@@ -62,7 +61,7 @@ impl Admission {
     /// Checks whether the user may read keys that were not known when the request was admitted.
     ///
     /// # Errors
-    /// The status that the request ends with.
+    /// The status to fail the request with.
     pub(super) fn check_keys(&self, keys: &[Bytes], view: &View) -> Result<(), Status> {
         let may_read = |key: &Bytes| rules::check_range(&view.auth, self.caller(), key, b"");
         if view.auth.is_enabled() {
@@ -73,10 +72,10 @@ impl Admission {
     }
 }
 
-/// Decides whether a request may run, by its RPC's row of the table.
+/// Decides whether a request may run, according to its row in the RPC table.
 ///
 /// # Errors
-/// The status that the request ends with.
+/// The status to fail the request with.
 pub(super) fn admit(
     rpc: Rpc,
     identity: Identity,
@@ -94,7 +93,7 @@ pub(super) fn admit(
         }
         check(permission, identity.caller(), wanted, view, config).map_err(AuthError::status)?;
     } else if matches!(permission, Permission::Operator | Permission::Monitor) && !identity.is_local() {
-        // Without users, as with kubeadm, a certificate is all by which an operator is known.
+        // Without users, as with kubeadm, only a certificate can identify an operator.
         let may_look = identity.is_certified() && permission == Permission::Monitor;
         if !may_look {
             return Err(status::NOT_LOCAL);
@@ -103,8 +102,8 @@ pub(super) fn admit(
     Ok(Admission { identity })
 }
 
-/// True if the sender may see the names of clients and keys in the metrics. Without authentication, a
-/// certificate is not enough for that, because Prometheus has one, and shows what it stores to many.
+/// True if the sender may see client and key names in the metrics. Without authentication a certificate is not
+/// enough, because Prometheus has one, and many people can read what it stores.
 pub(super) fn may_see_usage(identity: Identity, view: &View, config: &Config) -> bool {
     (view.auth.is_enabled() || identity.is_local())
         && admit(Rpc::UsageTop, identity, Wanted::Nothing, view, config).is_ok()

@@ -1,4 +1,4 @@
-//! The configuration of a shard's front, which it gets at its start.
+//! The startup configuration of a shard's front.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,17 +33,17 @@ pub struct Config {
     pub cluster_id: u64,
     /// This member's id, for response headers.
     pub member_id: u64,
-    /// `--enable-grpc-gateway`: HTTP/1 has paths for RPCs.
+    /// `--enable-grpc-gateway`: RPCs are also served as JSON over HTTP/1.
     pub has_gateway: bool,
     /// `--cors` and `--host-whitelist`.
     pub access: Arc<Access>,
-    /// True if clients with TLS have to show a certificate (`--client-cert-auth`, `--trusted-ca-file`).
+    /// True if TLS clients must present a certificate (`--client-cert-auth`, `--trusted-ca-file`).
     pub requests_certificates: bool,
-    /// Operations that a transaction may have, `--max-txn-ops`.
+    /// `--max-txn-ops`: the limit on operations in a transaction.
     pub txn_ops_max: usize,
-    /// Bytes that an entry of the log may have, `--max-request-bytes`.
+    /// `--max-request-bytes`: the size limit for a log entry.
     pub request_bytes_max: usize,
-    /// The time for which a stream that requires a leader stays open on a member that knows of none.
+    /// How long a stream that requires a leader stays open on a member without one.
     pub leaderless_max: Duration,
     /// The shortest TTL that this member grants, which follows from `--election-timeout`.
     pub lease_ttl_seconds_min: i64,
@@ -58,37 +58,37 @@ pub struct Config {
     /// `--cancel-denied-watches`: a watch or an observer of an election stops when its user may no longer read
     /// its keys.
     pub cancels_denied_watches: bool,
-    /// The figures about clients, which all shards of the member share.
+    /// The client usage statistics, shared by all shards of the member.
     pub board: Arc<UsageStats>,
-    /// How many of a million requests are recorded whose clients are not traced themselves; `None` if
-    /// requests are not traced at all (`--enable-distributed-tracing`).
+    /// How many per million requests are sampled among those that their clients do not trace. `None` if tracing is
+    /// off (`--enable-distributed-tracing`).
     pub traced_per_million: Option<u32>,
-    /// The server's version in the answer to Status.
+    /// The server version in the Status response.
     pub version: &'static str,
-    /// The storage's version in the answer to Status.
+    /// The storage version in the Status response.
     pub storage_version: &'static str,
-    /// Signs and verifies tokens (`--auth-token=jwt`). With `None` the members remember the tokens that they
-    /// give.
+    /// Signs and verifies tokens (`--auth-token=jwt`). With `None`, members store the simple tokens that they
+    /// issue.
     pub jwt: Option<Arc<Jwt>>,
-    /// `--bcrypt-cost`, within the bounds of bcrypt.
+    /// `--bcrypt-cost`, within bcrypt's valid range.
     pub bcrypt_cost: u32,
     /// The configuration of the watch hub.
     pub hub: HubConfig,
-    /// Seed of the jitter of periodic watch progress, and of the ids of spans.
+    /// The seed for the jitter of periodic watch progress, and for span ids.
     pub seed: u64,
-    /// The ids that the shard gives to its requests in the log.
+    /// The ids that the shard assigns to its proposals.
     pub ids: RequestIds,
-    /// The number of connections for which the shard has descriptors. Near it, silent ones are closed.
+    /// The number of connections for which the shard has file descriptors. Near it, idle ones are closed.
     pub connections_max: usize,
-    /// The bytes of memory that the process may have.
+    /// The memory limit of the process, in bytes.
     pub memory_limit: u64,
 }
 
 impl Config {
     /// The configuration of a member's first shard with etcd's defaults.
     ///
-    /// The server, the simulator, the tests and the benches start from it and set what they need, so that a
-    /// new field is written once. `ids` gives the ids of requests, and `seeds` is drawn from three times.
+    /// The server, the simulator, the tests and the benches start from it and override what they need, so a new
+    /// field has its default in one place. `ids` supplies request ids, and three values are drawn from `seeds`.
     pub fn standard(cluster_id: u64, member_id: u64, ids: RequestIds, seeds: &mut Prng) -> Config {
         let mut session = session::Config::new(resolve);
         session.h2.seed = seeds.next_u64();
@@ -139,7 +139,7 @@ impl Config {
 }
 
 impl Serves {
-    /// The configuration of this listener's sessions, made from the one of all sessions.
+    /// Derives this listener's session configuration from the common one.
     pub fn session(self, mut all: session::Config, peer: &Peer) -> session::Config {
         let protocols = match self {
             Serves::Clients => Protocols::Both,

@@ -1,7 +1,7 @@
-//! The parts of a shard that the requests of all its clients use: the configuration, the calls, the link to
-//! the sequencer, and the watch hub.
+//! The shard state that all requests share: the configuration, the calls, the link to the sequencer, and the watch
+//! hub.
 //!
-//! Each part guarantees its own rules. The methods here need several parts.
+//! Each part maintains its own invariants. The methods here span several parts.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ use etchd_store::mvcc::Version;
 pub struct HttpOrigin {
     /// The client's connection.
     pub connection: Key,
-    /// The stream for the answer.
+    /// The stream for the response.
     pub stream: StreamId,
     /// What the connection's listener serves.
     pub serves: Serves,
@@ -66,50 +66,47 @@ pub(super) struct Context {
     /// True while the memory of each client has a limit.
     pub(super) limits_memory: bool,
     pub(super) authenticator: Authenticator,
-    /// Jobs with passwords and tokens, for which there are separate threads. The name of a job is the call
-    /// that waits for it.
+    /// Password and token jobs, which run on separate threads. Each is identified by the call that waits for it.
     pub(super) credential_jobs: JobQueue,
     pub(super) http: VecDeque<(HttpOrigin, HttpRequest)>,
-    /// Calls that go on in the next turn in which the sequencer takes requests. Some may have ended.
+    /// Calls that resume in the next turn in which the sequencer accepts requests. Some may have ended.
     pub(super) steps: VecDeque<Key>,
-    /// The versions that the next gets will find. They belong to one connection and one view, so the list is
-    /// empty except while bytes that have just arrived are handled.
+    /// The versions looked up in advance for the next gets. They belong to one connection and one view, so the
+    /// list is empty except while newly received bytes are being handled.
     pub(super) found_ahead: VecDeque<(StreamId, Version)>,
     pub(super) leaderless: Leaderless,
     pub(super) generations: Generations,
     /// True if requests of some connections wait for a leader.
     pub(super) wants_leader: bool,
-    /// True if a client has cancelled a call or has gone since `abandoned` has last looked for its proposals.
+    /// True if a client has cancelled a call or disconnected since `abandoned` last scanned for proposals.
     pub(super) has_abandoned: bool,
-    /// True if a stream with unanswered keepalives has ended since `abandoned` has last looked for those.
+    /// True if a stream with outstanding keepalives has ended since `abandoned` last scanned for those.
     pub(super) has_abandoned_renewals: bool,
-    /// The time that the loop has passed last.
+    /// The latest time supplied by the event loop.
     pub(super) now: Monotonic,
     /// True while the server is stopping, so that no new stream begins.
     pub(super) is_draining: bool,
-    /// The injected bug M24: one in this many writes is answered with an error after it was proposed. 0 means
-    /// never.
+    /// The injected bug M24: one in this many writes gets an error response after it was proposed. 0 means never.
     #[cfg(any(test, feature = "testing"))]
     pub(super) deny_every: u64,
     #[cfg(any(test, feature = "testing"))]
     pub(super) lock_bug: Option<LockBug>,
 }
 
-/// A bug in the services Lock and Election that a test injects.
+/// An injected bug in the Lock and Election services.
 #[cfg(any(test, feature = "testing"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockBug {
     /// M29: the clean-up of a call deletes its key although another call has used it.
     DeletesUsedKey,
-    /// M30: a client that had to wait is told the revision of its entry.
+    /// M30: a client that had to wait gets the revision at which it entered the queue.
     ReportsOldRevision,
     /// M52: no clean-up deletes a key that several calls have used.
     LeavesSharedKey,
 }
 
 impl Context {
-    /// Takes the next call that has waited for the sequencer to take requests. Withdrawals before it are
-    /// proposed.
+    /// Takes the next call that was waiting for sequencer credit. Withdrawals queued before it are proposed.
     pub(super) fn next_step(&mut self, view: &View) -> Option<Call> {
         while self.sequencer.has_credit() {
             let key = self.steps.pop_front()?;
@@ -153,7 +150,7 @@ impl Context {
         }
     }
 
-    /// Asks the sequencer on behalf of a call.
+    /// Sends a request to the sequencer on behalf of a call.
     pub(super) fn send_request(&mut self, key: Key, request: SequencerRequest) {
         let call = self.calls.get_mut(key).expect("only a call that is there can wait for a reply");
         self.recorder.note_sequencer_request(call, &request);
@@ -164,7 +161,7 @@ impl Context {
         }
     }
 
-    /// Begins the ReadIndex that early reads wait for, if none is under way. It counts for the client of
+    /// Starts the ReadIndex that early reads wait for, unless one is in flight. It is charged to the client of
     /// `origin`.
     pub(super) fn catch_up(&mut self, origin: Origin) {
         if self.early_reads.poll_read_index() {
@@ -173,13 +170,13 @@ impl Context {
         }
     }
 
-    /// True while the turn has work for requests of the current connection, and its client has credits.
+    /// True while the turn has work budget for this connection's requests, and its client has credits.
     #[inline]
     pub(super) fn may_work(&self, connection: &Connection) -> bool {
         self.scheduler.may_work(connection.client, &self.sequencer)
     }
 
-    /// Lets a connection belong to the user of its latest request, or with `None` to its address again.
+    /// Attributes a connection to the user of its latest request, or with `None` to its address again.
     #[cold]
     pub(super) fn change_client(&mut self, connection: &mut Connection, user: Option<&Arc<str>>) {
         self.recorder.meter.collect(connection);
@@ -194,7 +191,7 @@ impl Context {
         connection.memory = Holding::new(totals, Held::Bytes);
     }
 
-    /// True if the first of the connection's requests that wait for their turn may begin.
+    /// True if the first request in the connection's queue for long responses may start.
     pub(super) fn has_turn(&self, connection: &mut Connection) -> bool {
         let first = connection.long_responses.waiting.front();
         let Some(call) = first.and_then(|key| self.calls.get(*key)) else { return false };
@@ -202,7 +199,7 @@ impl Context {
         connection.may_make(weight)
     }
 
-    /// Tells a connection's session whether the shard or its client is short of memory. `shared` is
+    /// Reports to a connection's session whether the shard or its client is short of memory. `shared` is
     /// `Connections::shared_bytes`.
     #[inline]
     pub(super) fn set_pressure(&self, connection: &mut Connection, shared: Option<usize>, view: &View) {
@@ -214,8 +211,8 @@ impl Context {
         });
     }
 
-    /// Notes what a connection has used, the bounds that it has reached, and whether its events have to wait
-    /// for the next turn.
+    /// Records a connection's usage and the limits that it has hit, and schedules it if events remain for the next
+    /// turn.
     pub(super) fn note(&mut self, connection: &mut Connection) {
         self.recorder.meter.note(connection);
         connection.memory.set(if self.limits_memory { connection.session.held_bytes() as u64 } else { 0 });
@@ -239,12 +236,12 @@ impl Context {
         self.cancel(connection, key);
     }
 
-    /// Ends a call whose client has cancelled it, or whose deadline has passed. If the sequencer still has to
-    /// answer, the call is not counted as ended.
+    /// Ends a call that its client has cancelled, or whose deadline has passed. If the sequencer's reply is
+    /// pending, the call is not counted as ended.
     pub(super) fn give_up(&mut self, connection: &mut Connection, key: Key, status: &Status) {
         if let Some(call) = self.calls.get(key) {
             let origin = call.origin;
-            // Nobody waits for the reply to a contender that has gone.
+            // No client waits for the reply to a departed contender.
             if matches!(call.state, State::Contender(_)) || !call.waits_for_sequencer() {
                 self.recorder.ended(&origin, connection, status, 0, self.now);
             } else {
@@ -254,9 +251,9 @@ impl Context {
         self.cancel(connection, key);
     }
 
-    /// Ends the login, the new password or the wait for a lock of a client that has closed its side of an
-    /// HTTP/1 connection. Most such clients have given up, but passwords need much computing time, and others
-    /// wait for the lock. etcd ends all requests of such clients.
+    /// Ends the login, password change or lock wait of a client that has half-closed its HTTP/1 connection. Most
+    /// such clients have left, while password hashing is CPU-intensive and others wait for the lock. etcd ends all
+    /// requests of such clients.
     pub(super) fn end_costly(&mut self, connection: &mut Connection) {
         let is_costly = |key: &&Key| match self.calls.get(**key).map(|call| &call.state) {
             Some(State::Login(login)) => !login.is_requested(),
@@ -268,8 +265,7 @@ impl Context {
         }
     }
 
-    /// Removes a call that was cancelled. If the sequencer still has to answer it, the call is kept until
-    /// then.
+    /// Removes a cancelled call. If the sequencer's reply is pending, the call is kept until it arrives.
     fn cancel(&mut self, connection: &mut Connection, key: Key) {
         let Some(call) = self.calls.get_mut(key) else { return };
         if let Some(hub_stream) = call.hub_stream() {
@@ -293,15 +289,15 @@ impl Context {
         }
     }
 
-    /// Takes a contender whose call ends out of its waiting line.
+    /// Removes a contender whose call is ending from its waiting line.
     pub(super) fn leave_line(&mut self, contender: &mut Contender) {
         if std::mem::take(&mut contender.has_rivals) {
             self.waiting_lines.leave(&contender.name);
         }
     }
 
-    /// Cleans up after a contender whose request has failed or whose client has gone. Its key is deleted if
-    /// no other call can have been told yes for it.
+    /// Cleans up after a contender whose request has failed or whose client has left. Its key is deleted unless
+    /// another call may have reported success for it.
     pub(super) fn withdraw(&mut self, origin: Origin, contender: &mut Contender) {
         let has_waited = contender.has_rivals;
         self.leave_line(contender);
@@ -324,8 +320,8 @@ impl Context {
         self.now + election_timeout.max(Duration::from_secs(1)) * WITHDRAWAL_SECONDS
     }
 
-    /// Proposes the withdrawal of a call that was just given up, so that it comes before the client's next
-    /// request. If that repeats the call, it then gets a key of its own, which it can withdraw in its turn.
+    /// Proposes the withdrawal of a just-cancelled call right away, so that it precedes the client's next request.
+    /// If that is a retry, it then creates a key of its own, which it can withdraw in turn.
     pub(super) fn hurry_withdrawal(&mut self, view: &View) {
         let is_withdrawal =
             |key: &Key| matches!(self.calls.get(*key), Some(Call { state: State::Withdrawal(_), .. }));
@@ -362,10 +358,10 @@ impl Context {
         };
         let id = self.config.ids.next();
         let username = withdrawal.admission.caller().name;
-        // The user may have been changed since the client's request. Apply checks what the user may do now.
+        // The user may have changed since the client's request. Apply checks the current permissions.
         let auth_revision = if username.is_empty() { 0 } else { view.auth.revision() };
         let payload = log_payload::encode_typed(&Header { id, username, auth_revision }, &txn);
-        // It reduces the load, because others wait for it.
+        // High priority: other contenders are waiting for it, so it reduces load.
         let proposal = Proposal {
             id,
             payload: payload.into(),
@@ -377,8 +373,8 @@ impl Context {
         self.send_request(key, SequencerRequest::Propose(proposal));
     }
 
-    /// Handles a reply that no client waits for, because it is about a key that a client has left behind, or
-    /// is shared by early reads. Returns false for other replies.
+    /// Handles a reply that no client waits for, because it concerns a key that a client left behind, or is shared
+    /// by early reads. Returns false for other replies.
     pub(super) fn handle_late_reply(&mut self, call: &mut Call, reply: &Reply) -> bool {
         match &mut call.state {
             State::Contender(contender) if contender.is_abandoned => {
@@ -388,8 +384,8 @@ impl Context {
                 self.withdraw(call.origin, contender);
             }
             State::Withdrawal(withdrawal) => {
-                // The lease of the key may live for long, and others would wait for its end. Any change to
-                // users or roles rejects the entries that are in flight.
+                // Retry, because the key's lease may be long, and others would wait for it to expire. Any change
+                // to users or roles rejects the entries in flight.
                 let is_lost = matches!(
                     reply,
                     Reply::Rejected(Rejection::TimedOut | Rejection::NotProposed | Rejection::LeaderFailed)

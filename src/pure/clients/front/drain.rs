@@ -1,25 +1,25 @@
-//! How long a member that stops waits for its clients.
+//! How long a member waits for its clients during shutdown.
 //!
-//! The clients of a member of a cluster have others, so it can be patient. While a lone member waits, nobody
-//! is served.
+//! In a cluster, clients can use the other members, so a long wait is harmless. While a sole member waits, no
+//! client is served.
 
 use std::time::Duration;
 
 use etchd_stdx::limits::http2::{DRAIN_IDLE_MILLISECONDS, DRAIN_SECONDS};
 use etchd_stdx::time::Monotonic;
 
-/// A send of this size may be a part of an answer that takes a while on a slow link.
+/// A send of this size may be part of a response that takes a while on a slow link.
 pub(super) const BULK_BYTES: usize = 8 << 10;
 
-/// The time between two searches for frozen clients.
+/// The interval between scans for frozen clients.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The stop of a shard.
+/// The shutdown state of a shard.
 #[derive(Clone, Copy)]
 pub(super) struct Drain {
-    /// How long a client of HTTP/2 has to confirm that it sends no more calls.
+    /// How long an HTTP/2 client has to confirm that it will start no more calls.
     pub timeout: Duration,
-    /// When frozen clients are looked for; never in a cluster.
+    /// When to scan for frozen clients next. `None` in a cluster.
     pub check_at: Option<Monotonic>,
 }
 
@@ -33,7 +33,7 @@ impl Drain {
         Drain { timeout, check_at: is_alone.then_some(now + CHECK_INTERVAL) }
     }
 
-    /// True if it is time to look for frozen clients. The next time is set then.
+    /// True if a scan for frozen clients is due. In that case it schedules the next one.
     pub(crate) fn is_due(&mut self, now: Monotonic) -> bool {
         let due = self.check_at.as_mut().filter(|at| **at <= now);
         due.map(|at| *at = now + CHECK_INTERVAL).is_some()

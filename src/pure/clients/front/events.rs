@@ -22,7 +22,7 @@ use etchd_state::usage::Measure;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 
-/// Handles all events that the share of the connection's client allows, and beyond that a few urgent ones.
+/// Handles as many events as the client's share allows, and then a few urgent ones.
 pub(super) fn take(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     let owner = scope.connection.client;
     scope.context.scheduler.begin_part(owner);
@@ -58,8 +58,8 @@ pub(super) fn take(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     }
 }
 
-/// Handles a few events that overtake waiting calls. The next ones follow when the answers have been sent.
-/// Calls that have ended do not count, because nothing is sent for them.
+/// Handles a few events that overtake waiting calls. More follow once the responses have been sent. Cancellations
+/// and timeouts do not count, because nothing is sent for them.
 #[cold]
 fn take_overtaking(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     let mut left = limits::shares::URGENT_EVENTS_MAX;
@@ -75,8 +75,8 @@ fn take_overtaking(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     }
 }
 
-/// The units of work that an event costs besides what its handler charges. Its message is examined, and may
-/// have been inflated.
+/// The work units that an event costs beyond what its handler charges. Its message is scanned, and may have been
+/// decompressed.
 fn cost_of(event: &SessionEvent) -> u32 {
     let bytes = match event {
         SessionEvent::Call { message, .. } | SessionEvent::Message { message, .. } => message.len(),
@@ -113,7 +113,7 @@ fn handle(scope: &mut ConnectionScope<'_>, event: SessionEvent) {
         }
         SessionEvent::Cancelled { stream } => give_up(scope, stream, &status::CONTEXT_CANCELED),
         SessionEvent::DeadlineExceeded { stream } => {
-            // A stream that has no end of its own was meant to last until its deadline, so it has not failed.
+            // An open-ended stream was meant to last until its deadline, so it has not failed.
             let call = scope.connection.calls.get(&stream).and_then(|call| scope.context.calls.get(*call));
             let is_planned =
                 call.is_some_and(|call| call.is_endless() && call.origin.rpc.row().kind != Kind::Unary);
@@ -144,8 +144,8 @@ fn handle(scope: &mut ConnectionScope<'_>, event: SessionEvent) {
     }
 }
 
-/// True if the sender of an HTTP request may see the names of clients and keys. It names its user by a token
-/// or a certificate.
+/// True if the sender of an HTTP request may see client and key names. A token or a certificate identifies its
+/// user.
 fn may_see_usage(
     ConnectionScope { context, connection, view }: &mut ConnectionScope<'_>,
     request: &HttpRequest,
@@ -173,12 +173,12 @@ fn give_up(scope: &mut ConnectionScope<'_>, stream: StreamId, status: &Status) {
             scope.context.give_up(scope.connection, call, status);
             scope.context.hurry_withdrawal(scope.view);
         }
-        // The sequencer still has to answer. Its answer decides whether a proposal has failed.
+        // The sequencer's reply is pending, and decides whether a proposal has failed.
         None => scope.connection.given_up.push(stream),
     }
 }
 
-/// Counts a new request. Begins it if this member can serve it now, and refuses it otherwise.
+/// Counts a new request. Starts it if this member can serve it now, and rejects it otherwise.
 #[inline]
 fn begin(
     scope: &mut ConnectionScope<'_>,
@@ -217,7 +217,7 @@ fn count_request(scope: &mut ConnectionScope<'_>, rpc: Rpc) -> Result<(), Status
         return Ok(());
     }
     if limits.bytes.is_some() {
-        // The earlier requests that came together with this one may have long answers.
+        // Earlier requests from the same batch may have long responses.
         scope.connection.memory.set(scope.connection.session.held_bytes() as u64);
     }
     let admitted = scope.connection.memory.client().admit_request(limits, scope.context.now);
@@ -243,7 +243,7 @@ fn check(rpc: Rpc, meta: &Meta, view: &View, leaderless: Leaderless) -> Result<(
     superseded::check(rpc, view)
 }
 
-/// Begins a stream of requests.
+/// Opens a request stream.
 fn open_stream(request: &mut Request<'_>) {
     let Handler::Stream(open, _) = services::handler(request.origin().rpc) else {
         unreachable!("only streams of requests begin without a message")

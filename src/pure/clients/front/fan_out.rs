@@ -1,13 +1,13 @@
 //! The order in which connections get the messages of their watch streams.
 //!
-//! A send costs far more than an event, so a revision for thousands of connections is sent over many turns,
-//! and requests are answered in between. The messages stay in the hub until it is their connection's turn.
-//! Later events join them there, and leave with the same send. A stream that waits here is not stalled.
+//! A send costs far more than an event, so a revision for thousands of connections is sent over many turns, and
+//! requests are served in between. Messages stay in the hub until it is their connection's turn. Later events are
+//! appended there, and share the same send. A stream that waits here does not count as stalled.
 //!
-//! Messages that may not wait (see `watch::Ready`) have a queue of their own, and the hub finds no further
-//! events until that is empty. This bounds what a stream holds, so that no watcher falls behind by waiting.
-//! If that keeps the hub behind for long, the shard has more events than it can send. All of these messages
-//! then go to their sessions at once, so that the many watchers fall behind, and the others stay current.
+//! Urgent messages (see `watch::Ready`) have their own queue, and the hub collects no further events until it is
+//! empty. This bounds what a stream holds, so that no watcher falls behind merely by waiting. If that keeps the
+//! hub behind for long, the shard has more events than it can send. All urgent messages then go to their sessions
+//! immediately, so that the watchers of the large fan-out fall behind, and the others stay current.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,14 +18,14 @@ use etchd_stdx::limits::slice::EVENT_UNITS;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
-/// The units of work for requests that allow one more send in the same turn.
+/// Each time this many work units are spent on requests, one more send is allowed in the same turn.
 const UNITS_PER_SEND: u32 = 2 * EVENT_UNITS;
 /// The bytes that count as one more send.
 const BYTES_PER_SEND: usize = 8 * 1024;
-/// The unsent bytes up to which a connection that was served sends at once. Among the long answers, thousands
-/// of them would wait with their copies. Longer messages are not copied.
+/// A served connection with up to this many unsent bytes sends immediately. Otherwise thousands of them would wait
+/// behind long responses, each holding a copy. Longer messages are not copied.
 const SENT_AT_ONCE_BYTES_MAX: usize = 64 * 1024;
-/// The time for which the hub may be behind the newest revision before the shard counts as overloaded.
+/// How long the hub may lag behind the newest revision before the shard counts as overloaded.
 const BEHIND_MAX: Duration = Duration::from_secs(1);
 
 /// One of the two queues of connections.
@@ -39,15 +39,15 @@ pub(super) enum Lane {
 #[derive(Default)]
 pub(super) struct FanOut {
     lanes: [VecDeque<Key>; 2],
-    /// The time since which the hub has not reached the newest revision.
+    /// Since when the hub has been behind the newest revision.
     behind_since: Option<Monotonic>,
     is_overloaded: bool,
-    /// The sends of each lane in this turn.
+    /// The remaining sends of each lane in this turn.
     sends_left: [usize; 2],
 }
 
 impl FanOut {
-    /// Notes that the stream of a call has messages.
+    /// Queues a call whose stream has messages.
     pub(super) fn add(&mut self, connection: &mut Connection, call: Key, lane: Lane) {
         connection.ready_calls.push_back(call);
         if !std::mem::replace(&mut connection.is_in_lane[lane as usize], true) {
@@ -55,8 +55,8 @@ impl FanOut {
         }
     }
 
-    /// Gives each lane its sends for a turn. They grow with the turn's requests and with the revisions that
-    /// the hub is behind, so that neither readers nor writers starve the watchers.
+    /// Sets each lane's send budget for a turn. It grows with the turn's request work and with the hub's lag in
+    /// revisions, so that neither readers nor writers starve the watchers.
     pub(super) fn begin_turn(&mut self, sends: usize, request_units: u32, behind: usize, now: Monotonic) {
         self.behind_since = (behind > 0).then(|| self.behind_since.unwrap_or(now));
         self.is_overloaded = self.behind_since.is_some_and(|since| since + BEHIND_MAX <= now);
@@ -66,7 +66,7 @@ impl FanOut {
         }
     }
 
-    /// Counts the send of a connection that has got its messages.
+    /// Charges the send of a connection that has been given its messages.
     pub(super) fn served(&mut self, lane: Lane, connection: &mut Connection) {
         let unsent = connection.session.unsent_bytes();
         connection.sends_at_once = unsent <= SENT_AT_ONCE_BYTES_MAX && !self.is_overloaded;

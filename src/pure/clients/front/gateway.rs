@@ -1,4 +1,4 @@
-//! RPCs that come as JSON over HTTP.
+//! RPCs that arrive as JSON over HTTP.
 
 use bytes::Bytes;
 
@@ -18,14 +18,14 @@ const WRITER: JsonWriter = JsonWriter {
     last_line: gateway::last_line,
 };
 
-/// etcd's text for clients with a certificate: it names a user, and etcd's gateway can't pass it on.
+/// etcd's error for clients with a certificate: it names a user, which etcd's gateway can't forward.
 const NAME_IGNORED: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
 
-/// The kind of answers in plain text.
+/// The content type of plain-text responses.
 const TEXT: (&str, &str) = ("Content-Type", "text/plain; charset=utf-8");
 
-/// Begins a request for the gateway, or refuses it. `fields` are header lines for any answer.
+/// Starts a gateway request, or rejects it. `fields` are headers to add to any response.
 pub(super) fn begin(
     scope: &mut ConnectionScope<'_>,
     stream: StreamId,
@@ -72,12 +72,12 @@ pub(super) fn begin(
     }
 }
 
-/// Lets the client go on over WebSocket.
+/// Upgrades the connection to WebSocket.
 fn begin_socket(session: &mut Session, stream: StreamId, opened: Opened, message_bytes_max: usize) {
     let found = opened.rpc.map(|rpc| resolve(rpc.row().path.as_bytes()));
     let (route, kind) = match found {
         Some(Resolved::Rpc { route, kind }) => (route, kind),
-        // The client learns it over the WebSocket, because a web page can't read another answer.
+        // The error is sent over the WebSocket, because a web page can't read a failed upgrade's response.
         _ => (0, RpcKind::Unary),
     };
     let (messages, fields, deadline) = (Vec::new(), Vec::new(), None);

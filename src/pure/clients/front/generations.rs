@@ -1,6 +1,6 @@
 //! Moves a shard's clients to another store when a snapshot from the leader replaces the member's state.
 //!
-//! Owns: the last view of the former store, while long reads finish on it.
+//! Owns: the last view of the previous store, while long reads finish on it.
 //! Always true: no walk or cursor of one store is used with another, and nothing reads the placeholder that a
 //! member without data publishes.
 //! Not here: what the watchers get (`watch::Hub::store_replaced`).
@@ -14,9 +14,9 @@ use etchd_sequencer::node::{Install, View};
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
-/// How long reads may keep the former store in memory.
+/// How long reads may keep the previous store in memory.
 const GRACE: Duration = Duration::from_secs(5);
-/// How often the shard checks whether they have ended.
+/// How often the shard checks whether those reads have ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The store that the shard's calls refer to, and the one before it.
@@ -56,7 +56,7 @@ impl Generations {
         self.former.as_ref().map(|former| former.check_at)
     }
 
-    /// Releases the former store once no read needs it or their time is over. Returns the reads to end.
+    /// Releases the previous store once no read needs it or the grace period is over. Returns the reads to end.
     #[inline]
     pub(super) fn turn(&mut self, calls: &Calls, now: Monotonic) -> Option<Vec<Key>> {
         let former = self.former.as_mut().filter(|former| former.check_at <= now)?;
@@ -65,8 +65,8 @@ impl Generations {
         self.former.take_if(|former| reads.is_empty() || former.until <= now).map(|_| reads)
     }
 
-    /// Adapts all calls to a view of another generation or install stage. If the store is another one, this
-    /// returns the reads that cannot continue.
+    /// Adapts all calls to a view with a different generation or install stage. If the store has changed, returns
+    /// the reads that cannot continue.
     #[cold]
     pub(super) fn follow(&mut self, calls: &mut Calls, view: &View, now: Monotonic) -> Option<Vec<Key>> {
         let (generation, _) = std::mem::replace(&mut self.seen, (view.generation, view.install));
@@ -82,14 +82,14 @@ impl Generations {
                 calls.read_in_turn(key);
             }
         }
-        // A member without data needs the memory of the former store at once.
+        // A member without data needs the previous store's memory immediately.
         let frozen = frozen.filter(|_| view.install != Install::NoData);
         self.former = frozen.map(|view| Former { view, check_at: now, until: now + GRACE });
         Some(if self.former.is_some() { older } else { former_reads(calls) })
     }
 }
 
-/// Detaches a call from the former store. Returns true if it has to search again.
+/// Detaches a call from the previous store. Returns true if it has to search again.
 fn move_call(call: &mut Call, view: &View) -> bool {
     call.began_in_former_store = true;
     match &mut call.state {

@@ -1,5 +1,5 @@
-//! Decides whether an HTTP request is served, before it matters what it asks for. etcd has the same rules:
-//! its access controller checks hosts and origins, and Go's `ServeMux` sends clients to clean paths.
+//! Decides whether an HTTP request is served, before it is routed. etcd has the same rules: its access controller
+//! checks hosts and origins, and Go's `ServeMux` redirects to clean paths.
 
 use std::collections::BTreeSet;
 
@@ -12,28 +12,28 @@ pub enum Serves {
     /// gRPC and all other requests.
     #[default]
     Clients,
-    /// gRPC alone (`--listen-client-urls` beside `--listen-client-http-urls`).
+    /// Only gRPC (`--listen-client-urls` when `--listen-client-http-urls` is set).
     Grpc,
     /// Everything but gRPC (`--listen-client-http-urls`).
     Http,
-    /// Metrics and health alone (`--listen-metrics-urls`).
+    /// Only metrics and health (`--listen-metrics-urls`).
     Metrics,
 }
 
 /// The rules that the operator has set for HTTP requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
-    /// The web pages from which browsers may send requests (`--cors`).
+    /// The origins from which browsers may send requests (`--cors`).
     pub origins: Allowed,
-    /// The hosts that requests without TLS may name (`--host-whitelist`). A page that lets its own name lead
-    /// to this server names another one.
+    /// The hosts that plaintext requests may name (`--host-whitelist`). A page that uses DNS rebinding to reach
+    /// this server names a different host.
     pub hosts: Allowed,
 }
 
-/// Texts of which one has to be given.
+/// An allowlist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Allowed {
-    /// Every text is allowed.
+    /// Every value is allowed.
     #[default]
     All,
     /// Only these are.
@@ -49,24 +49,22 @@ impl Allowed {
     }
 }
 
-/// The reason why a request is answered without a look at what it asks for.
+/// Why a request gets a response without being routed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotServed {
     /// It names this host, which is not allowed.
     Host(String),
-    /// A browser only asks whether the page may send the real request.
+    /// It is a CORS preflight request.
     Preflight,
-    /// Its path has another form, at which the client has to ask again.
+    /// Its path is not canonical, and the client is redirected to this location.
     Moved(String),
 }
 
-/// The origin that may read an answer, for the field `Access-Control-Allow-Origin`. With `None`, browsers do
-/// not show the answer to the page.
+/// The value of `Access-Control-Allow-Origin`. With `None`, browsers hide the response from the page.
 pub type AllowedOrigin = Option<String>;
 
 impl Access {
-    /// Applies the rules to a request at a listener of this kind. With `has_gateway`, there are paths below
-    /// `/v3/`.
+    /// Applies the rules to a request on a listener of this kind. With `has_gateway`, paths under `/v3/` exist.
     pub fn check(
         &self,
         request: &HttpRequest,
@@ -91,7 +89,7 @@ impl Access {
         (origin, if request.method == "OPTIONS" { Err(NotServed::Preflight) } else { moved })
     }
 
-    /// Judges the web page from which a request comes.
+    /// Classifies the web page that a request comes from.
     pub fn page(&self, request: &HttpRequest) -> Page {
         let Some(origin) = request.field("origin").map(String::from_utf8_lossy) else { return Page::Trusted };
         // A proxy may serve a page and this server at one address.
@@ -105,8 +103,8 @@ impl Access {
         }
     }
 
-    /// True if `--cors` lists this origin. The list needs a port for each, but browsers leave out the usual
-    /// one, and write the host in lower case.
+    /// True if `--cors` lists this origin. Each list entry needs a port, but browsers omit the default port, and
+    /// lowercase the host.
     fn names(&self, origin: &str) -> bool {
         let Allowed::These(listed) = &self.origins else { return false };
         listed
@@ -126,12 +124,12 @@ fn host_name(host: &str) -> &str {
     match name.strip_prefix('[').and_then(|name| name.strip_suffix(']')) {
         Some(address) if !address.contains(['[', ']']) => address,
         None if !name.contains([':', '[', ']']) => name,
-        // Go can't separate such a text, and leaves it as it is.
+        // Go can't split such a value, and leaves it unchanged.
         Some(_) | None => host,
     }
 }
 
-/// Finds the path at which the client has to ask again, as the error.
+/// Returns the redirect location as the error, if the path is not canonical.
 fn moved(request: &HttpRequest, has_gateway: bool) -> Result<(), String> {
     let path = request.origin_path();
     if request.method == "CONNECT" || !path.starts_with('/') {
@@ -215,7 +213,7 @@ mod tests {
         (origin, result.map_or_else(|not| format!("{not:?}"), |()| "served".to_owned()))
     }
 
-    /// A real etcd 3.7.4 sends clients to the same places.
+    /// etcd 3.7.4 redirects to the same locations.
     #[test]
     fn unclean_paths_lead_to_clean_ones() {
         for (target, location) in [
@@ -302,7 +300,7 @@ mod tests {
         );
         assert_eq!(origin("https://a.example"), (None, "Preflight".to_owned()));
         assert_eq!(send_request(&Access::default(), "GET", "/", &[]).0.as_deref(), Some("*"));
-        // An empty --host-whitelist lets nobody in.
+        // An empty --host-whitelist rejects every host.
         let nobody = Access { hosts: these(&[""]), ..Access::default() };
         assert_eq!(send_request(&nobody, "GET", "/", &[("host", "a")]).1, "Host(\"a\")");
     }

@@ -1,7 +1,7 @@
 //! The sender of a request: the user whom its token or its connection's certificate names.
 //!
-//! Owns: the time for signed tokens, and the tokens whose use the sequencer has to be told.
-//! Always true: only the [`Authenticator`] makes an [`Identity`] that names a user.
+//! Owns: the wall-clock time for signed tokens, and the token uses to report to the sequencer.
+//! Always true: only the [`Authenticator`] creates an [`Identity`] that names a user.
 //! Not here: what a user may do (`admission`), and how a user logs in (`services/auth`).
 
 use std::sync::Arc;
@@ -21,9 +21,9 @@ pub(super) struct Identity {
     name: Option<Arc<str>>,
     revision: u64,
     token: TokenState,
-    /// True if the request comes from the same machine, and no proxy says that it has passed it on.
+    /// True if the request comes from the same machine, and is not marked as forwarded by a proxy.
     is_local: bool,
-    /// True if the sender itself, and no proxy or gateway, has shown a verified certificate.
+    /// True if the sender itself, not a proxy or gateway, has presented a verified certificate.
     is_certified: bool,
 }
 
@@ -65,7 +65,7 @@ impl Identity {
         self.name.as_ref()
     }
 
-    /// The user, for the rules and for the header of a log entry. The name is empty if nobody is named.
+    /// The user, for the auth rules and the header of a log entry. The name is empty if there is no user.
     pub(super) fn caller(&self) -> Caller<'_> {
         Caller { name: self.name.as_deref().unwrap_or_default(), revision: self.revision }
     }
@@ -75,7 +75,7 @@ impl Identity {
 #[derive(Clone, Debug)]
 pub(crate) struct StreamUser {
     pub(super) name: Arc<str>,
-    /// The password behind the token. A certificate needs none.
+    /// The user's password hash when the token was accepted. `None` for a certificate.
     password: Option<PasswordHash>,
 }
 
@@ -86,20 +86,20 @@ impl StreamUser {
         Some(StreamUser { name, password: None })
     }
 
-    /// The user of a request's token, with the password that it has now.
+    /// The user of a request's token, with the user's current password hash.
     pub(super) fn of_token(identity: &Identity, meta: &Meta, auth: &Auth) -> Option<StreamUser> {
         let user = auth.user(identity.user().filter(|_| meta.token().is_some())?)?;
         Some(StreamUser { name: Arc::clone(&user.name), password: Some(user.password.clone()) })
     }
 
-    /// False once the user is deleted, or has another password than at its login.
+    /// False once the user has been deleted, or the password has changed since the login.
     pub(super) fn is_current(&self, auth: &Auth) -> bool {
         let user = auth.user(&self.name);
         user.is_some_and(|user| self.password.as_ref().is_none_or(|password| *password == user.password))
     }
 }
 
-/// The user of a request without a token. The certificate of a gateway does not say who asked the gateway.
+/// The user of a request without a token. A gateway's certificate does not identify the gateway's client.
 fn certified_name(peer: &Peer, meta: &Meta) -> Option<Arc<str>> {
     if meta.via_gateway { None } else { peer.common_name.clone() }
 }
@@ -107,7 +107,7 @@ fn certified_name(peer: &Peer, meta: &Meta) -> Option<Arc<str>> {
 /// The token of a connection's last request, and the user whom it names.
 #[derive(Debug)]
 pub(super) struct KnownToken {
-    /// The value of the metadata as it came. A session keeps equal values of one client in the same memory.
+    /// The raw metadata value. A session interns equal values from one client, so pointers can be compared.
     text: Arc<[u8]>,
     user: Arc<str>,
     kind: TokenKind,
@@ -115,17 +115,17 @@ pub(super) struct KnownToken {
 
 #[derive(Debug)]
 enum TokenKind {
-    /// The members remember the token.
+    /// The members store the token.
     Simple {
         token: Arc<str>,
         /// The number of tokens that had ended when this one was looked up.
         ended: u64,
-        /// The time at which the sequencer was last told that the token is used.
+        /// When the token's use was last reported to the sequencer.
         reported_at: Monotonic,
     },
-    /// The token contains all information, and its signature was verified.
+    /// The token is self-contained, and its signature has been verified.
     Signed {
-        /// The revision of users and roles at the time of the login.
+        /// The auth revision at the time of the login.
         revision: u64,
         /// The time at which the token expires, in seconds since 1970.
         expires: u64,
@@ -137,7 +137,7 @@ pub(super) struct Authenticator {
     jwt: Option<Arc<Jwt>>,
     /// The wall clock's seconds since 1970, for signed tokens; zero without them.
     unix_seconds: u64,
-    /// Tokens that were used recently. The sequencer has to be told, so that they last longer.
+    /// Recently used tokens. They must be reported to the sequencer, which extends them.
     pub(super) tokens_used: Vec<Arc<str>>,
 }
 

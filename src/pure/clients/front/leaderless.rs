@@ -1,14 +1,14 @@
-//! Ends the streams of a member that gets no news, so that their clients continue with another member.
+//! Ends the streams of a member that receives no updates, so that their clients fail over to another member.
 //!
-//! If no leader is known, this ends the streams that require one (`hasleader`), as in etcd. If the disk is
-//! full, it ends all watches and everything else that waits for events, because an etcd would exit then. So
-//! does a learner whose data is too old, and at once a member that is superseded.
+//! If there is no leader, this ends the streams that require one (`hasleader`), as in etcd. If the disk is full,
+//! it ends all watches and everything else that waits for events, because etcd would exit then. The same happens
+//! on a learner whose data is too old, and immediately on a superseded member.
 //!
-//! Requests that require a leader and come while none is known get one election timeout. In that time streams
-//! begin and are treated like the existing ones, and other requests wait for a leader (see `run`). etcd
-//! refuses both at once. But its members regard a dead leader as alive for that long, while etchd begins the
-//! next election at once. The clients of the dead leader connect to the other members at that very moment,
-//! and must not be refused. A longer wait would keep clients at a member that is cut off.
+//! Requests that require a leader and arrive while there is none get a grace period of one election timeout.
+//! During it, streams start and are treated like existing ones, and other requests wait for a leader (see `run`).
+//! etcd rejects both immediately. But its members consider a dead leader alive for that long, whereas etchd starts
+//! the next election immediately. The dead leader's clients connect to the other members at exactly that moment,
+//! and must not be rejected. A longer wait would keep clients on a partitioned member.
 
 use std::time::Duration;
 
@@ -20,18 +20,18 @@ use etchd_stdx::limits::raft::LEADERLESS_ELECTIONS_MAX;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
-/// Whether the member gets news, and what follows if it does not.
+/// Whether the member receives updates, and if not, how far the timeouts have advanced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Leaderless {
-    /// The member gets news.
+    /// The member receives updates.
     #[default]
     No,
-    /// The member gets no news, and requests wait for a leader until this time.
+    /// The member receives no updates, and requests wait for a leader until this time.
     Electing(Monotonic),
-    /// The member gets no news, and its streams end at this time.
+    /// The member receives no updates, and its streams end at this time.
     Until(Monotonic),
-    /// The streams have ended, and new ones are refused. Those were the streams for these reasons: there was
-    /// no leader, and the member was left behind.
+    /// The streams have ended, and new ones are rejected. The flags give the reasons: there was no leader, and the
+    /// member was left behind.
     Ended([bool; 2]),
 }
 
@@ -41,13 +41,13 @@ impl Leaderless {
         if let Leaderless::Electing(at) | Leaderless::Until(at) = self { Some(at) } else { None }
     }
 
-    /// True if requests that require a leader do not wait for one any more.
+    /// True if requests that require a leader are rejected instead of waiting for one.
     pub(super) fn rejects(self) -> bool {
         matches!(self, Leaderless::Until(_) | Leaderless::Ended(_))
     }
 
-    /// Checks whether the member gets news. Returns the calls that have to end, and the status for them:
-    /// waiting requests after one election timeout, and streams after the time `wait`.
+    /// Checks whether the member receives updates. Returns the calls that must end, and their status: waiting
+    /// requests after one election timeout, and streams after `wait`.
     #[inline]
     pub(super) fn turn(
         &mut self,
@@ -67,7 +67,7 @@ impl Leaderless {
         }
         let election = wait / LEADERLESS_ELECTIONS_MAX;
         let reasons = [!has_leader, view.is_left_behind];
-        // Another reason ends other streams, and they have been without news for long enough.
+        // A different reason ends different streams, which have already been without updates for long enough.
         if matches!(*self, Leaderless::Ended(before) if before != reasons) {
             *self = Leaderless::Until(now);
         }
@@ -90,7 +90,7 @@ impl Leaderless {
                     _ => false,
                 };
                 let ending = calls.iter().filter(|(_, call)| ends(call)).map(|(key, _)| key);
-                // Clients give a watch up after `no leader`, also one that has not required a leader.
+                // Clients abandon a watch after `no leader`, even one that did not require a leader.
                 let status = if view.is_left_behind { status::NOT_HERE } else { status::NO_LEADER };
                 return Some((ending.collect(), status));
             }

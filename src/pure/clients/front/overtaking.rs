@@ -1,13 +1,12 @@
-//! Lets requests that need no leader overtake the waiting calls of their connection while there is none.
-//! Requests that require a leader (`hasleader`) do so too, because they want to be refused soon.
+//! While there is no leader, lets requests that need none overtake the waiting calls of their connection. Requests
+//! that require a leader (`hasleader`) overtake too, because they should fail fast.
 //!
-//! Calls begin in their order, and when too many wait for the sequencer, the next ones stay in their session.
-//! With a leader that lasts for a moment. Without one it lasts as long as the outage, in which serializable
-//! reads are all that a client has. The connection is then still read, up to its window and its number of
-//! streams.
+//! Calls start in order, and when too many are waiting for the sequencer, the next ones stay in their session.
+//! With a leader, that is brief. Without one it lasts for the whole outage, during which serializable reads are
+//! all that a client has. So the connection is still read, up to its flow-control window and its stream limit.
 //!
-//! A slow disk or a snapshot can also hold calls up for longer than a lease lasts. On a connection that renews
-//! leases, the messages of streams therefore overtake with a leader, too, and the window is extended for them.
+//! A slow disk or a snapshot can also delay calls for longer than a lease's TTL. So on a connection that renews
+//! leases, stream messages overtake even with a leader, and the window is extended for them.
 
 use bytes::Bytes;
 
@@ -49,7 +48,7 @@ pub(super) fn poll(
     None
 }
 
-/// True for short requests that a member answers by itself.
+/// True for short requests that a member can serve locally.
 fn needs_no_leader(rpc: Rpc, message: &[u8], ops_max: usize) -> bool {
     match (rpc, services::handler(rpc)) {
         (Rpc::Status | Rpc::HealthCheck | Rpc::HealthWatch | Rpc::HealthList, _) => true,

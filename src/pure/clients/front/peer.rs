@@ -5,10 +5,10 @@ use std::sync::Arc;
 /// The other end of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
-    /// Common name of the verified certificate that the client has shown. `None` if it has shown none, or if
-    /// none was asked for (`--client-cert-auth`).
+    /// The common name of the client's verified certificate. `None` if it presented none, or if none was requested
+    /// (`--client-cert-auth`).
     pub common_name: Option<Arc<str>>,
-    /// The client's address without its port. `None` if it has none, as on a socket file.
+    /// The client's address without its port. `None` if it has none, as on a Unix socket.
     pub address: Option<Arc<str>>,
     /// True if the client is on the same machine.
     pub is_local: bool,

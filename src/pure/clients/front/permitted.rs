@@ -1,13 +1,13 @@
 //! Decides what happens to the watches whose users may no longer read their keys.
 //!
-//! A denied watch is held, and resumes where it stopped if the permission returns. It is cancelled when its
-//! user is deleted or gets another password, when its next revision is compacted, and on gRPC after
-//! [`DENIED_HOLD_SECONDS`], because a proxy may share it with users who are still permitted. The gateway has
-//! no such limit: some of its clients notice neither a cancellation nor the end of their stream.
+//! A denied watch is held, and resumes where it stopped if the permission is restored. It is cancelled when its
+//! user is deleted or gets a new password, when its next revision is compacted, and on gRPC after
+//! [`DENIED_HOLD_SECONDS`], because a proxy may share it with users who are still permitted. The gateway has no
+//! such limit: some of its clients notice neither a cancellation nor the end of their stream.
 //!
-//! `auth enable` ends a stream on which no watch is permitted, so that its client logs in and resumes. The end
-//! of a token or a new password alone affects no watch.
-//! Not here: what a held watch is (`watch/denied`).
+//! `auth enable` ends a stream on which no watch is permitted, so that its client logs in and resumes. Token
+//! expiry or a new password alone affects no watch.
+//! Not here: how a watch is held (`watch/denied`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 
-/// The units of work for a look at the permissions of one user.
+/// The work units for checking the permissions of one user.
 const CHECK_UNITS: u32 = 2;
-/// The revisions of users and roles that it takes to delete a user, add it again and give it a role.
+/// The number of auth revisions that it takes to delete a user, add it again and give it a role.
 const RECREATION_REVISIONS: u64 = 3;
 
 /// The client of a watch stream, or an observer of an election.
@@ -32,9 +32,9 @@ const RECREATION_REVISIONS: u64 = 3;
 pub(crate) struct Subscriber {
     /// While authentication is off, this is the user whom a certificate will name once it is on.
     user: Option<StreamUser>,
-    /// False if authentication was off. The client may have credentials that it has not shown.
+    /// False if authentication was off. The client may have credentials that it has not presented.
     pub(super) is_authenticated: bool,
-    /// The revision of users and roles at the last look, and the user's password then.
+    /// The auth revision at the last check, and the user's password hash then.
     seen: (u64, Option<PasswordHash>),
     /// True if the name may now belong to another account.
     is_deleted: bool,
@@ -48,8 +48,8 @@ impl Subscriber {
         subscriber
     }
 
-    /// Notes whether the user was deleted since the last call. One view can skip many changes, for example
-    /// after a snapshot. A new password then counts as a deletion, because the state cannot tell them apart.
+    /// Detects whether the user was deleted since the last call. One view can skip many changes, for example after
+    /// a snapshot. A new password then counts as a deletion, because the state cannot distinguish the two.
     pub(super) fn follow(&mut self, auth: &Auth) {
         let user = self.user.as_ref().and_then(|user| auth.user(&user.name));
         let now = (auth.revision(), user.map(|user| user.password.clone()));
@@ -85,7 +85,7 @@ enum Access {
 struct StreamAccess {
     subscriber: Subscriber,
     is_json: bool,
-    /// The access that all its watches were checked against, unless they need a check in any case.
+    /// The access that all its watches were checked against. `None` forces a check.
     checked: Option<Access>,
     /// When its held watches are cancelled.
     hold_until: Option<Monotonic>,
@@ -94,29 +94,29 @@ struct StreamAccess {
 /// The check of one stream.
 struct StreamCheck {
     stream: StreamKey,
-    /// The watches that are left.
+    /// The watches still to be checked.
     ids: Vec<i64>,
     is_hold_over: bool,
 }
 
-/// The watch streams of clients, and what is left of their check.
+/// The clients' watch streams, and the progress of their permission check.
 #[derive(Default)]
 pub(super) struct Permitted {
     streams: BTreeMap<StreamKey, StreamAccess>,
-    /// Whether authentication was on when the last check began, and the revision of users and roles.
+    /// Whether authentication was on when the last check began, and the auth revision then.
     auth: (bool, u64),
     compact_revision: Revision,
-    /// The streams that the check has not reached, and the one that it has.
+    /// The streams that the check has not reached yet. `current` is the one in progress.
     unchecked: Vec<StreamKey>,
     current: Option<StreamCheck>,
-    /// The ends of holds, in order. Some are obsolete.
+    /// The hold deadlines, in order. Some are obsolete.
     deadlines: VecDeque<(Monotonic, StreamKey)>,
     /// The users who have had a watch denied since the last report.
     denied: BTreeSet<Arc<str>>,
 }
 
 impl Permitted {
-    /// Notes that a watch of this stream was admitted.
+    /// Records that a watch on this stream was admitted.
     pub(super) fn add(&mut self, stream: StreamKey, subscriber: Subscriber, is_json: bool, auth: &Auth) {
         let known = self.streams.entry(stream).or_insert_with(|| StreamAccess {
             checked: Some(subscriber.access(auth)),
@@ -227,7 +227,8 @@ impl Permitted {
         }
     }
 
-    /// Ends the check of a stream. One from before `auth enable` ends, or continues as its certificate's user.
+    /// Finishes the check of a stream. One opened before `auth enable` ends, or continues as its certificate's
+    /// user.
     fn finish_stream(&mut self, stream: StreamKey, hub: &mut Hub, view: &View) {
         self.current = None;
         let Some(access) = self.streams.get_mut(&stream) else { return };

@@ -1,4 +1,4 @@
-//! Long reads, which take turns and continue by one slice in each.
+//! Long reads, which are scheduled round-robin, one slice at a time.
 
 use bytes::Bytes;
 
@@ -9,8 +9,8 @@ use etchd_protocol::session::Meta;
 use etchd_stdx::limits;
 use etchd_stdx::work::Work;
 
-/// Begins a read. A short one is answered at once. A long one is answered when it has its turn among the
-/// connection's long answers.
+/// Starts a read. A short one completes immediately. A long one waits for its turn among the connection's long
+/// responses.
 pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &Bytes) {
     let may_begin = to.connection.may_make(state.weight());
     if !may_begin && matches!(state, State::RangeStream(_)) {
@@ -26,7 +26,7 @@ pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &
     to.context.scheduler.work.charge(work.used());
     match slice {
         Slice::Done => {}
-        // Nothing of the answer has been sent.
+        // None of the response has been sent.
         _ if call.has_no_turn && call.state.is_unsent() => {
             to.wait_for_turn(meta, message.clone());
         }

@@ -1,8 +1,8 @@
-//! A request as a value, with its sender, its message, and the destination of its answer.
+//! A request as a value, with its sender, its message, and the destination of its response.
 //!
-//! A handler gets a [`Request`]. It decodes the message and has the request admitted with the identity that
-//! came with it. Only an [`Admitted`] request can be answered, proposed, or passed to the sequencer. A call
-//! that is answered later has a [`Responder`] for that.
+//! A handler gets a [`Request`]. It decodes the message, and has the request admitted under the identity that came
+//! with it. Only an [`Admitted`] request can be responded to, proposed, or passed to the sequencer. A call that
+//! responds later uses a [`Responder`].
 
 use std::ops::{Deref, DerefMut, Range};
 use std::sync::Arc;
@@ -48,7 +48,7 @@ impl ConnectionScope<'_> {
         Responder { context: self.context, connection: self.connection, view: self.view, origin }
     }
 
-    /// Keeps a read that its last slice has not finished.
+    /// Registers a read that its last slice did not finish.
     pub(super) fn keep_read(&mut self, mut call: Call, slice: Slice) {
         self.connection.charge(&mut call);
         let (origin, lacks_key) = (call.origin, call.key.is_none());
@@ -66,7 +66,7 @@ impl ConnectionScope<'_> {
     }
 }
 
-/// The destination of the answer to a request.
+/// The destination of a request's response.
 pub(super) struct Responder<'a> {
     pub(super) context: &'a mut Context,
     pub(super) connection: &'a mut Connection,
@@ -82,7 +82,7 @@ pub(super) struct Request<'a> {
     identity: Identity,
 }
 
-/// A request that was admitted. It can do all that its responder can.
+/// An admitted request. It dereferences to its responder.
 pub(super) struct Admitted<'r, 'a> {
     responder: &'r mut Responder<'a>,
     admission: Admission,
@@ -94,11 +94,11 @@ pub(super) struct Handled(Next);
 
 /// The next step for a request (see [`Handled`]).
 pub(super) enum Next {
-    /// Nothing. The request was answered, or a call waits for the answer.
+    /// Nothing. The response was sent, or a call is waiting to send it.
     Nothing,
-    /// Run this read. A short one is answered at once.
+    /// Run this read. A short one completes immediately.
     Read(State),
-    /// Begin the request again when it has its turn among the connection's long answers.
+    /// Restart the request when it has its turn among the connection's long responses.
     WaitForTurn,
 }
 
@@ -113,7 +113,7 @@ impl Handled {
 }
 
 impl<'a> Request<'a> {
-    /// A request that has just come, or one that has waited and begins anew.
+    /// A request that has just arrived, or one that restarts after waiting.
     #[inline]
     pub(super) fn new(responder: Responder<'a>, meta: Meta, message: &'a Bytes) -> Request<'a> {
         let Context { authenticator, now, .. } = &mut *responder.context;
@@ -142,7 +142,7 @@ impl<'a> Request<'a> {
         message: &'a Bytes,
         identity: Identity,
     ) -> Request<'a> {
-        // A request without a user, such as a login, does not take a connection away from its user.
+        // A request without a user, such as a login, does not detach a connection from its user.
         let is_named = identity.user().is_some() || !responder.view.auth.is_enabled();
         if is_named && identity.user() != responder.connection.user.as_ref() {
             responder.context.change_client(responder.connection, identity.user());
@@ -152,7 +152,7 @@ impl<'a> Request<'a> {
         Request { responder, meta, message, identity }
     }
 
-    /// Tells the recorder that the request has come.
+    /// Notifies the recorder that the request has arrived.
     #[inline]
     pub(super) fn record_beginning(&mut self) {
         let Responder { context, connection, view, origin } = &mut self.responder;
@@ -186,7 +186,7 @@ impl<'a> Request<'a> {
         self.responder.scope()
     }
 
-    /// Lets the request wait in a call that the client can cancel. It is admitted when it begins anew.
+    /// Suspends the request in a call that the client can cancel. It is admitted when it restarts.
     pub(super) fn suspend(&mut self, state: impl FnOnce(Bytes, Meta) -> State) -> Key {
         self.responder.open_charged_call(state(self.message.clone(), std::mem::take(&mut self.meta)))
     }
@@ -219,7 +219,7 @@ impl<'a> Request<'a> {
         &self.responder.context.config
     }
 
-    /// A number that no other request of the cluster has.
+    /// A request id that is unique in the cluster.
     pub(super) fn next_id(&mut self) -> u64 {
         self.responder.context.config.ids.next()
     }
@@ -237,7 +237,7 @@ impl<'a> Request<'a> {
         Ok(Admitted { responder: &mut self.responder, admission })
     }
 
-    /// The responder of a request that was not admitted. It is for refusals, and for RPCs that need no
+    /// The responder of a request that was not admitted. It is for rejections, and for RPCs that need no
     /// permission.
     pub(super) fn without_admission(&mut self) -> &mut Responder<'a> {
         &mut self.responder
@@ -259,7 +259,7 @@ impl<'a> DerefMut for Admitted<'_, 'a> {
 }
 
 impl Admitted<'_, '_> {
-    /// Answers a unary RPC.
+    /// Responds to a unary RPC.
     pub(super) fn respond(self, message: &impl Encode) -> Handled {
         self.responder.respond(message);
         Handled(Next::Nothing)
@@ -270,25 +270,25 @@ impl Admitted<'_, '_> {
         Handled(Next::Read(state))
     }
 
-    /// Lets the request wait for its turn among the connection's long answers.
+    /// Makes the request wait for its turn among the connection's long responses.
     pub(super) fn wait_for_turn(self) -> Handled {
         Handled(Next::WaitForTurn)
     }
 
-    /// Ends the handling of a request that was answered, or for which a call was made.
+    /// Finishes handling a request that has been responded to, or for which a call was created.
     pub(super) fn leave(self) -> Handled {
         Handled(Next::Nothing)
     }
 
-    /// Passes a question to the sequencer. Its reply goes to a new call with this state.
+    /// Sends a request to the sequencer. Its reply goes to a new call with this state.
     pub(super) fn send_request(self, request: SequencerRequest, state: State) -> Handled {
         let call = self.responder.call(state);
         self.responder.context.send_request(call, request);
         Handled(Next::Nothing)
     }
 
-    /// Passes a question to the sequencer. Its reply goes to a new call, whose state gets the admission so
-    /// that the request can go on with it.
+    /// Sends a request to the sequencer. Its reply goes to a new call, whose state receives the admission so that
+    /// the request can continue with it.
     pub(super) fn request_for(
         self,
         request: SequencerRequest,
@@ -299,22 +299,22 @@ impl Admitted<'_, '_> {
         Handled(Next::Nothing)
     }
 
-    /// Asks the sequencer for a change of the members. If the client cancels its call before a leader has the
-    /// change, the change is given up.
+    /// Requests a membership change from the sequencer. If the client cancels its call before a leader has
+    /// received the change, the change is abandoned.
     pub(super) fn request_change(self, request: SequencerRequest, member: u64) -> Handled {
         let call = self.responder.open_call(State::Members { changed: member });
         self.responder.context.send_request(call, request);
         Handled(Next::Nothing)
     }
 
-    /// Proposes an entry. Its outcome is the answer.
+    /// Proposes an entry. Its outcome becomes the response.
     pub(super) fn propose(self, proposal: Proposal) -> Handled {
         self.send_request(SequencerRequest::Propose(proposal), State::Requested)
     }
 
     /// Like [`Admitted::propose`], and counts `response_bytes` against the in-flight limit until the reply
-    /// comes. Writes in flight complete even if their client stops reading, so nothing else bounds the memory
-    /// of their responses.
+    /// arrives. Writes in flight complete even if their client stops reading, so nothing else bounds the memory of
+    /// their responses.
     pub(super) fn propose_reserving(self, proposal: Proposal, response_bytes: usize) -> Handled {
         let Responder { context, origin, .. } = self.responder;
         let call = context
@@ -331,9 +331,9 @@ impl Admitted<'_, '_> {
         Handled(Next::Nothing)
     }
 
-    /// Like [`Admitted::request_for`], for an answer that may be long and is made in one piece. The request waits
-    /// until its connection has no other long answer. The next ones wait for it, but only for a limited time,
-    /// because a request that is lost with its leader is answered late.
+    /// Like [`Admitted::request_for`], for a response that may be long and is built in one piece. The request
+    /// waits until its connection has no other long response. Later ones wait for it, but only for a limited time,
+    /// because a request that is lost with its leader gets its reply late.
     pub(super) fn query_alone(
         self,
         request: SequencerRequest,
@@ -353,17 +353,17 @@ impl Admitted<'_, '_> {
         Handled(Next::Nothing)
     }
 
-    /// Starts a credential job. Its result goes to a new call, whose state gets the admission so that the
-    /// request can go on with it.
+    /// Starts a credential job. Its result goes to a new call, whose state receives the admission so that the
+    /// request can continue with it.
     pub(super) fn compute(self, job: CredentialJob, state: impl FnOnce(Admission) -> State) -> Handled {
         let state = state(self.admission);
         self.responder.compute(job, state);
         Handled(Next::Nothing)
     }
 
-    /// An entry for the log, with the checks that are possible here. The sequencer checks whether there is
-    /// room for it. `encode` gets the header of the entry, which names the user that the request was admitted
-    /// as. `cost` is the number of bytes that the entry may add to the data.
+    /// Builds a log entry, with the checks that a shard can do. The sequencer checks whether there is space for
+    /// it. `encode` receives the entry's header, which names the admitted user. `cost` is the number of bytes that
+    /// the entry may add to the data.
     ///
     /// # Errors
     /// Returns the status of an entry that is too large. A sole voter also returns an alarm's error, which
@@ -394,7 +394,7 @@ impl Admitted<'_, '_> {
         log_payload::check_size(entry.payload.len(), self.responder.context.config.request_bytes_max)
     }
 
-    /// An entry for the log that no alarm refuses (see [`Admitted::proposal`]).
+    /// Builds a log entry without checking alarms (see [`Admitted::proposal`]).
     #[inline]
     pub(super) fn entry(&mut self, cost: u64, encode: impl FnOnce(&Header<'_>) -> Vec<u8>) -> Proposal {
         let id = self.responder.context.config.ids.next();
@@ -448,20 +448,20 @@ impl<'a> Responder<'a> {
         self.connection.session.send_status(self.origin.stream, status.code, &status.message);
     }
 
-    /// Records a complete response of so many bytes, of which `recorded` were recorded as parts before.
+    /// Records a complete response of `bytes` bytes, of which `recorded` were already recorded as parts.
     pub(super) fn record_response(&mut self, bytes: usize, recorded: usize) {
         self.context.recorder.ended(&self.origin, self.connection, &Status::OK, bytes, self.context.now);
         self.context.recorder.note_response(&self.origin, 1, bytes - recorded);
     }
 
-    /// Answers a unary RPC with a small message.
+    /// Responds to a unary RPC with a small message.
     pub(super) fn respond(&mut self, message: &impl Encode) {
         let bytes = encode_small(message);
         self.record_response(bytes.len(), 0);
         self.connection.session.send_unary(self.origin.stream, &bytes);
     }
 
-    /// Answers a unary RPC with a message that may have records.
+    /// Responds to a unary RPC with a message that may contain records.
     pub(super) fn response_body(&mut self, body: Body) {
         self.record_response(body.message_len(), 0);
         let (stream, session) = (self.origin.stream, &mut self.connection.session);
@@ -519,14 +519,14 @@ impl<'a> Responder<'a> {
         key
     }
 
-    /// Continues the request with this state in the next turn in which the sequencer takes requests.
+    /// Resumes the request with this state in the next turn in which the sequencer accepts requests.
     pub(super) fn resume_later(&mut self, state: State) {
         let call = self.open_charged_call(state);
         self.context.steps.push_back(call);
     }
 
-    /// Watches keys for the server's own purposes. The answer is the first message of the stream, which has
-    /// to be assigned to a call.
+    /// Creates a watch for the server's own use. The creation response is the first message of the returned
+    /// stream, which must be assigned to a call.
     pub(super) fn watch(&mut self, watch: &WatchCreate) -> StreamKey {
         let Context { watches, recorder, now, .. } = &mut *self.context;
         let stream = watches.open(*now);
@@ -546,8 +546,8 @@ impl<'a> Responder<'a> {
         }
     }
 
-    /// Waits until the client has room on the request's stream. If the client has cancelled the stream, the
-    /// request ends here, because no event will come for it.
+    /// Waits until the request's stream has space. If the client has cancelled the stream, the request ends here,
+    /// because no event will arrive for it.
     pub(super) fn wait_for_space(&mut self) -> Slice {
         if self.connection.session.want_space(self.origin.stream) {
             return Slice::NoSpace;
@@ -556,14 +556,14 @@ impl<'a> Responder<'a> {
         Slice::Done
     }
 
-    /// Lets a request wait for its turn among the connection's long answers.
+    /// Makes a request wait for its turn among the connection's long responses.
     pub(super) fn wait_for_turn(&mut self, meta: Meta, message: Bytes) {
         let call = self.open_charged_call(State::Waiting { message, meta });
         self.connection.long_responses.waiting.push_back(call);
     }
 }
 
-/// Encodes a message that is probably little more than a header, and is therefore not measured before.
+/// Encodes a message that is probably little more than a header, and so is not measured first.
 fn encode_small(message: &impl Encode) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(limits::response::SMALL_BYTES);
     message.encode(&mut bytes);
@@ -579,7 +579,7 @@ impl AsRef<[u8]> for RecordMemory {
     }
 }
 
-/// The stored message of a record, which is sent from its place in memory.
+/// A record's stored message, sent without copying.
 pub(super) fn record_piece(record: RecordRef) -> Piece {
     let range: Range<usize> = 0..record.kv_bytes().len();
     let memory: SharedBytes = Arc::new(RecordMemory(record));

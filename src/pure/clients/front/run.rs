@@ -1,13 +1,13 @@
-//! Decides when a request runs: at once, after ReadIndex, when a leader is known, when it has its turn, or
-//! when the client has read its earlier answers. Also continues a call when it gets its reply.
+//! Decides when a request runs: immediately, after ReadIndex, when a leader is known, when it has its turn, or
+//! when the client has read its earlier responses. Also resumes a call when its reply arrives.
 //!
-//! A linearizable read shows everything that any client was told before it began. A member that is alone can
-//! always show that. Other members use ReadIndex: the leader confirms with a quorum that it still leads, and
-//! says up to which entry the member has to apply. Until then the request waits with its encoded message.
+//! A linearizable read reflects everything that any client had observed before it began. A sole member can always
+//! guarantee that. Other members use ReadIndex: the leader confirms with a quorum that it still leads, and returns
+//! the index up to which the member must apply. Until then the request waits with its encoded message.
 //!
-//! A request also waits for ReadIndex if its token comes from a login that this member has not applied yet.
-//! etcd waits until it has applied the index in the token, which may be any number. With ReadIndex, a wrong
-//! token is found out at once.
+//! A request also waits for ReadIndex if its token comes from a login that this member has not applied yet. etcd
+//! waits until it has applied the index in the token, which may be any number. With ReadIndex, an invalid token is
+//! detected promptly.
 //!
 //! A serializable read of a revision that the member lacks waits only for a limited time
 //! (`calls::early_reads`).
@@ -35,7 +35,7 @@ use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::work::Work;
 
-/// Begins a request with one message, or lets it wait for a leader or for ReadIndex.
+/// Starts a single-message request, or makes it wait for a leader or for ReadIndex.
 pub(super) fn begin(request: &mut Request<'_>) {
     let (origin, view, message) = (request.origin(), request.view(), request.message);
     if request.meta.require_leader && view.leader == 0 {
@@ -65,9 +65,9 @@ pub(super) fn begin(request: &mut Request<'_>) {
     context.send_request(key, SequencerRequest::ReadIndex);
 }
 
-/// How a learner refuses a request. A shadow stays in the list of members for days, and clients of the
-/// gateway, such as Patroni, leave a member only after `Unavailable`. etcd's client for gRPC tries another
-/// member only after the usual refusal.
+/// The status with which a learner rejects a request. A shadow stays in the member list for days, and gateway
+/// clients such as Patroni fail over only after `Unavailable`. etcd's gRPC client fails over only after the usual
+/// learner error.
 pub(super) fn learner_rejection(view: &View, meta: &Meta) -> Status {
     if view.verdict.is_some() && meta.is_json {
         status::LEARNER_UNAVAILABLE
@@ -76,7 +76,7 @@ pub(super) fn learner_rejection(view: &View, meta: &Meta) -> Status {
     }
 }
 
-/// Lets a serializable read wait for one ReadIndex, and for an election timeout at most.
+/// Makes a serializable read wait for one ReadIndex, but no longer than an election timeout.
 fn wait_for_revision(request: &mut Request<'_>) {
     let election_timeout = request.config().leaderless_max / limits::raft::LEADERLESS_ELECTIONS_MAX;
     let call = request.suspend(|message, meta| State::Early { message, meta });
@@ -85,7 +85,7 @@ fn wait_for_revision(request: &mut Request<'_>) {
     context.catch_up(origin);
 }
 
-/// Continues a call that has waited for a turn in which the sequencer takes requests.
+/// Resumes a call that was waiting for a turn in which the sequencer accepts requests.
 pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call) {
     scope.connection.take_up(&mut call);
     let mut to = scope.responder(call.origin);
@@ -97,8 +97,8 @@ pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call) {
 
 /// Runs a request with one message, unless its session is backlogged.
 ///
-/// A backlogged session passes on no new calls. But one ReadIndex or election releases many earlier calls at
-/// once, and their answers would all be queued.
+/// A backlogged session emits no new calls. But one ReadIndex or election releases many earlier calls at once, and
+/// their responses would all be queued.
 fn run(request: &mut Request<'_>) {
     if request.scope().connection.session.is_backlogged() {
         let call = request.suspend(|message, meta| State::Waiting { message, meta });
@@ -146,8 +146,7 @@ fn call_handler(request: &mut Request<'_>) {
     to.context.recorder.offer_key(&to.origin, &mut to.context.calls, || meter::key_of(rpc, message));
 }
 
-/// Takes a message for the stream of requests with this call. It is handled now or after ReadIndex. The order
-/// of messages is kept.
+/// Accepts a message on the request stream whose call is `stream`. It is handled now or after ReadIndex, in order.
 pub(super) fn take_message(scope: &mut ConnectionScope<'_>, stream: Key, message: Bytes) {
     let Some(call) = scope.context.calls.get(stream) else { return };
     let (origin, has_waiting) = (call.origin, call.messages_waiting > 0);
@@ -158,7 +157,7 @@ pub(super) fn take_message(scope: &mut ConnectionScope<'_>, stream: Key, message
         return handle_message(&mut request, stream);
     }
     let ConnectionScope { context, connection, .. } = scope;
-    // The client has to keep further messages until this one was handled.
+    // Hold further messages until this one has been handled.
     connection.session.hold_messages(origin.stream);
     let mut call = Call::new(origin, State::Message { message, of: stream });
     connection.charge(&mut call);
@@ -167,9 +166,8 @@ pub(super) fn take_message(scope: &mut ConnectionScope<'_>, stream: Key, message
     context.send_request(key, SequencerRequest::ReadIndex);
 }
 
-/// Handles a message that has waited for ReadIndex. If ReadIndex failed and the token may still be a good
-/// one, the stream ends with that failure. Clients open it again then, while they give up a watch whose token
-/// is refused.
+/// Handles a message that has waited for ReadIndex. If ReadIndex failed and the token may still be valid, the
+/// stream ends with that failure. Clients then reopen it, whereas they abandon a watch whose token is rejected.
 fn resume_with_message(scope: &mut ConnectionScope<'_>, stream: Key, message: &Bytes, reply: &Reply) {
     let Some(call) = scope.context.calls.get_mut(stream) else { return };
     call.messages_waiting -= 1;
@@ -248,8 +246,8 @@ pub(super) fn begin_with_leader(scope: &mut ConnectionScope<'_>) {
     }
 }
 
-/// Runs the requests of a connection that wait for their turn, as long as there is room and the turn has work
-/// left for them.
+/// Runs a connection's requests that are waiting for their turn, while there is capacity for long responses and
+/// the turn has work left.
 pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
     while let Some(key) = scope.connection.long_responses.waiting.front().copied() {
         let may_go_on = scope.context.calls.get(key).is_none()
@@ -267,7 +265,7 @@ pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
     }
 }
 
-/// Ends the time for which the connection's other requests wait for an answer that is made in one piece.
+/// Stops the connection's other requests from waiting for an overdue response that is built in one piece.
 pub(super) fn end_late_turn(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     let long_responses = &mut scope.connection.long_responses;
     let late = long_responses.alone.take_if(|(_, until)| *until <= now);
@@ -276,7 +274,7 @@ pub(super) fn end_late_turn(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     }
 }
 
-/// Takes the sequencer's reply for a call, whose connection may be gone.
+/// Handles the sequencer's reply for a call, whose connection may have closed.
 pub(super) fn take_reply(
     context: &mut Context,
     mut connection: Option<&mut Connection>,
@@ -309,11 +307,11 @@ pub(super) fn take_reply(
         handle_reply(&mut ConnectionScope { context, connection, view }, call, reply);
     }
     context.recorder.retire(call, &mut context.calls);
-    // As in etcd, a proposal has also failed if its client did not wait for the answer.
+    // As in etcd, a proposal has also failed if its client did not wait for the response.
     context.recorder.counters.proposals_failed += u64::from(is_proposal && (is_lost || !has_client));
 }
 
-/// Continues a call that has a reply of the sequencer.
+/// Resumes a call with the sequencer's reply.
 fn handle_reply(scope: &mut ConnectionScope<'_>, call: &mut Call, reply: Reply) {
     if let State::Renewal { lease, of, header } = call.state {
         return lease::respond_to_keepalive(scope, of, lease, header, &reply);
@@ -340,7 +338,7 @@ fn handle_reply(scope: &mut ConnectionScope<'_>, call: &mut Call, reply: Reply) 
     services::respond(&mut scope.responder(call.origin), &mut call.state, reply);
 }
 
-/// Goes on with a call whose credential job is done.
+/// Resumes a call whose credential job is done.
 pub(super) fn handle_job_done(scope: &mut ConnectionScope<'_>, mut call: Call, result: CredentialResult) {
     scope.connection.take_up(&mut call);
     let mut to = scope.responder(call.origin);
@@ -349,7 +347,7 @@ pub(super) fn handle_job_done(scope: &mut ConnectionScope<'_>, mut call: Call, r
     }
 }
 
-/// Continues the answers of a call whose stream was full, because the client has room for them again.
+/// Resumes sending for a call whose stream was full and has space again.
 pub(super) fn handle_space(scope: &mut ConnectionScope<'_>, key: Key) {
     match scope.context.calls.get(key).map(|call| &call.state) {
         Some(State::Watch { .. }) => services::watch::deliver_and_pace(scope, key),

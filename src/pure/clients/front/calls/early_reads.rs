@@ -1,20 +1,20 @@
 //! Serializable reads of a revision that this member has not applied yet.
 //!
-//! A client may have been told that revision by another member a moment ago, as Go's STM is with each
-//! transaction. So the read waits for one ReadIndex, and runs then with whatever result. It also runs after
-//! an election timeout, because a serializable read has to end without a quorum, too. The reads of a shard
-//! share one ReadIndex, so that they can't use up its credits.
+//! A client may have just learned that revision from another member, as Go's STM does in every transaction. So the
+//! read waits for one ReadIndex, and then runs whatever the result. It also runs after an election timeout,
+//! because a serializable read must finish even without a quorum. A shard's reads share one ReadIndex, so that
+//! they can't exhaust its credits.
 
 use std::collections::VecDeque;
 
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
-/// The calls that wait, each with the time at which it runs in any case. Some may have ended.
+/// The waiting calls, each with the deadline at which it runs regardless. Some may have ended.
 #[derive(Default)]
 pub(crate) struct EarlyReads {
     waiting: VecDeque<(Monotonic, Key)>,
-    /// While a ReadIndex is under way, the number of waiting calls that came before it.
+    /// While a ReadIndex is in flight, the number of waiting calls that arrived before it.
     covered: Option<usize>,
 }
 
@@ -23,7 +23,7 @@ impl EarlyReads {
         self.waiting.push_back((until, call));
     }
 
-    /// Returns true if a ReadIndex has to begin now.
+    /// Returns true if a ReadIndex must be started now.
     pub(crate) fn poll_read_index(&mut self) -> bool {
         let is_due = self.covered.is_none() && !self.waiting.is_empty();
         if is_due {
@@ -32,7 +32,7 @@ impl EarlyReads {
         is_due
     }
 
-    /// Handles the end of the ReadIndex, and adds the calls that have waited for it to `ready`.
+    /// Handles the completion of the ReadIndex, and moves the calls that it covers to `ready`.
     pub(crate) fn handle_read_index(&mut self, ready: &mut VecDeque<Key>) {
         ready.extend(self.waiting.drain(..self.covered.take().unwrap_or(0)).map(|(_, call)| call));
     }
@@ -41,7 +41,7 @@ impl EarlyReads {
         self.waiting.front().map(|(until, _)| *until)
     }
 
-    /// Adds the calls whose time is over to `ready`.
+    /// Moves the calls whose deadline has passed to `ready`.
     #[inline]
     pub(crate) fn handle_timeout(&mut self, now: Monotonic, ready: &mut VecDeque<Key>) {
         while let Some((_, call)) = self.waiting.front().copied().filter(|(until, _)| *until <= now) {

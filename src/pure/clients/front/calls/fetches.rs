@@ -1,6 +1,6 @@
-//! The calls that wait for records in files.
+//! The calls that are waiting for records to be paged in from files.
 //!
-//! Always true: a call has one fetch at a time. Clients take turns, and none has all threads.
+//! Always true: a call has one fetch at a time. Clients are served round-robin, and none can occupy all threads.
 
 use std::collections::VecDeque;
 
@@ -15,7 +15,7 @@ use etchd_stdx::turns::RoundRobinQueue;
 pub(crate) struct Fetches {
     waiting: RoundRobinQueue<ClientKey, VecDeque<(ClientKey, Key, Fetch)>>,
     in_flight: Vec<(ClientKey, Key, Wait)>,
-    /// Those of the calls that pin a revision, which are few.
+    /// The subset of these calls that pin a revision. There are few.
     pinning: Vec<Key>,
 }
 
@@ -42,7 +42,7 @@ impl Fetches {
         None
     }
 
-    /// The next call whose fetch has ended.
+    /// The next call whose fetch has completed.
     #[inline]
     pub(crate) fn take_done(&mut self) -> Option<Key> {
         let (_, call, _) =

@@ -4,12 +4,11 @@ use crate::front::admission::Admission;
 use etchd_state::api::requests::{AuthOperation, AuthenticateRequest};
 use etchd_stdx::types::Revision;
 
-/// A login that has not ended.
+/// A login in progress.
 pub(crate) struct Login {
     pub admission: Admission,
     pub request: AuthenticateRequest,
-    /// The revision of users and roles at which the password was looked up. The password may have changed
-    /// since.
+    /// The auth revision at which the password was looked up. The password may have changed since.
     pub revision: u64,
     pub phase: Phase,
 }
@@ -17,11 +16,11 @@ pub(crate) struct Login {
 /// The current step of a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// A thread compares the password.
+    /// A worker thread is checking the password.
     Checking,
     /// The token is being replicated to all members.
     Requested,
-    /// A thread signs the token. The revision of the key space is for the header of the answer.
+    /// A worker thread is signing the token. The key space revision is for the response header.
     Signing(Revision),
 }
 
@@ -33,7 +32,7 @@ pub(crate) struct NewPassword {
 }
 
 impl Login {
-    /// True if the sequencer will still answer.
+    /// True if a reply from the sequencer is pending.
     pub(crate) fn is_requested(&self) -> bool {
         self.phase == Phase::Requested
     }

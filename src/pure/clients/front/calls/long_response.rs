@@ -1,20 +1,19 @@
-//! An answer that is made part by part, because it is long or because its records have to be fetched from
-//! files.
+//! A response that is encoded incrementally, because it is long or its records must be fetched from files.
 
 use etchd_state::api::responses::{Body, LongList, LongTxn, RangeResponse, Required, TxnResponse, Unsent};
 use etchd_stdx::limits::response::PART_BYTES;
 use etchd_stdx::work::Work;
 use etchd_store::mvcc::RecordRef;
 
-/// A long answer. It is measured first, because a message begins with its length. Then it is made part by
-/// part, as the client takes it, and holds the records that are still to be sent.
+/// A long response. It is measured first, because a message starts with its length. It is then encoded in parts as
+/// the client reads it, and holds on to the unsent records.
 pub(crate) struct LongResponse {
     message: Message,
     /// The bytes of the whole message, or `None` until it was measured.
     length: Option<usize>,
-    /// The bytes of the references to all records. Their lists stay whole until the last record is sent.
+    /// The size in bytes of all record references. Their lists are not freed until the last record is sent.
     kept_bytes: usize,
-    /// The session knows the message's length, and a part of the answer may have been sent.
+    /// True once the session knows the message's length. Part of the response may have been sent.
     pub announced: bool,
     /// The parts so far, if the message has to be passed to the session as a whole.
     gathered: Option<Body>,
@@ -39,7 +38,7 @@ impl LongResponse {
         LongResponse::new(Message::Txn(txn), kept_bytes)
     }
 
-    /// An answer that is encoded, but for the records that it refers to.
+    /// A response that is already encoded, except for the records that it references.
     pub(crate) fn of_body(body: Body) -> LongResponse {
         let (length, unsent) = (Some(body.message_len()), Unsent::new(body));
         let kept_bytes = unsent.kept_bytes();
@@ -57,19 +56,19 @@ impl LongResponse {
         }
     }
 
-    /// True if the answer is a single part, and is here only for records in files.
+    /// True if the response fits in one part, and is a `LongResponse` only because it has records in files.
     pub(crate) fn is_short(&self) -> bool {
         matches!(self.message, Message::Encoded(_)) && self.length.is_some_and(|length| length <= PART_BYTES)
     }
 
-    /// Has the next records required again, because the kernel may take them back while the answer waits for
-    /// its client.
+    /// Makes the next part require its records again, because the kernel may evict them from the page cache while
+    /// the response waits for its client.
     pub(crate) fn pause(&mut self) {
         self.required = Required::default();
     }
 
-    /// Measures the message. This has to be done before its first part is made. Returns the number of bytes,
-    /// or `None` if the work was used up before the end.
+    /// Measures the message, which must be done before its first part is encoded. Returns its length in bytes, or
+    /// `None` if the work budget ran out first.
     pub(crate) fn measure(&mut self, work: &mut Work) -> Option<usize> {
         if self.length.is_none() {
             self.length = match &mut self.message {
@@ -108,7 +107,7 @@ impl LongResponse {
         self.gathered.is_some()
     }
 
-    /// Makes a further part of a message that was measured, and returns the message when it is whole.
+    /// Encodes another part of a measured message, and returns the message once it is complete.
     pub(crate) fn gather(&mut self, work: &mut Work) -> Option<Body> {
         let mut body = self.gathered.take().unwrap_or_else(|| Body::new(0));
         let is_whole = self.fill(&mut body, usize::MAX, work);
@@ -119,7 +118,7 @@ impl LongResponse {
 
 struct LongRange {
     list: LongList,
-    /// True once the head of the message was made.
+    /// True once the fields before the records have been encoded.
     begun: bool,
 }
 

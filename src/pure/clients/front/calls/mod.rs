@@ -1,10 +1,11 @@
-//! Calls: requests that were not answered at once.
+//! Calls: requests that could not be completed immediately.
 //!
 //! Owns: all calls of the shard, and the order in which long reads get their slices.
-//! Takes: calls that begin, go on and end. Gives: the next read, and the lowest revision that all reads still
-//! need.
-//! Always true: a call that the sequencer has to answer stays here until then, whatever its client does.
-//! Not here: what a call does (`services`), and when it goes on (`run`, `reads`).
+//! Takes: calls that start, resume and end. Gives: the next read, and the lowest revision that any read still
+//! needs.
+//! Always true: a call that awaits a reply from the sequencer stays here until it arrives, whatever its client
+//! does.
+//! Not here: what a call does (`services`), and when it resumes (`run`, `reads`).
 
 pub(crate) mod early_reads;
 mod fetches;
@@ -48,16 +49,16 @@ use etchd_stdx::types::{LeaseId, Revision};
 use etchd_stdx::work::Work;
 use etchd_store::mvcc::{HashWalk, RangeWalk};
 
-/// The bytes of a call's entries in tables and of its state, without what the state refers to.
+/// The memory of a call's table entries and its state, excluding what the state points to.
 const CALL_BYTES: usize = 512;
 
-/// A bug of reads that wait for records in files, which a test injects.
+/// An injected bug in reads that wait for records in files.
 #[cfg(any(test, feature = "testing"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FetchBug {
     /// M35: such a read pins no revision.
     PinsNothing,
-    /// M36: a read does not go on after its fetch.
+    /// M36: a read does not resume after its fetch.
     LostWake,
 }
 
@@ -65,14 +66,14 @@ pub enum FetchBug {
 #[derive(Default)]
 pub(crate) struct Calls {
     all: Slab<Call>,
-    /// Long reads that wait for a slice. Clients take turns. Each has one turn for its lists of keys, and one
-    /// for the rest.
+    /// Long reads that wait for a slice, served round-robin. Each client has one queue for its lists of keys, and
+    /// one for the rest.
     reading: RoundRobinQueue<(ClientKey, bool), VecDeque<Key>>,
     /// Reads that wait for records in files.
     fetches: Fetches,
     #[cfg(any(test, feature = "testing"))]
     pub fetch_bug: Option<FetchBug>,
-    /// The revisions that snapshots pin, whether these are read or wait for their clients.
+    /// The revisions pinned by snapshots, both running and waiting for their clients.
     pub snapshot_pins: Pins,
 }
 
@@ -111,7 +112,7 @@ impl Calls {
         }
     }
 
-    /// Puts a read aside until its records were fetched.
+    /// Parks a read until its records have been fetched.
     pub(crate) fn fetch_for(&mut self, key: Key, fetch: Fetch) {
         let call = self.all.get(key).expect("the call was just kept");
         let is_pinning = call.pinned().is_some();
@@ -126,7 +127,7 @@ impl Calls {
         self.fetches.poll(|key| self.all.get(key).is_some())
     }
 
-    /// Takes the next short answer whose records were fetched. Other reads go back into the queue for slices.
+    /// Takes the next short response whose records have been fetched. Other reads are requeued for slices.
     #[inline]
     pub(crate) fn take_fetched(&mut self) -> Option<Call> {
         while let Some(key) = self.fetches.take_done() {
@@ -140,8 +141,8 @@ impl Calls {
         None
     }
 
-    /// The read that gets the next slice, of those that `may_read`. That gets the client, and whether the
-    /// read lists keys. The call may have ended.
+    /// The read that gets the next slice, among those that `may_read` accepts. The predicate receives the client,
+    /// and whether the read lists keys. The call may have ended.
     pub(crate) fn next_to_read(&mut self, may_read: impl Fn((ClientKey, bool)) -> bool) -> Option<Key> {
         self.reading.pop_of(may_read)
     }
@@ -156,8 +157,8 @@ impl Calls {
         self.reading.owners().filter_map(|(client, is_list)| is_list.then_some(client))
     }
 
-    /// The list that holds most memory, of those that still collect their keys, if these hold at least
-    /// `bytes_min` together.
+    /// Of the lists still collecting keys, the one that holds the most memory, if together they hold at least
+    /// `bytes_min`.
     pub(crate) fn largest_list(&self, bytes_min: usize) -> Option<Key> {
         let lists = || {
             let reads = self.reading.values().chain(self.fetches.pinning());
@@ -178,42 +179,42 @@ impl Calls {
     }
 }
 
-/// The request that a call answers.
+/// The request that a call belongs to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
     pub connection: Key,
     pub client: ClientKey,
     pub stream: StreamId,
     pub rpc: Rpc,
-    /// The time at which the request came.
+    /// When the request arrived.
     pub begun: Monotonic,
-    /// The size of the message that came with the request.
+    /// The size of the request's message.
     pub request_bytes: u32,
     /// True if the request names a user.
     pub has_user: bool,
 }
 
-/// A request that was not answered yet, with the destination of its answer and its current state.
+/// A pending request, with the destination of its response and its current state.
 pub(crate) struct Call {
     pub origin: Origin,
     pub state: State,
     /// For a stream of requests, the number of messages that wait (see [`State::Message`]). Later messages
     /// wait behind them.
     pub messages_waiting: usize,
-    /// The payload bytes of the request to the sequencer for whose reply the call waits.
+    /// The payload bytes of the call's outstanding request to the sequencer.
     pub outstanding_bytes: usize,
-    /// The bytes that are reserved for the response until that reply comes.
+    /// The bytes reserved for the response until the sequencer replies.
     pub reserved_bytes: usize,
     /// The bytes of the client's message.
     pub request_bytes: usize,
-    /// True if other long answers of the connection come first. This answer is then sent now if it is short,
-    /// and waits otherwise.
+    /// True if other long responses on the connection are ahead of this one. It is then sent now only if it is
+    /// short, and waits otherwise.
     pub has_no_turn: bool,
     /// True if a snapshot has replaced the store since the call began.
     pub began_in_former_store: bool,
     /// The bytes for which the connection's account was charged.
     pub charged_bytes: usize,
-    /// The weight of the call among the long answers that the connection is being sent.
+    /// The call's weight among the long responses in progress on its connection.
     pub weight: u32,
     /// The first key of a write or a long read, truncated, for the meter and the slow-request log.
     pub key: Option<Vec<u8>>,
@@ -222,47 +223,47 @@ pub(crate) struct Call {
 /// The state of a call.
 ///
 /// ```text
-/// unary:   (NoLeader | Waiting | ReadIndex | Early -->) Asked | Range | Txn | Hash | Size (--> Answering) --> answered
+/// unary:   (NoLeader | Waiting | ReadIndex | Early -->) Requested | Range | Txn | Hash | Size
+///              (--> Responding) --> done
 /// streams: (NoLeader | Waiting | ReadIndex | Early -->) RangeStream | Snapshot --> ended
 ///          Watch, KeepAlive, Health: until cancelled or ended
 /// ```
 ///
 /// Contenders and observers have stages of their own.
 pub(crate) enum State {
-    /// The request waits for its turn among the long answers of its connection, or for the end of the
-    /// session's backlog, and begins anew then.
+    /// The request waits for its turn among the long responses of its connection, or for the session's backlog to
+    /// drain. It then restarts.
     Waiting { message: Bytes, meta: Meta },
-    /// The request is a linearizable read that waits for ReadIndex. It begins when the view shows everything
-    /// that any client was told before the request.
+    /// A linearizable read that waits for ReadIndex. It starts once the view reflects everything that any client
+    /// had observed before the request.
     ReadIndex { message: Bytes, meta: Meta },
-    /// The request is a serializable read of a revision that this member may only lack for a moment (see
-    /// [`early_reads`]).
+    /// A serializable read of a revision that this member may be about to apply (see [`early_reads`]).
     Early { message: Bytes, meta: Meta },
-    /// The call waits for the ReadIndex that such reads share. It has no client of its own.
+    /// The call waits for the ReadIndex that early reads share. It has no client of its own.
     CatchUp,
-    /// A message of a stream of requests waits for ReadIndex, because the member does not know its sender
-    /// yet. `of` is the call of the stream.
+    /// A message on a request stream waits for ReadIndex, because the member does not know its sender yet. `of` is
+    /// the stream's call.
     Message { message: Bytes, of: Key },
     /// The request requires a leader, and begins when one is known.
     NoLeader { message: Bytes, meta: Meta },
-    /// The client waits for a change of this member of the cluster.
+    /// The client waits for a membership change that affects this member id.
     Members { changed: u64 },
     /// The client waits for a change of this member's settings.
     Settings,
-    /// The call waits for the sequencer, whose reply has the whole answer.
+    /// The call waits for the sequencer, whose reply contains the whole response.
     Requested,
-    /// The call waits until a password was compared, and then for the sequencer to assign a token.
+    /// The call waits for the password check, and then for the sequencer to assign a token.
     Login(Box<Login>),
-    /// The call waits until a new password was hashed.
+    /// The call waits for a new password to be hashed.
     Password(Box<NewPassword>),
-    /// The call waits for the leader's knowledge of a lease.
+    /// The call waits for the leader to report a lease's remaining TTL.
     TimeToLive { lease: LeaseId, admission: Admission },
-    /// The call waits for one renewal of a keepalive stream. `of` is the call of the stream. The answer has
-    /// the header from before the renewal.
+    /// The call waits for one renewal on a keepalive stream. `of` is the stream's call. The response carries the
+    /// header from before the renewal.
     Renewal { lease: LeaseId, of: Key, header: ResponseHeader },
     /// Walks a range.
     Range { walk: Box<RangeWalk>, values: Values, revision: Revision },
-    /// The call sends an answer that is long or has records in files. It pins no revision.
+    /// The call sends a response that is long or has records in files. It pins no revision.
     Responding(Box<LongResponse>),
     /// Runs a read-only transaction at one revision.
     Txn { run: Box<TxnRun>, revision: Revision, compact_revision: Revision },
@@ -274,40 +275,40 @@ pub(crate) enum State {
     RangeStream(Box<StreamRead>),
     /// Sends the database in chunks. It pins its revision itself.
     Snapshot(Box<SnapshotRead>),
-    /// A watch stream, with its part of its client's watches.
+    /// A watch stream, with what it counts towards its client's limits.
     Watch { hub_stream: StreamKey, meta: Meta, watches: Box<WatchHolding> },
-    /// A keepalive stream, with the number of renewals that are not answered yet. `half_closed` is true if
-    /// the client sends no more. `user` is set once the stream's token was accepted.
+    /// A keepalive stream, with its number of outstanding renewals. `half_closed` is true if the client has
+    /// finished sending. `user` is set once the stream's token has been accepted.
     KeepAlive { outstanding: usize, half_closed: bool, meta: Meta, user: Option<Arc<StreamUser>> },
     /// A health watch: it has sent the state once and stays open.
     Health,
-    /// The call waits for the transaction that a request to Lock or Election consists of. The answer is only
-    /// a header.
+    /// The call waits for the transaction that implements a Lock or Election request. The response is only a
+    /// header.
     InnerTxn,
     /// The client competes for a lock or in an election.
     Contender(Box<Contender>),
-    /// A key is deleted that such a client has left behind. Nobody waits for the reply.
+    /// Deletes a key that a contender left behind. No client waits for the reply.
     Withdrawal(Box<Withdrawal>),
-    /// The client wants to know who leads an election.
+    /// The client is querying or observing the leader of an election.
     Observer(Box<Observer>),
 }
 
 /// The result of a read's slice.
 pub(crate) enum Slice {
-    /// The read goes on with another slice.
+    /// The read needs another slice.
     More,
-    /// The client has to read what it was sent before the read can go on.
+    /// The client must read what it has been sent before the read can continue.
     NoSpace,
-    /// The read goes on when the session is no longer backlogged.
+    /// The read resumes when the session is no longer backlogged.
     Deferred,
-    /// The read goes on when these records were fetched.
+    /// The read resumes when these records have been fetched.
     Fetch(Fetch),
-    /// The call is answered.
+    /// The call is complete.
     Done,
 }
 
 impl Slice {
-    /// Takes the fetch that the slice has ended with, if there is one.
+    /// Turns `More` into `Fetch` if the slice stopped for a fetch.
     #[inline]
     pub(crate) fn or_fetch(self, work: &mut Work) -> Slice {
         match self {
@@ -318,8 +319,7 @@ impl Slice {
 }
 
 impl State {
-    /// True for reads that have passed nothing of their answer to the session yet, so that they may begin
-    /// anew.
+    /// True for reads that have not passed any of their response to the session, and so can be restarted.
     pub(crate) fn is_unsent(&self) -> bool {
         match self {
             State::Range { .. } | State::Txn { .. } | State::Hash { .. } | State::Size(_) => true,
@@ -328,8 +328,8 @@ impl State {
         }
     }
 
-    /// The bytes that the call keeps for its client. `request` is the number of bytes of its message, which
-    /// some states use until their end.
+    /// The bytes that the call holds for its client. `request` is the size of its message, which some states keep
+    /// until they end.
     pub(crate) fn kept_bytes(&self, request: usize) -> usize {
         CALL_BYTES
             + match self {
@@ -363,7 +363,7 @@ impl State {
             }
     }
 
-    /// The purpose for which the connection's account is charged with those bytes.
+    /// The purpose under which [`State::kept_bytes`] is charged to the connection's account.
     pub(crate) fn held_for(&self) -> MemoryPurpose {
         match self {
             State::Waiting { .. }
@@ -371,19 +371,19 @@ impl State {
             | State::Early { .. }
             | State::Message { .. }
             | State::NoLeader { .. } => MemoryPurpose::LongRequests,
-            // These may wait for hours, and must not hold up the other requests of the connection. The
-            // numbers of streams and of watches bound them.
+            // These may wait for hours, and must not block the connection's other requests. The limits on streams
+            // and watches bound them.
             State::Contender(_) | State::Observer(_) => MemoryPurpose::Watches,
             _ => MemoryPurpose::LongResponses,
         }
     }
 
-    /// The weight of the call among the long answers that a connection may be sent at the same time.
+    /// The call's weight against the limit on concurrent long responses per connection.
     pub(crate) fn weight(&self) -> u32 {
         match self {
             State::Range { .. } | State::Hash { .. } | State::Size(_) => 1,
             State::Txn { .. } => LONG_RESPONSES_MAX,
-            // Further streams begin only when it is known how much memory these hold while they wait.
+            // More streams start only once it is known how much memory these hold while waiting.
             State::RangeStream(read) => u32::from(!read.is_waiting),
             State::Snapshot(read) => u32::from(read.waiting_since.is_none()),
             _ => 0,
@@ -427,7 +427,7 @@ impl Call {
         }
     }
 
-    /// True for calls that end only if their client or another one does something.
+    /// True for calls that end only through an action of their client or another one.
     pub(crate) fn is_endless(&self) -> bool {
         match &self.state {
             State::Watch { .. } | State::KeepAlive { .. } | State::Health => true,

@@ -1,4 +1,4 @@
-//! A RangeStream that has begun: a range that is sent in chunks, all of one revision.
+//! A RangeStream in progress: a range that is sent in chunks, all at one revision.
 
 use etchd_state::api::requests::RangeRequest;
 use etchd_state::api::responses::{RangeResponse, ResponseHeader, Values};
@@ -7,10 +7,10 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KvView, RangeResult, RangeWalk, RecordRef, SortTarget, require_some};
 
-/// Records of the first message of a RangeStream, as in etcd 3.7.
+/// The number of records in the first message of a RangeStream, as in etcd 3.7.
 const FIRST_CHUNK_RECORDS: i64 = 10;
 
-/// A RangeStream that has begun.
+/// A RangeStream in progress.
 pub(crate) struct StreamRead {
     /// The client's request. Its key advances with each chunk.
     request: RangeRequest,
@@ -19,11 +19,11 @@ pub(crate) struct StreamRead {
     header_revision: Revision,
     /// The chunk that is being read.
     walk: Option<Box<RangeWalk>>,
-    /// What that walk has found, while it is fetched, and the number of its records that were required.
+    /// The walk's result while its records are being fetched, and how many of them have been required so far.
     found: Option<(RangeResult, usize)>,
-    /// True if the chunks are in the order of keys, whatever `sort_target` the request has.
+    /// True if the chunks are in key order, regardless of the request's `sort_target`.
     is_in_key_order: bool,
-    /// The most records of the chunk that is being read.
+    /// The record limit for the current chunk.
     chunk_max: i64,
     /// The number of records that were sent.
     sent: i64,
@@ -86,7 +86,7 @@ impl StreamRead {
         self.sent
     }
 
-    /// The most records that the client still wants, or `None` without a limit.
+    /// How many more records the request's limit allows, or `None` without a limit.
     fn left(&self) -> Option<i64> {
         (self.request.limit > 0).then(|| self.request.limit - self.sent)
     }
@@ -135,9 +135,9 @@ impl StreamRead {
         })
     }
 
-    /// Begins again in the order of keys if these records are the first of several chunks and are sorted by
-    /// something else, which a request without an order may ask for. etcd sorts each chunk and goes on from
-    /// its last key, so that some keys are missing and others come twice.
+    /// Restarts in key order if these records are the first of several chunks and are sorted by something else,
+    /// which a request without a sort order may specify. etcd sorts each chunk and continues from its last key, so
+    /// it skips some keys and repeats others.
     fn begin_in_key_order(&mut self, found: &RangeResult) -> bool {
         let is_sorted = self.request.sort_target != 0 && !self.is_in_key_order;
         let begins_again = is_sorted && found.more && self.left() != Some(found.records.len() as i64);
@@ -148,14 +148,14 @@ impl StreamRead {
         begins_again
     }
 
-    /// Makes a chunk of these records, and goes on to the next one.
+    /// Builds a chunk from these records, and advances to the next one.
     fn advance(&mut self, found: RangeResult, header: ResponseHeader) -> Chunk {
         self.walk = None;
         let before = self.sent;
         self.sent += i64::try_from(found.records.len()).expect("fewer than 2^63 records");
         let is_last = !found.more || self.left() == Some(0);
         if let Some(last) = found.records.last() {
-            // The next chunk begins with the least key after the last one.
+            // The next chunk starts at the smallest key after the last one.
             let mut next = last.key().to_vec();
             next.push(0);
             self.request.key = next.into();
@@ -210,7 +210,7 @@ mod tests {
         loop {
             let step = read.step(&store.view(), ResponseHeader::default(), &mut Work::new(1_000));
             let Chunk { response, is_last } = match step {
-                // The stream begins again in the order of keys.
+                // The stream restarts in key order.
                 Step::More if chunks.is_empty() => continue,
                 Step::More => panic!("a slice is enough"),
                 Step::Done(chunk) => chunk,

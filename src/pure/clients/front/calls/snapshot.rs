@@ -1,8 +1,8 @@
 //! A snapshot for a client: the whole database, sent as fast as the client reads it.
 //!
-//! etcd keeps a transaction of its database open meanwhile. Here the compact revision of the snapshot's
-//! instant is pinned from the first byte to the last, also while the snapshot waits for its client. The
-//! cleaner keeps everything above it, until the member needs that space (`snapshot_space`).
+//! etcd keeps a database transaction open meanwhile. Here the compact revision as of the snapshot is pinned from
+//! the first byte to the last, even while the snapshot waits for its client. The cleaner keeps everything above
+//! it, until the member needs that space (`snapshot_space`).
 
 use std::sync::{Arc, Weak};
 
@@ -19,20 +19,19 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 use etchd_store::mvcc::KvView;
 
-/// Bytes of a snapshot that can be hashed with SHA-256 for one unit of work, on a processor that has
-/// instructions for it.
+/// The bytes that SHA-256 can hash per unit of work, on a CPU with SHA instructions.
 const BYTES_HASHED_PER_UNIT: usize = 128;
 
 /// A snapshot that is being sent to a client.
 pub(crate) struct SnapshotRead {
     pub parts: Parts,
-    /// The release whose tools and members take the snapshot.
+    /// The etcd version whose tools and members can load the snapshot.
     pub version: String,
     /// The revision stays pinned as long as this reference lives.
     _pin: Arc<Pin>,
-    /// The checksum of everything that was made so far.
+    /// The checksum of everything produced so far.
     hash: Context,
-    /// The most free space that the member was seen to have since the snapshot began.
+    /// The most free space observed on the member since the snapshot began.
     pub most_space: Space,
     /// The time since which the snapshot has been waiting for its client.
     pub waiting_since: Option<Monotonic>,
@@ -49,11 +48,10 @@ pub(crate) enum Part {
 }
 
 impl SnapshotRead {
-    /// The approximate number of bytes that a snapshot keeps: a part of a message, and the pages that are not
-    /// complete.
+    /// The approximate memory that a snapshot holds: a partial message, and the incomplete pages.
     pub(crate) const KEPT_BYTES: usize = 2 * SNAPSHOT_BLOB_BYTES;
 
-    /// Begins a snapshot of this view; `version` is what each message tells the client about its storage.
+    /// Starts a snapshot of this view. `version` is the storage version that each message reports.
     pub(crate) fn new(
         view: &View,
         version: String,

@@ -7,18 +7,18 @@ use std::time::Duration;
 use etchd_sequencer::node::View;
 use etchd_stdx::limits::pinned::SNAPSHOT_STALL_SECONDS;
 
-/// A stalled download is aborted when only one part in this many of the free space is left.
+/// A stalled download is aborted when free space falls to its peak divided by this.
 const STALLED_PARTS: u64 = 2;
-/// A download that makes progress may well finish, and runs until one part in this many is left.
+/// A download that makes progress may well finish, so it gets this larger divisor.
 const READING_PARTS: u64 = 8;
-/// No download may use the last part in this many of a limit. Each of several staggered downloads would
-/// otherwise get its share of what the earlier ones have left.
+/// No download may push free space below the limit divided by this. Otherwise each of several staggered downloads
+/// would get its share of what the earlier ones left.
 const FLOOR_PARTS: u64 = 16;
 
 /// The free space of a member.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Space {
-    /// Of the quota, and of the memory.
+    /// The quota and the memory.
     resources: [Resource; 2],
     /// True if puts are rejected for lack of memory, disk space or quota.
     is_full: bool,
@@ -51,8 +51,7 @@ impl Space {
     }
 }
 
-/// `most` is the most space that there has been during the download, and `waited` the time for which its
-/// client has read nothing.
+/// `most` is the peak free space during the download, and `waited` is how long its client has read nothing.
 pub(crate) fn must_abort(most: Space, now: Space, waited: Duration) -> bool {
     let is_stalled = waited >= Duration::from_secs(SNAPSHOT_STALL_SECONDS);
     // Operators take a backup of a full member before they repair it.
@@ -61,7 +60,7 @@ pub(crate) fn must_abort(most: Space, now: Space, waited: Duration) -> bool {
     }
     let parts = if is_stalled { STALLED_PARTS } else { READING_PARTS };
     let is_low = |(most, now): (Resource, Resource)| {
-        // A store that is nearly full by itself must still allow a backup.
+        // A store that was already nearly full must still allow a backup.
         let floor = now.limit / FLOOR_PARTS;
         now.free < most.free / parts || now.free < floor && most.free >= floor
     };

@@ -21,7 +21,7 @@ use etchd_stdx::limits::shard::STALLED_SECONDS_UNDER_MEMORY_PRESSURE;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
-/// A connection: its session, its calls, and its places in the shard's queues.
+/// A connection: its session, its calls, and its membership in the shard's queues.
 pub(crate) struct Connection {
     pub key: Key,
     pub session: Session,
@@ -29,67 +29,68 @@ pub(crate) struct Connection {
     pub serves: Serves,
     pub peer: Peer,
     pub known_token: Option<KnownToken>,
-    /// The client that the connection belongs to, and the user by which it does, if it does.
+    /// The client that the connection is attributed to. `user` is set if that client is an authenticated user.
     pub client: ClientKey,
     pub user: Option<Arc<str>>,
     /// The stream and the user of the latest login, for the slow-request log.
     pub login: Option<Box<(StreamId, Arc<str>)>>,
-    /// The connection's part of the memory of its client. It is kept up only while that has a limit.
+    /// The connection's share of its client's memory. It is maintained only while that memory has a limit.
     pub memory: Holding,
-    /// What the connection has counted for the meter, apart from the bytes. Of those, the meter has taken
-    /// `collected_bytes`.
+    /// The connection's usage counters for the meter, except for bytes. `collected_bytes` is how many bytes the
+    /// meter has already collected.
     pub usage: Usage,
     pub collected_bytes: u64,
-    /// True if the meter knows that the connection may have counted something.
+    /// True if the meter knows that the connection may have uncollected usage.
     pub is_counting: bool,
-    /// Calls for which more events can come, or which the client can cancel.
+    /// Calls that can receive more events, or that the client can cancel.
     pub calls: HashMap<StreamId, Key, foldhash::fast::FixedState>,
-    /// Requests that the client has given up, and that the sequencer has not answered yet.
+    /// Requests that the client has abandoned while the sequencer's reply is pending.
     pub given_up: Vec<StreamId>,
     pub long_responses: LongResponses,
-    /// Calls that wait for a leader, in the order in which their requests came. Some may have ended.
+    /// Calls that wait for a leader, in arrival order. Some may have ended.
     pub waiting_for_leader: VecDeque<Key>,
-    /// Calls that were taken before the session became backlogged, and wait until the client has read enough
-    /// of its answers. Some may have ended.
+    /// Calls that were accepted before the session became backlogged, and wait until the client has read enough of
+    /// its responses. Some may have ended.
     pub deferred: VecDeque<Key>,
     /// Calls whose watch streams have messages. Some may have ended.
     pub ready_calls: VecDeque<Key>,
     /// Whether the connection is in each lane of the fan-out.
     pub is_in_lane: [bool; 2],
-    /// True if its next send has had its turn in the fan-out, and does not wait among the long ones.
+    /// True if its next send has already had its turn in the fan-out, and so bypasses the queue of large sends.
     pub sends_at_once: bool,
-    /// The watch stream that has requested progress last, while the hub wants to hear of reads for it.
+    /// The watch stream that last requested progress, while the hub wants to be notified of reads for it.
     pub progress_requester: Option<StreamKey>,
-    /// True while a send has not ended.
+    /// True while a send is in flight.
     pub is_sending: bool,
-    /// The shared memory in the last send. The kernel reads from it until that send ends.
+    /// The shared memory in the last send. The kernel reads from it until that send completes.
     pub in_flight: Vec<Weak<dyn SharedMemory>>,
-    /// The bytes of the send in flight, if a long JSON message makes it larger than a send should be.
+    /// The size of the send in flight, if a long JSON message pushes it over the normal limit.
     pub oversized_send: usize,
     /// True if the connection is in the queue of those that may have something to send.
     pub is_in_output: bool,
-    /// True if the connection is in the queue of those whose events wait.
+    /// True if the connection is in the queue of those with pending events.
     pub is_in_input: bool,
-    /// True if the connection is read although its events wait, because later ones may overtake them
+    /// True if the connection is still read while its events wait, because later ones may overtake them
     /// (`overtaking`).
     pub is_read_ahead: bool,
     /// True once the client has sent keepalives on this connection.
     pub renews_leases: bool,
-    /// Tells the member's board that such a connection is in that queue.
+    /// Held while a connection with keepalives is in the input queue, so that the member's usage statistics see
+    /// it.
     pub held_keepalives: Option<Arc<()>>,
     pub receive_paused: bool,
-    /// True if the client sends nothing more.
+    /// True once the client has finished sending.
     pub ended: bool,
     /// Set when the session is over. A client that has not read the last bytes by this time is disconnected.
     pub linger_until: Option<Monotonic>,
-    /// The time of the last large send, whose end may still be in the kernel's queue.
+    /// When the last large send happened. Its tail may still be in the kernel's send buffer.
     pub bulk_sent_at: Option<Monotonic>,
     /// True if the socket stays open until the client closes it, or until `linger_until`.
     pub awaits_end: bool,
-    /// The time at which bytes came last, or else at which the connection was accepted.
+    /// When bytes were last received, or else when the connection was accepted.
     pub received_at: Monotonic,
-    /// This field and the next three are what `Connections` has noted last: when the connection is woken,
-    /// whether it is in its handshake, since when it is silent, and how many bytes it holds.
+    /// This field and the next three cache what `Connections` last recorded: the connection's timer, whether it is
+    /// in its handshake, since when it has been idle, and how many bytes it holds.
     pub timer: Option<Monotonic>,
     pub is_in_handshake: bool,
     pub silent_since: Option<Monotonic>,
@@ -97,10 +98,10 @@ pub(crate) struct Connection {
     /// The number of bytes that were passed on to be sent.
     pub sent_bytes: u64,
     pub received_bytes: u64,
-    /// The sum of both at the last check of a stop, and the time of the first check that found it.
+    /// Sent plus received bytes at the last check during shutdown, and when that total was first seen.
     traffic_seen: (u64, Monotonic),
-    /// `sent_bytes` and `received_bytes` at the last check for stalled connections, and the time since which
-    /// they have not changed although more waits.
+    /// `sent_bytes` and `received_bytes` at the last stall check, and since when they have been unchanged although
+    /// data is pending.
     sent_seen: u64,
     received_seen: u64,
     stalled_since: Option<Monotonic>,
@@ -166,13 +167,13 @@ impl Connection {
         }
     }
 
-    /// Returns true, once, if the client has given up this request while the sequencer had to answer it.
+    /// Returns true, once, if the client abandoned this request while the sequencer's reply was pending.
     pub(crate) fn take_given_up(&mut self, stream: StreamId) -> bool {
         let place = self.given_up.iter().position(|given_up| *given_up == stream);
         place.map(|place| self.given_up.swap_remove(place)).is_some()
     }
 
-    /// Updates the connection's account after a call has gone on.
+    /// Updates the connection's account after a call has made progress.
     pub(crate) fn charge(&mut self, call: &mut Call) {
         self.release(call);
         call.charged_bytes = call.state.kept_bytes(call.request_bytes);
@@ -181,8 +182,7 @@ impl Connection {
         self.account().charge(call.state.held_for(), call.charged_bytes);
     }
 
-    /// Returns the bytes for which a call was charged, because it has ended or continues outside of the
-    /// account.
+    /// Releases the bytes charged for a call, because it has ended or continues outside the account.
     pub(crate) fn release(&mut self, call: &mut Call) {
         self.long_responses.weight -= call.weight;
         self.account().release(call.state.held_for(), call.charged_bytes);
@@ -190,13 +190,13 @@ impl Connection {
         call.weight = 0;
     }
 
-    /// Forgets a call that has waited, because its handler goes on with it now.
+    /// Unregisters a waiting call, because its handler is about to resume it.
     pub(crate) fn take_up(&mut self, call: &mut Call) {
         self.release(call);
         self.calls.remove(&call.origin.stream);
     }
 
-    /// True if a long answer of this weight may begin now.
+    /// True if a long response of this weight may start now.
     pub(crate) fn may_make(&mut self, weight: u32) -> bool {
         let sent_lately = self.sent_bytes - self.sent_seen;
         let account = self.session.account().expect("only sessions with an account have calls");
@@ -212,9 +212,9 @@ impl Connection {
         self.session.account().expect("only sessions with an account have calls")
     }
 
-    /// Holds back a stream's requests while more than a bound of bytes of its answers wait, and releases them
-    /// when at most half of that is left. Returns true if requests were released. etcd has the same effect,
-    /// because it does not read a stream whose answers wait.
+    /// Applies backpressure to a stream: holds its requests while its unsent responses exceed a byte limit, and
+    /// releases them at half of that. Returns true if requests were released. etcd behaves likewise, because it
+    /// does not read a stream whose responses are blocked.
     pub(crate) fn pace(&mut self, stream: StreamId, waiting_bytes: usize) -> bool {
         if waiting_bytes > UNREAD_RESPONSES_BYTES_MAX {
             self.session.hold_messages(stream);
@@ -222,11 +222,11 @@ impl Connection {
         waiting_bytes <= UNREAD_RESPONSES_BYTES_MAX / 2 && self.session.release_messages(stream)
     }
 
-    /// Sets the time by which the socket of a session that is over is closed.
+    /// Sets the deadline for closing the socket of a finished session.
     ///
-    /// A client of HTTP/2 sends window updates while it reads. A closed socket would answer them with a
-    /// reset, and drop what the kernel has not sent yet. So at a stop, a client that has just got a large
-    /// answer keeps its socket for as long as it is heard.
+    /// An HTTP/2 client sends window updates while it reads. A closed socket would respond to them with a reset,
+    /// and drop the kernel's unsent data. So during shutdown, a client that was just sent a large response keeps
+    /// its socket for as long as it keeps sending.
     pub(crate) fn linger(&mut self, is_stopping: bool, now: Monotonic) {
         let is_sent =
             is_stopping && self.session.is_http2() && self.session.wants_close() && !self.is_sending;
@@ -242,8 +242,8 @@ impl Connection {
         }
     }
 
-    /// True if nothing was sent or received for [`FROZEN_SECONDS`] of a stop, and the client does not just
-    /// wait for the server.
+    /// True if, during shutdown, nothing was sent or received for [`FROZEN_SECONDS`], and the client is not merely
+    /// waiting for the server.
     pub(crate) fn is_frozen(&mut self, now: Monotonic) -> bool {
         let traffic = self.sent_bytes + self.received_bytes;
         let takes_nothing = self.is_sending || self.session.unsent_bytes() > 0;
@@ -254,15 +254,15 @@ impl Connection {
             && (takes_nothing || self.calls.is_empty())
     }
 
-    /// Checks whether the client makes progress. Returns true if it has made none for too long and memory is
-    /// short. `share` is what a connection may hold when memory is short, and `None` otherwise.
+    /// Checks whether the client is making progress. Returns true if it has stalled for too long under memory
+    /// pressure. `share` is what a connection may hold under memory pressure, and `None` otherwise.
     pub(crate) fn is_stalled(&mut self, share: Option<usize>, now: Monotonic) -> bool {
         let (sent, received) = (self.sent_bytes, self.received_bytes);
         let takes_nothing = self.is_sending || self.session.unsent_bytes() > 0;
-        // The client has begun requests that fill the memory, and sends nothing to complete them.
+        // The client's incomplete requests exceed its share, and it sends nothing to complete them.
         let ends_nothing = share.is_some_and(|share| self.session.unfinished_bytes() > share)
             && self.received_seen == received;
-        // Answers keep much memory, and the client does not read them.
+        // Responses hold much memory, and the client does not read them.
         let kept = self.session.account().map_or(0, |account| account.held(MemoryPurpose::LongResponses));
         let gives_no_space = share.is_some_and(|share| kept > share) && !self.long_responses.is_making();
         let stays = self.sent_seen == sent && (takes_nothing || ends_nothing || gives_no_space);

@@ -1,11 +1,11 @@
 //! The connections of the shard.
 //!
 //! Owns: the connections, their timers, and the queues of connections that have something to send.
-//! Takes: connections that come, change and go. Gives: what the loop has to do for each of them.
-//! Always true: a connection is in each queue at most once, and the shard's sum includes the bytes that it
+//! Takes: connections that open, change and close. Gives: what the event loop must do for each of them.
+//! Always true: a connection is in each queue at most once, and the shard's total includes the bytes that it
 //! holds.
-//! Not here: whose events are next (`schedule`), what requests do (`services`),
-//! and the bytes of HTTP (`pure/protocol/session`).
+//! Not here: whose events are next (`schedule`), what requests do (`services`), and HTTP framing
+//! (`pure/protocol/session`).
 
 pub(crate) mod connection;
 pub(crate) mod long_responses;

@@ -1,7 +1,7 @@
-//! What the loop has to do for connections: mainly to send their bytes.
+//! The I/O that the event loop must perform for connections, mainly sends.
 //!
-//! Connections with little to send come before those with much, and in both queues their clients take turns.
-//! A connection is in at most one of the queues, and in none of them while its bytes are being sent.
+//! Connections with little to send go before those with much, and each queue serves clients round-robin. A
+//! connection is in at most one queue, and in neither while it has a send in flight.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
 use etchd_stdx::turns::{Queue, RoundRobinQueue};
 
-/// What the loop has to do for a connection.
+/// What the event loop must do for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Outgoing {
@@ -36,12 +36,12 @@ pub(crate) struct Output {
     small: RoundRobinQueue<ClientKey, VecDeque<Key>>,
     /// Connections that were found to have much to send.
     large: RoundRobinQueue<ClientKey, VecDeque<Key>>,
-    /// What the loop has to do before it sends.
+    /// Commands that the event loop executes before any send.
     commands: VecDeque<Outgoing>,
 }
 
 impl Output {
-    /// Notes that the connection may have something to send.
+    /// Queues a connection that may have something to send.
     pub(crate) fn add(&mut self, connection: &mut Connection) {
         if !connection.is_in_output && !connection.is_sending {
             connection.is_in_output = true;
@@ -49,12 +49,12 @@ impl Output {
         }
     }
 
-    /// Tells the loop to close a connection that was given up.
+    /// Makes the event loop close a dropped connection.
     pub(crate) fn close(&mut self, key: Key) {
         self.commands.push_back(Outgoing::Close(key));
     }
 
-    /// Notes whether the connection has something to send, and whether the loop should read from it.
+    /// Queues the connection if it has something to send, and pauses or resumes reading from it.
     pub(crate) fn note(&mut self, connection: &mut Connection) {
         if connection.session.wants_transmit() || connection.session.wants_close() {
             self.add(connection);
@@ -152,8 +152,7 @@ fn fill(connection: &mut Connection, scheduler: &mut Scheduler, transmit: &mut T
         return (!connection.awaits_end).then_some(Outgoing::Close(connection.key));
     }
     if connection.receive_paused && connection.session.wants_read() {
-        // Everything was sent, so no completion of a send will continue the connection's input. The next turn
-        // does it.
+        // Everything has been sent, so no send completion will resume the connection's input. The next turn does.
         scheduler.wait(connection);
     }
     None

@@ -1,4 +1,4 @@
-//! What the watches of one stream count for the limits of their client.
+//! Counts the watches of one stream towards their client's limits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,25 +6,24 @@ use std::sync::Arc;
 use etchd_state::usage::{ClientTotals, Held, Holding};
 use etchd_stdx::limits::account::WATCH_BYTES;
 
-/// A watch stream's part of its client's watches and memory. Dropping it gives both back.
+/// A watch stream's share of its client's watch count and memory. Dropping it releases both.
 pub(crate) struct WatchHolding {
     watches: Holding,
     memory: Holding,
-    /// The bytes of key and range end by the id of their watch, if they are long, and the sum of them.
+    /// The combined length of key and range end by watch id, for long ones only. `long_key_bytes` is their sum.
     long_keys: BTreeMap<i64, usize>,
     long_key_bytes: usize,
 }
 
 impl WatchHolding {
-    /// The part of a stream without watches.
+    /// The holding of a stream without watches.
     pub(crate) fn new(client: &Arc<ClientTotals>) -> WatchHolding {
         let [watches, memory] =
             [Held::Watches, Held::Bytes].map(|what| Holding::new(Arc::clone(client), what));
         WatchHolding { watches, memory, long_keys: BTreeMap::new(), long_key_bytes: 0 }
     }
 
-    /// Notes the bytes of key and range end that the watch with this id has now, which are 0 after it was
-    /// cancelled.
+    /// Records the combined length of a watch's key and range end. Pass 0 when the watch is cancelled.
     pub(crate) fn note_keys(&mut self, id: i64, bytes: usize) {
         self.long_key_bytes -= self.long_keys.remove(&id).unwrap_or(0);
         if bytes > WATCH_BYTES / 2 {
@@ -33,7 +32,7 @@ impl WatchHolding {
         }
     }
 
-    /// Tells the client's totals that the stream has this many watches now.
+    /// Updates the client's totals with the stream's current number of watches.
     pub(crate) fn set(&mut self, watches: usize) {
         self.watches.set(watches as u64);
         self.memory.set((watches * WATCH_BYTES + self.long_key_bytes) as u64);

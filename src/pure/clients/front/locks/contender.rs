@@ -1,9 +1,8 @@
-//! Requests that compete for a lock or for the lead in an election.
+//! Requests that compete for a lock or for leadership in an election.
 //!
-//! All keys of a lock or an election begin with its name. The oldest one holds the lock, or leads. A client
-//! that wants to be next adds a key, and then waits for the deletion of the newest key that is older than its
-//! own. So a deletion wakes a single client. Programs that lock with etcd's client library do the same by
-//! themselves.
+//! All keys of a lock or an election have its name as their prefix. The oldest one holds the lock, or leads. A
+//! contender adds a key, and then waits for the deletion of the newest key that is older than its own. So a
+//! deletion wakes a single client. etcd's client library runs the same algorithm on the client side.
 
 use bytes::Bytes;
 
@@ -17,7 +16,7 @@ use etchd_stdx::types::{LeaseId, Revision};
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KeyRange, KvView, RangeQuery, RangeWalk, Reads, SortOrder, SortTarget};
 
-/// The numbers on the wire for what a compare looks at.
+/// The wire values of a compare's target.
 pub(crate) mod target {
     pub(crate) const VERSION: i32 = 0;
     pub(crate) const CREATE: i32 = 1;
@@ -25,14 +24,14 @@ pub(crate) mod target {
     pub(crate) const VALUE: i32 = 3;
 }
 
-/// The number on the wire for a compare that holds if its sides differ.
+/// The wire value of the `NOT_EQUAL` compare result.
 const NOT_EQUAL: i32 = 3;
 
 /// A client that competes with a key.
 pub(crate) struct Contender {
-    /// The metadata of the request, with which each step is authorized anew.
+    /// The request's metadata, used to reauthorize each step.
     pub meta: Meta,
-    /// What the last step was admitted as.
+    /// The admission of the last step.
     pub admission: Option<Admission>,
     /// The name of the lock or election.
     pub name: Bytes,
@@ -50,9 +49,9 @@ pub(crate) struct Contender {
     pub is_creator: bool,
     /// True if the lock had other keys at the revision `entered`. The contender is then in its waiting line.
     pub has_rivals: bool,
-    /// True if the client has gone while the sequencer still has to answer.
+    /// True if the client has left while the sequencer's reply is pending.
     pub is_abandoned: bool,
-    /// True if a snapshot lacks the key, so that this member cannot know why it was deleted.
+    /// True if the key is missing from an installed snapshot, so this member cannot know why it was deleted.
     pub is_lost_in_gap: bool,
 }
 
@@ -62,13 +61,13 @@ pub(crate) enum Stage {
     Entering,
     /// The clean-up of another call has deleted the key, which has to be added again.
     Withdrawn,
-    /// Looks for older keys. It has a walk of its own only if the waiting line is too long.
+    /// Searching for older keys. It has its own walk only if the waiting line is too long.
     Searching(Option<Box<RangeWalk>>),
     /// The search is over. It has found this key at this revision, or none.
     Found(Option<Bytes>, Revision),
     /// Waits for the deletion of an older key, or of its own.
     Waiting(StreamKey),
-    /// No older key is left. ReadIndex is to show whether the own one still exists.
+    /// No older key is left. A ReadIndex will confirm whether its own key still exists.
     Confirming,
 }
 
@@ -90,7 +89,7 @@ impl Contender {
         }
     }
 
-    /// Notes the result of the transaction that adds the key. Returns true if the lock has other keys.
+    /// Records the result of the transaction that adds the key. Returns true if the lock has other keys.
     pub(crate) fn note_entry(&mut self, txn: &TxnResponse) -> bool {
         let revision = txn.header.revision;
         let Some((ResponseOp::Range(all), before)) = txn.responses.split_last() else {
@@ -101,7 +100,7 @@ impl Contender {
             [ResponseOp::Put(_)] => (revision, revision),
             [ResponseOp::Range(found), rest @ ..] => {
                 let has_proclaimed = matches!(rest, [ResponseOp::Txn(proclaim), _mark] if proclaim.succeeded);
-                // As in etcd, the header of the answer is older than the value.
+                // As in etcd, the response header is older than the value.
                 let entered = if has_proclaimed { revision - 1 } else { revision };
                 (found.records.first().map_or(0, |record| record.create()), entered)
             }
@@ -117,7 +116,7 @@ impl Contender {
         [&prefix(&self.name), lease.as_bytes()].concat().into()
     }
 
-    /// True while the sequencer has to answer.
+    /// True while the sequencer's reply is pending.
     pub(crate) fn is_requested(&self) -> bool {
         matches!(self.stage, Stage::Entering | Stage::Confirming)
     }
@@ -133,7 +132,7 @@ impl Contender {
         view.get(&self.key(), view.revision()).is_some_and(|version| version.create == self.created)
     }
 
-    /// Looks for the newest key that is older than the contender's. Returns true at the end of the search.
+    /// Searches for the newest key that is older than the contender's. Returns true when the search is complete.
     pub(crate) fn search(&mut self, lines: &mut WaitingLines, view: &KvView, work: &mut Work) -> bool {
         let Stage::Searching(walk) = &mut self.stage else { unreachable!("only a search has slices") };
         match lines.key_ahead(&self.name, self.created, view, work) {
@@ -167,13 +166,13 @@ pub(crate) fn equals(key: &Bytes, target: i32, operand: CompareOperand) -> Compa
     Compare { target, key: key.clone(), operand, ..Compare::default() }
 }
 
-/// A compare that holds if a key's `target` has another value.
+/// A compare that holds if a key's `target` has a different value.
 pub(crate) fn differs(key: &Bytes, target: i32, operand: CompareOperand) -> Compare {
     Compare { result: NOT_EQUAL, ..equals(key, target, operand) }
 }
 
-/// A transaction with one operation, which is done if the key was created at this revision and still exists.
-/// With revision 0 it is done if the key does not exist.
+/// A transaction whose one operation runs if the key was created at this revision and still exists. With revision
+/// 0, it runs if the key does not exist.
 pub(crate) fn if_created(key: &Bytes, created: Revision, operation: RequestOp) -> TxnRequest {
     let compare = equals(key, target::CREATE, CompareOperand::CreateRevision(created));
     TxnRequest { compare: vec![compare], success: vec![operation], failure: Vec::new() }

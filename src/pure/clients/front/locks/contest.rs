@@ -1,5 +1,5 @@
-//! What the services Lock and Election share: the entries with which a client begins to compete, and
-//! transactions whose answer is only a header.
+//! Code shared by the Lock and Election services: the log entries with which a client starts to compete, and
+//! transactions whose response is only a header.
 
 use super::contender::{Contender, differs, equals, if_created, target};
 use super::waiting_lines::{prefix, prefix_end};
@@ -17,22 +17,22 @@ use etchd_state::apply::Outcome;
 use etchd_state::apply::status_of;
 use etchd_stdx::types::Revision;
 
-/// The TTL of the lease that a client gets if it names none, in seconds. Nothing renews the lease.
+/// The TTL in seconds of the lease granted to a client that names none. Nothing renews it.
 const LEASE_SECONDS: i64 = 60;
 
-/// The status with which etcd passes on the error of a step: the text stays, and the code is lost.
+/// Converts a step's error as etcd does: the message is kept, and the code becomes `Unknown`.
 pub(crate) fn without_code(status: Status) -> Status {
     if status.message.starts_with("etcdserver: ") { Status { code: Code::Unknown, ..status } } else { status }
 }
 
-/// Proposes a transaction whose answer is a header.
+/// Proposes a transaction whose response is only a header.
 pub(crate) fn change(request: &mut Request<'_>, txn: &TxnRequest) -> HandlerResult {
     let mut admitted = request.admit(Wanted::Entry)?;
     let proposal = admitted.proposal(cost::of_txn(txn), |header| log_payload::encode_typed(header, txn))?;
     Ok(admitted.send_request(SequencerRequest::Propose(proposal), State::InnerTxn))
 }
 
-/// Answers a request that consists of one transaction.
+/// Responds to a request that consists of one transaction.
 pub(crate) fn respond_to_change(to: &mut Responder<'_>, reply: Reply) {
     match outcome_of(reply) {
         Ok(Outcome::Txn(txn)) if to.origin.rpc == Rpc::Proclaim && !txn.succeeded => {
@@ -54,16 +54,16 @@ pub(crate) fn outcome_of(reply: Reply) -> Result<Outcome, Status> {
     }
 }
 
-/// Proposes the next entry for a client that competes: its lease if it has none, and then its key.
+/// Proposes a contender's next entry: its lease if it has none, and then its key.
 pub(crate) fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) -> HandlerResult {
-    // The request may have waited for its turn, or for the check of its token.
+    // The request may have been waiting for its turn, or for its token to be checked.
     if request.has_client_gone() {
         return Err(status::CONTEXT_CANCELED);
     }
     let rpc = request.origin().rpc;
     let grant = (contender.lease == 0).then(|| lease::grant_entry(request, LEASE_SECONDS, 0));
     let (first, end) = (prefix(&contender.name), prefix_end(&contender.name));
-    // The client has to see the keys of its rivals. Apply checks whether it may add its own.
+    // The client must be allowed to read its rivals' keys. Apply checks whether it may add its own.
     let mut admitted = request.admit(Wanted::Keys(&first, &end))?;
     let proposal = if let Some(grant) = grant {
         admitted.proposal(cost::OF_LEASE, |header| log_payload::encode_typed(header, &grant))
@@ -80,9 +80,9 @@ pub(crate) fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) ->
     }))
 }
 
-/// The transaction that counts the keys of the lock, after it has added the contender's. If the lease has a
-/// key already, the transaction finds out how old that is, and marks it against the clean-up of its creator
-/// (see `locks::withdrawal`). `told` is the create revision of a key that needs no mark.
+/// The transaction that adds the contender's key, and then counts the keys of the lock. If the lease already has a
+/// key, the transaction reads its create revision, and marks it so that its creator's clean-up spares it (see
+/// `locks::withdrawal`). `reported` is the create revision of a key that needs no mark.
 fn entry(rpc: Rpc, contender: &Contender, reported: Option<Revision>) -> TxnRequest {
     let (key, value) = (contender.key(), contender.value.clone());
     let only_if = |compare, put| {
@@ -97,7 +97,7 @@ fn entry(rpc: Rpc, contender: &Contender, reported: Option<Revision>) -> TxnRequ
         reported.map(|reported| differs(&key, target::CREATE, CompareOperand::CreateRevision(reported))),
     );
     if rpc == Rpc::Campaign {
-        // A client that campaigns again may proclaim another value. That is as good as a mark.
+        // A client that campaigns again may proclaim a different value. That write also serves as a mark.
         let value = CompareOperand::Value(contender.value.clone());
         needs_mark.push(equals(&key, target::VALUE, value.clone()));
         txn.failure.push(only_if(vec![differs(&key, target::VALUE, value)], put));

@@ -1,4 +1,4 @@
-//! The service Election: Campaign, Proclaim, Leader, Observe and Resign, with their answers.
+//! The Election service: Campaign, Proclaim, Leader, Observe and Resign.
 
 use bytes::Bytes;
 
@@ -30,7 +30,7 @@ pub(crate) fn campaign(request: &mut Request<'_>) -> HandlerResult {
     contest::enter(request, Box::new(contender))
 }
 
-/// Tells a client that it leads through this key.
+/// Responds to a client that has won the election with this key.
 pub(crate) fn respond(to: &mut Responder<'_>, contender: &Contender, key: Bytes) {
     let header = to.header(contender.entered);
     let (name, rev, lease) = (contender.name.clone(), contender.created, contender.lease);
@@ -53,7 +53,7 @@ pub(crate) fn resign(request: &mut Request<'_>) -> HandlerResult {
     change(request, &key, rev, RequestOp::DeleteRange(delete))
 }
 
-/// Changes the key of a leader, if the client still leads through it.
+/// Modifies the leader's key, if it still exists with this create revision.
 fn change(request: &mut Request<'_>, key: &Bytes, created: Revision, operation: RequestOp) -> HandlerResult {
     let txn = if_created(key, created, operation);
     validate::validate_txn(&txn, 1)?;
@@ -77,7 +77,7 @@ fn search(request: &mut Request<'_>, LeaderRequest { name }: LeaderRequest) -> H
     Ok(admitted.read(State::Observer(Box::new(observer))))
 }
 
-/// Shows a change of users to all observers, which may get their next event only after further changes.
+/// Notifies all observers of an auth change now, because their next event may only arrive after further changes.
 #[cold]
 pub(crate) fn follow_users(calls: &mut Calls, auth: &Auth) {
     let observers = calls.iter().filter(|(_, call)| matches!(call.state, State::Observer(_)));
@@ -88,8 +88,8 @@ pub(crate) fn follow_users(calls: &mut Calls, auth: &Auth) {
     }
 }
 
-/// Runs a slice of the search for the leader. A client that observes the election is told of the leader here,
-/// and the watch for what follows begins in the next turn.
+/// Runs a slice of the search for the leader. An observing client is sent the leader here, and the watch for later
+/// changes starts in the next turn.
 pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let State::Observer(observer) = &mut call.state else { unreachable!("the caller has found it") };
     let is_begun = !matches!(observer.stage, Stage::Searching(None));
@@ -121,7 +121,7 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> 
     Slice::Done
 }
 
-/// Begins to watch what follows after the revision of a search.
+/// Starts watching for changes after the revision of a search.
 pub(crate) fn watch(to: &mut Responder<'_>, mut observer: Box<Observer>) {
     let Stage::Found(leader, revision) = std::mem::replace(&mut observer.stage, Stage::Searching(None))
     else {
@@ -148,7 +148,7 @@ pub(crate) fn watch(to: &mut Responder<'_>, mut observer: Box<Observer>) {
     to.context.watches.give(hub_stream, call);
 }
 
-/// Continues an observer whose client has room again.
+/// Resumes an observer whose stream has space again.
 pub(crate) fn handle_space(scope: &mut ConnectionScope<'_>, key: Key) {
     let Some(Call { state: State::Observer(observer), .. }) = scope.context.calls.get(key) else { return };
     match observer.stage {
@@ -158,7 +158,7 @@ pub(crate) fn handle_space(scope: &mut ConnectionScope<'_>, key: Key) {
     }
 }
 
-/// Tells an observer what its watch has seen, for as long as the client has room.
+/// Sends an observer the events of its watch, while its stream has space.
 pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, key: Key) {
     loop {
         let Some(Call { origin, state: State::Observer(observer), .. }) = scope.context.calls.get_mut(key)
@@ -181,7 +181,7 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, key: Key) {
             let status = Status::with(Code::Unknown, message.cancel_reason.into_owned());
             return scope.context.end_stream(scope.connection, key, &status);
         }
-        // A compaction may have removed what has happened to the leader from the history.
+        // A compaction may have removed the events of the leader's key from the history.
         let mut next = message.canceled.then_some(Stage::Searching(None));
         for change in message.changes() {
             if change.is_delete {

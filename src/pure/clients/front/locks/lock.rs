@@ -1,4 +1,4 @@
-//! The service Lock: Lock and Unlock, with their answers.
+//! The Lock service: Lock and Unlock.
 
 use super::contender::Contender;
 use super::contest;
@@ -16,8 +16,8 @@ pub(crate) fn lock(request: &mut Request<'_>) -> HandlerResult {
     contest::enter(request, Box::new(contender))
 }
 
-/// Tells a client that it holds the lock through this key. The revision of the answer is one at which the key
-/// was the oldest, so it is higher than all that earlier holders were told.
+/// Responds to a client that has acquired the lock with this key. The response has a revision at which the key was
+/// the oldest, so it is higher than any that earlier holders received.
 pub(crate) fn respond(to: &mut Responder<'_>, contender: &Contender, key: &[u8]) {
     let was_alone = !contender.has_rivals;
     #[cfg(any(test, feature = "testing"))]

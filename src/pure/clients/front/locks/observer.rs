@@ -12,25 +12,25 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KvView, RangeQuery, RangeWalk, Reads, RecordRef, SortOrder, SortTarget};
 
-/// A client that wants to know who leads, now or from now on.
+/// A client that queries or observes the leader of an election.
 pub(crate) struct Observer {
     /// The name of the election.
     pub name: Bytes,
     /// True if the stream has to end when no leader of the cluster is known.
     pub requires_leader: bool,
-    /// The client with whose permission the stream has to end.
+    /// The client whose loss of permission ends the stream.
     pub(super) subscriber: Option<Subscriber>,
     pub stage: Stage,
 }
 
 /// The current step of an observer.
 pub(crate) enum Stage {
-    /// Looks for the oldest key. The walk begins with the view of its first slice.
+    /// Searching for the oldest key. The walk starts at the view of its first slice.
     Searching(Option<Box<RangeWalk>>),
-    /// The client was told of this leader's key at this revision, or there was none. What follows has to be
-    /// watched.
+    /// The search found this leader key, or none, at this revision, and the client is up to date. Later changes
+    /// must be watched.
     Found(Option<Bytes>, Revision),
-    /// Gets the changes of the leader's key. If `has_leader` is false, it gets all new keys instead.
+    /// Watching the leader's key. If `has_leader` is false, it watches for any new key instead.
     Watching { hub_stream: StreamKey, has_leader: bool },
 }
 
@@ -50,7 +50,7 @@ impl Observer {
         Some(if subscriber.is_authenticated { status::PERMISSION_DENIED } else { status::WATCH_STREAM_ENDED })
     }
 
-    /// Looks for the oldest key, which leads. The result has the revision of the search.
+    /// Searches for the oldest key, which is the leader. The result includes the revision of the search.
     pub(crate) fn search(&mut self, view: &KvView, work: &mut Work) -> Step<(Option<RecordRef>, Revision)> {
         let Stage::Searching(walk) = &mut self.stage else { unreachable!("only a search has slices") };
         let walk = walk.get_or_insert_with(|| {

@@ -1,7 +1,7 @@
-//! The steps of a client that competes with a key, from its first entry until it has the lock or leads.
+//! The steps of a contender, from its first log entry until it holds the lock or leads.
 //!
-//! In etcd the services Lock and Election are clients of the server that they belong to. So each step is
-//! authorized and admitted like a request of its own, with the metadata of the client's request.
+//! In etcd, the Lock and Election services are clients of their own server. So each step is authorized and
+//! admitted like a separate request, with the metadata of the client's request.
 
 use bytes::Bytes;
 
@@ -19,7 +19,7 @@ use etchd_stdx::slab::Key;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 
-/// Continues a contender that has the sequencer's reply. Returns its call if it has to read now.
+/// Resumes a contender with the sequencer's reply. Returns its call if it has to read next.
 pub(crate) fn handle_reply(
     scope: &mut ConnectionScope<'_>,
     origin: Origin,
@@ -60,7 +60,7 @@ fn add_key(to: Responder<'_>, contender: Box<Contender>) {
     }
 }
 
-/// Runs a slice of the search for older keys. What follows has to wait for the next turn if it needs the
+/// Runs a slice of the search for older keys. The following step is deferred to the next turn if it needs the
 /// sequencer or a watch.
 pub(crate) fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let State::Contender(contender) = &mut call.state else { unreachable!("the caller has found it") };
@@ -89,7 +89,7 @@ pub(crate) fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -
     Slice::Done
 }
 
-/// Continues a contender whose search is over.
+/// Resumes a contender whose search is complete.
 pub(crate) fn resume(to: &mut Responder<'_>, mut contender: Box<Contender>) {
     match std::mem::replace(&mut contender.stage, Stage::Confirming) {
         Stage::Found(Some(key), revision) => wait(to, contender, key, revision),
@@ -106,8 +106,7 @@ pub(crate) fn resume(to: &mut Responder<'_>, mut contender: Box<Contender>) {
     }
 }
 
-/// Lets a contender wait for the deletion of the key ahead of it, or of its own. Both existed at this
-/// revision.
+/// Makes a contender wait for the deletion of the key ahead of it, or of its own. Both existed at `revision`.
 fn wait(to: &mut Responder<'_>, mut contender: Box<Contender>, key: Bytes, revision: Revision) {
     if to.context.is_draining {
         return fail(to, &mut contender, status::STOPPED);
@@ -121,7 +120,7 @@ fn wait(to: &mut Responder<'_>, mut contender: Box<Contender>, key: Bytes, revis
     to.context.watches.give(hub_stream, call);
 }
 
-/// Lets a contender look again if one of the keys that it watches was deleted.
+/// Makes a contender search again if one of the keys that it watches was deleted.
 pub(crate) fn wake(scope: &mut ConnectionScope<'_>, key: Key) {
     let ConnectionScope { context, connection, .. } = scope;
     let Some(Call { state: State::Contender(contender), .. }) = context.calls.get_mut(key) else { return };
@@ -142,7 +141,7 @@ pub(crate) fn wake(scope: &mut ConnectionScope<'_>, key: Key) {
     }
 }
 
-/// Answers a contender that has no older rival, if its own key still exists.
+/// Responds to a contender that has no older rival, if its own key still exists.
 fn own(to: &mut Responder<'_>, mut contender: Box<Contender>) {
     if to.view.install == Install::NoData {
         return fail(to, &mut contender, status::LOST_IN_SNAPSHOT);

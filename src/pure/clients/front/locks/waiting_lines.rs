@@ -1,9 +1,8 @@
 //! The keys of contended locks and elections, in the order of their creation.
 //!
-//! The index of the key space is sorted by key, so it finds the key ahead of a waiter only by a walk over all
-//! keys of the lock. The waiters of a shard therefore share one sorted list for each lock. It learns of new
-//! keys from the records of the key space, and of deleted ones when it comes across them. A waiter then costs
-//! O(log n).
+//! The key index is sorted by key, so finding the key ahead of a waiter there means walking all keys of the lock.
+//! The waiters of a shard therefore share one sorted list per lock. It picks up new keys from the key space's
+//! records, and removes deleted ones lazily. A waiter then costs O(log n).
 //!
 //! Always true: a line has every key that was created up to its revision `known` and still exists. It pins no
 //! revision, because each slice reads only the newest view.
@@ -16,16 +15,16 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, Reads, RecordRef};
 
-/// Bytes of the sorted keys that a shard keeps for the waiters of all locks, enough for about 250,000 keys.
-/// Each waiter of a lock that does not fit walks all its keys, as in etcd.
+/// A shard's memory limit for the sorted keys of all locks, enough for about 250,000 keys. If a lock does not fit,
+/// each of its waiters walks all its keys, as in etcd.
 const LINE_BYTES_MAX: usize = 32 << 20;
-/// Keys of a lock that are listed in one step, which takes about 20 us. Further ones follow in the next step.
+/// The most keys of a lock that are listed in one step, which takes about 20 us.
 const LISTED_KEYS_MAX: usize = 64;
 
-/// The bytes that a key takes in a line besides its own.
+/// The overhead per key in a line, in bytes.
 const ENTRY_BYTES: usize = 96;
 
-/// What all keys of a lock or an election begin with.
+/// The prefix of all keys of a lock or an election.
 pub(crate) fn prefix(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
@@ -39,7 +38,7 @@ pub(crate) fn prefix_end(name: &[u8]) -> Vec<u8> {
 /// The lines of all locks and elections that have waiters on this shard.
 pub(crate) struct WaitingLines {
     by_name: BTreeMap<Bytes, Line>,
-    /// The bytes that all lines together may still take.
+    /// The remaining memory budget of all lines, in bytes.
     space: usize,
 }
 
@@ -52,8 +51,8 @@ struct Line {
     waiters: usize,
     keys: Keys,
     known: Revision,
-    /// The place in the records up to which `keys` has the new ones. It is `None` before the first listing
-    /// has ended.
+    /// The position in the records up to which new keys have been added to `keys`. `None` until the first listing
+    /// completes.
     cursor: Option<LogCursor>,
     /// The number of keys that the last listing has found.
     listed: usize,
@@ -83,7 +82,7 @@ impl Default for WaitingLines {
 }
 
 impl WaitingLines {
-    /// Lines that may take so many bytes together.
+    /// Creates lines with a shared budget of `space` bytes.
     pub(crate) fn with_space(space: usize) -> WaitingLines {
         WaitingLines { by_name: BTreeMap::new(), space }
     }
@@ -93,7 +92,7 @@ impl WaitingLines {
         self.by_name.entry(Bytes::copy_from_slice(name)).or_default().waiters += 1;
     }
 
-    /// Removes a waiter. The line goes with its last one.
+    /// Removes a waiter. The line is removed with its last waiter.
     pub(crate) fn leave(&mut self, name: &[u8]) {
         let line = self.by_name.get_mut(name).expect("a waiter has joined its line");
         line.waiters -= 1;
@@ -111,7 +110,7 @@ impl WaitingLines {
         }
     }
 
-    /// Looks for the newest key in the view that is older than `created`, for a slice.
+    /// Runs one slice of the search for the newest key in the view that is older than `created`.
     pub(crate) fn key_ahead(
         &mut self,
         name: &[u8],
@@ -128,7 +127,7 @@ impl WaitingLines {
         found
     }
 
-    /// The bytes that lines may still take, and the number of lines.
+    /// The remaining budget in bytes, and the number of lines.
     #[cfg(test)]
     pub(crate) fn space_and_count(&self) -> (usize, usize) {
         (self.space, self.by_name.len())
@@ -172,8 +171,8 @@ impl Line {
         Ok(Step::More)
     }
 
-    /// True if a walk over the keys is the better way to learn of those before `created`: records may have
-    /// been compacted, there are more of them than keys, or deleted keys may have piled up in the line.
+    /// True if listing the keys beats reading records to find those before `created`: the records may have been
+    /// compacted, they outnumber the keys, or deleted keys may have piled up in the line.
     fn should_list(&self, created: Revision, view: &KvView) -> bool {
         let keys = self.keys.sorted.len();
         self.cursor.is_none()

@@ -1,8 +1,8 @@
-//! The clean-up after a call of Lock or Campaign that has failed, or whose client has gone.
+//! The clean-up after a Lock or Campaign call that has failed, or whose client has left.
 //!
-//! All calls with the same name and lease share one key, and they may run on different members at once. So a
-//! call deletes the key only if no other one can have been told yes, which the log decides in one of two
-//! ways:
+//! All calls with the same name and lease share one key, and they may run on different members at once. So a call
+//! deletes the key only if no other call can have succeeded with it. A transaction in the Raft log proves that in
+//! one of two ways:
 //!
 //! - The call has created the key, and the key has not changed since. Every other call changes it: its entry
 //!   *marks* a key that is still at version 1, by a put that keeps the value and the lease.
@@ -22,17 +22,16 @@ use etchd_state::api::requests::{Compare, CompareOperand, DeleteRangeRequest, Re
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
-/// Keys of which a shard remembers that their creators hold them. A call that is repeated for an older one
-/// marks it.
+/// The most granted keys that a shard remembers. A repeated call for an older one marks it.
 const GRANTED_KEYS_MAX: usize = 4_096;
 
-/// The number on the wire for a compare that holds if its left side is the greater one.
+/// The wire value of the `GREATER` compare result.
 const GREATER: i32 = 1;
 
 /// A key that a client has left behind, and that has to be deleted.
 #[derive(Clone, Debug)]
 pub(crate) struct Withdrawal {
-    /// The client's user, in whose name the key is deleted.
+    /// The client's user, on whose behalf the key is deleted.
     pub admission: Admission,
     /// The name of the lock or election.
     pub name: Bytes,
@@ -40,10 +39,10 @@ pub(crate) struct Withdrawal {
     pub created: Revision,
     /// True if the call has created the key.
     pub is_creator: bool,
-    /// True if etcd would try this deletion, too. It tries once, for a client without a user that was already
-    /// waiting. Only such a deletion is made while a member may be serving repeated calls without marks.
+    /// True if etcd would also attempt this deletion. It tries once, for an anonymous client that was already
+    /// waiting. While some member may serve repeated calls without marks, only such deletions are made.
     pub is_as_in_etcd: bool,
-    /// A deletion that is lost is not repeated after this time.
+    /// A lost deletion is not retried after this time.
     pub until: Monotonic,
 }
 
@@ -53,8 +52,9 @@ impl Withdrawal {
         if !self.is_creator || rules == LockRules::OfEtcd && !self.is_as_in_etcd {
             return (rules == LockRules::EntersAgain).then(|| self.if_waiting());
         }
-        // Next to etcd, the creator deletes a key that calls at etcd share anyway, because they leave no mark.
-        // Sparing a marked key that still waits would protect no holder, and would block the lock.
+        // In a cluster with etcd members, the creator deletes a key shared with calls on etcd anyway, because
+        // those leave no mark. Sparing a marked key that is still waiting would protect no holder, and would block
+        // the lock.
         let delete = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
         let is_unused = equals(&self.key, target::MOD, CompareOperand::ModRevision(self.created));
         Some(TxnRequest {
@@ -64,7 +64,7 @@ impl Withdrawal {
         })
     }
 
-    /// Deletes the key if the lock has an older one. The key is named as an interval, by which members know a
+    /// Deletes the key if the lock has an older one. The key is given as a range, which is how members recognize a
     /// withdrawal.
     fn if_waiting(&self) -> TxnRequest {
         let range_end = [&self.key[..], b"\0"].concat().into();
@@ -87,9 +87,9 @@ impl Withdrawal {
     }
 }
 
-/// The newest keys whose creating calls this shard has told yes, by their create revisions. No clean-up can
-/// come for these, so that a holder that asks again on its connection needs no mark and makes no revision, as
-/// with etcd.
+/// The create revisions of the newest keys whose creating calls succeeded on this shard. These keys can never be
+/// withdrawn. So a holder that repeats the call on its connection needs no mark and creates no revision, as in
+/// etcd.
 #[derive(Default)]
 pub(crate) struct GrantedKeys(BTreeSet<Revision>);
 

@@ -29,13 +29,13 @@ use etchd_stdx::work::{Step, Work};
 
 pub(super) use ledger::Victim;
 
-/// Units for the scan in one turn, which take about 100 µs.
+/// The scan's work units per turn, about 100 µs.
 const SLICE_UNITS: u32 = 512;
-/// The pause after a scan for each of its slices. Scans then take about a twentieth of a core at most.
+/// The pause after a scan, per slice that it took. This limits scans to about a twentieth of a core.
 const PAUSE_PER_SLICE: Duration = Duration::from_millis(2);
-/// The least pause after a scan.
+/// The minimum pause after a scan.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// The further pause while no segment is newly orphaned.
+/// The additional pause while no segment is newly orphaned.
 const IDLE_PAUSE: Duration = Duration::from_millis(200);
 
 /// What the clients of one shard pin.
@@ -46,7 +46,7 @@ pub(super) struct Pinned {
     ledger: Ledger,
     /// No scan begins before this time.
     paused_until: Monotonic,
-    /// The number of orphans that there had been when the last scan began, unless it has left work.
+    /// The total number of orphans ever created when the last scan began. `None` if that scan left work to do.
     settled_at: Option<u64>,
     next_timeout: Option<Monotonic>,
     /// Records that the next scan can copy once they are in the page cache.
@@ -127,7 +127,7 @@ impl Pinned {
     }
 }
 
-/// True if there are orphans, or if the shard's buffers come near its part of the budget.
+/// True if there are orphans, or if the shard's buffers approach its share of the budget.
 #[inline]
 fn needs_scans(context: &Context, connections: &Connections, view: &View) -> bool {
     let buffered = connections.held_bytes() + context.watches.hub.counts().queued_bytes;

@@ -1,7 +1,7 @@
 //! Walks over the records and buffers of a shard's unread responses, in slices.
 //!
-//! A response that is read meanwhile moves under the walk, which may then miss some of its records. The
-//! result is exact for a stalled one.
+//! A response that its client is reading shifts under the scan, which may then miss some of its records. The
+//! result is exact for a stalled response.
 
 use std::any::Any;
 use std::borrow::BorrowMut;
@@ -23,19 +23,19 @@ use etchd_stdx::orphans::Orphans;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{RecordArena, RecordRef};
 
-/// The records or pieces that are looked at for one unit of work.
+/// The number of records or pieces visited per unit of work.
 const ITEMS_PER_UNIT: usize = 8;
-/// Streams share a batch of events, and changing it gives each its own list of pieces. A batch with more
-/// pieces than this stays as it is.
+/// Streams share a batch of events, and modifying it gives each its own copy of the piece list. A batch with more
+/// pieces than this is left unchanged.
 const BATCH_PIECES_MAX: usize = 1_024;
 
 /// One walk over all connections.
 pub(super) struct Scan {
     /// The slot of the next connection.
     slot: usize,
-    /// What is left of the present connection.
+    /// The remaining holders of the current connection.
     holders: BTreeSet<Holder>,
-    /// The items of the first of these that earlier slices have seen.
+    /// How many items of the first holder earlier slices have visited.
     seen: usize,
     pub ledger: Ledger,
     /// Collects the records that could not be copied without waiting for the disk.
@@ -104,11 +104,11 @@ fn record_in(memory: &SharedBytes) -> Option<&RecordRef> {
     (&**memory as &dyn Any).downcast_ref().map(|RecordMemory(record)| record)
 }
 
-/// Looks at the records of one holder for a slice.
+/// Visits the records of one holder for a slice.
 struct Visitor<'a> {
     scan: &'a mut Scan,
     holder: Holder,
-    /// The items to pass over before the slice begins.
+    /// The number of items to skip before this slice starts.
     skip: usize,
     before: &'a Ledger,
     orphans: &'a Arc<Orphans>,
@@ -200,7 +200,7 @@ impl Visitor<'_> {
         self.each(usize::from(bytes > 0), |visitor, _| visitor.scan.ledger.add_own(visitor.holder, bytes));
     }
 
-    /// Calls `look` with the indexes of those of the next `count` items that belong to this slice.
+    /// Of the next `count` items, calls `look` with the index of each that belongs to this slice.
     fn each(&mut self, count: usize, mut look: impl FnMut(&mut Self, usize)) {
         let first = self.skip.min(count);
         self.skip -= first;

@@ -1,7 +1,7 @@
-//! The access log: what single requests did, and where their time went (`--access-log-sample`).
+//! The access log: what individual requests did, and where their time went (`--access-log-sample`).
 //!
-//! Always true: a line has no value, password or token. It is complete when its answer was sent, or its
-//! connection is gone.
+//! Always true: a line has no value, password or token. It is complete once its response has been sent, or its
+//! connection has closed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,29 +25,29 @@ use etchd_stdx::types::Revision;
 pub struct AccessLine {
     /// The name of the client.
     pub client: Arc<[u8]>,
-    /// The user that the request has named, if it has.
+    /// The request's user, if any.
     pub user: Option<Arc<str>>,
     /// The method that was called.
     pub rpc: Rpc,
     /// The first key of the request, or only its prefix.
     pub key: Option<Vec<u8>>,
-    /// The revision that the request has made, or else the newest one when it ran.
+    /// The revision that the request created, or else the newest one when it ran.
     pub revision: Revision,
     /// The status with which it ended.
     pub code: Code,
-    /// The bytes of its messages.
+    /// The total size of the request messages.
     pub request_bytes: u64,
-    /// The bytes of the messages of its answer.
+    /// The total size of the response messages.
     pub response_bytes: u64,
-    /// The time behind other requests, also for the log write that was under way.
+    /// The time queued behind other requests, including a WAL write that was already in flight.
     pub waiting: Duration,
-    /// The time of the log write.
+    /// The time of the WAL write.
     pub disk: Duration,
-    /// The time for which other members were waited for beyond that, or for ReadIndex.
+    /// The additional time spent waiting for a quorum, or for ReadIndex.
     pub quorum: Duration,
     /// The time for applying or reading.
     pub applying: Duration,
-    /// The time until the kernel had taken the whole answer.
+    /// The time until the kernel had accepted the whole response.
     pub sending: Duration,
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct Open {
     has_ended: bool,
 }
 
-/// Returns the time that is not accounted for from `until` to `time`, and moves `until` there.
+/// Advances `until` to `time`, and returns the elapsed time.
 fn advance(until: &mut Monotonic, time: Monotonic) -> Duration {
     time.since(std::mem::replace(until, time.max(*until)))
 }
@@ -72,7 +72,7 @@ pub(super) fn logged_key(key: &[u8], is_whole: bool) -> Vec<u8> {
 }
 
 impl Open {
-    /// Notes that the request runs, or a message of its stream.
+    /// Records that the request, or a message on its stream, starts to run.
     pub(crate) fn runs(&mut self, key: Option<&[u8]>, revision: Revision, now: Monotonic) {
         if let Some(key) = key
             && self.line.key.is_none()
@@ -85,12 +85,12 @@ impl Open {
         }
     }
 
-    /// Notes the end of ReadIndex.
+    /// Records that ReadIndex has completed.
     pub(crate) fn confirmed(&mut self, now: Monotonic) {
         self.line.quorum += advance(&mut self.until, now);
     }
 
-    /// Notes that an entry of the request was applied, and the revision if it has made one.
+    /// Records that an entry of the request was applied, and the revision that it created, if any.
     pub(crate) fn applied(&mut self, stages: &Stages, revision: Option<Revision>) {
         self.line.waiting += advance(&mut self.until, stages.write_began);
         self.line.disk += advance(&mut self.until, stages.durable);
@@ -108,7 +108,7 @@ impl Open {
         self.line.response_bytes += bytes as u64;
     }
 
-    /// Notes that the whole answer was given to the session.
+    /// Records that the whole response was passed to the session.
     pub(crate) fn ended(&mut self, code: Code, now: Monotonic) {
         if !std::mem::replace(&mut self.has_ended, true) {
             self.line.code = code;
@@ -121,7 +121,7 @@ impl Open {
 pub(crate) struct AccessLog {
     open: BTreeMap<(Key, StreamId), Open>,
     prng: Prng,
-    /// The lines that the loop has not taken yet.
+    /// The lines that the event loop has not collected yet.
     pub lines: Vec<AccessLine>,
 }
 
@@ -130,7 +130,7 @@ impl AccessLog {
         AccessLog { open: BTreeMap::new(), prng: Prng::new(seed), lines: Vec::new() }
     }
 
-    /// Begins the line of a request with a message of so many bytes, if it is among the sample.
+    /// Starts the line for a request whose message has `bytes` bytes, if it is sampled.
     pub(crate) fn begin(
         &mut self,
         settings: AccessLogSettings,
@@ -169,7 +169,7 @@ impl AccessLog {
         if self.open.is_empty() { None } else { self.open.get_mut(&(origin.connection, origin.stream)) }
     }
 
-    /// Completes the lines whose answers have left the connection, or all of its lines if it `is_gone`.
+    /// Completes the connection's lines whose responses have been sent, or all of them if it `is_gone`.
     #[inline]
     pub(crate) fn complete(&mut self, connection: &mut Connection, is_gone: bool, now: Monotonic) {
         if self.open.is_empty() {

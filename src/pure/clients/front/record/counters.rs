@@ -84,9 +84,9 @@ pub fn seconds() -> Histogram {
 
 /// What a shard has counted since its start.
 pub struct Counters {
-    /// Proposals that were lost, or whose clients did not wait for the answer.
+    /// Proposals that were lost, or whose clients did not wait for the response.
     pub(crate) proposals_failed: u64,
-    /// Requests and watches that a limit for clients has refused.
+    /// Requests and watches rejected by a per-client limit.
     pub over_limits: u64,
     /// The counters of each RPC, in the order of `Rpc::ALL`.
     rpcs: Vec<RpcCounts>,
@@ -97,7 +97,7 @@ pub struct Counters {
     seconds: Vec<Histogram>,
     /// The numbers of requests by the version of the clients. The most frequent versions usually come first.
     clients: Vec<ClientCount>,
-    /// How often clients have reached each bound, in the order of `Bound::ALL`.
+    /// How often clients have hit each limit, in the order of `Bound::ALL`.
     pub(crate) bounds_reached: [u64; Bound::ALL.len()],
     pub(crate) received_bytes: u64,
     pub(crate) sent_bytes: u64,
@@ -120,7 +120,7 @@ impl Counters {
         }
     }
 
-    /// Proposals that were lost, or whose clients did not wait for the answer.
+    /// Proposals that were lost, or whose clients did not wait for the response.
     pub fn proposals_failed(&self) -> u64 {
         self.proposals_failed
     }
@@ -151,7 +151,7 @@ impl Counters {
         (self.received_bytes, self.sent_bytes)
     }
 
-    /// How often clients have reached each bound, in the order of [`Bound::ALL`].
+    /// How often clients have hit each limit, in the order of [`Bound::ALL`].
     pub fn bounds_reached(&self) -> &[u64; Bound::ALL.len()] {
         &self.bounds_reached
     }
@@ -161,11 +161,11 @@ impl Counters {
         &mut self.rpcs[rpc as usize]
     }
 
-    /// Counts a request of a client of this version. Clients may claim any version, so new ones beyond a
-    /// bound are counted as if the client had sent none.
+    /// Counts a request from a client of this version. Clients may claim any version, so new ones beyond a limit
+    /// are counted as if the client had sent none.
     pub(crate) fn count_client(&mut self, rpc: Rpc, version: &str) {
         let is_unary = rpc.row().kind == Kind::Unary;
-        // An empty text has no valid address, for which glibc's `memcmp` takes as long as for a cache miss.
+        // An empty string has a dangling pointer, on which glibc's `memcmp` is as slow as on a cache miss.
         let is_version = |other: &str| if version.is_empty() { other.is_empty() } else { other == version };
         let is_same = |count: &&mut ClientCount| count.is_unary == is_unary && is_version(&count.version);
         if let Some(count) = self.clients.iter_mut().find(is_same) {

@@ -1,7 +1,7 @@
-//! Counts what clients do, and for which keys, until the shard adds it to the member's board.
+//! Accumulates usage by client and key prefix, until the shard adds it to the member's `UsageStats`.
 //!
-//! Each connection counts all that its client does. Prefixes cost a look into a table for each level, so they
-//! are counted for a sample that has about the same size under any load.
+//! Each connection counts all of its client's activity. Prefixes cost a table lookup per level, so they are
+//! counted for a sample, whose size is about the same under any load.
 
 use std::time::Duration;
 
@@ -16,18 +16,18 @@ use etchd_stdx::prng::Prng;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
-/// Milliseconds between two reports of a busy core to the member's board.
+/// Milliseconds between a busy core's reports to the member's usage statistics.
 const REPORT_MILLISECONDS: u64 = 250;
-/// Samples of each kind that a shard aims at for each report. With fewer requests, all are counted.
+/// The target number of samples of each kind per shard and report. With fewer requests, all are counted.
 const SAMPLES_PER_REPORT: u64 = 64;
 
-/// The time between two reports of a core to the board.
+/// The interval between a core's reports to the usage statistics.
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(REPORT_MILLISECONDS);
 
 /// Units of work for an event that is sent to a watcher.
 pub(crate) const WATCH_EVENT_UNITS: u64 = 3;
 
-/// Units of work for writing and applying a proposal of so many bytes.
+/// Units of work for writing and applying a proposal of this size.
 #[inline]
 pub(crate) fn write_units(bytes: usize) -> u64 {
     u64::from(PROPOSAL_UNITS) + bytes as u64 / 32
@@ -40,7 +40,7 @@ pub(crate) enum Occasion {
     Request,
     /// A long read gets a slice.
     Slice,
-    /// A write has taken long to apply.
+    /// A write was slow to apply.
     LongApply,
     /// A watch is created.
     Watch,
@@ -62,7 +62,7 @@ pub(crate) struct Sample {
 struct Sampler {
     /// One occasion in this many is a sample, on average.
     weight: u64,
-    /// The occasions up to the next sample.
+    /// The occasions remaining until the next sample.
     left: u64,
     /// The samples since the last report, and the occasions that they stand for.
     samples: u64,
@@ -70,7 +70,7 @@ struct Sampler {
 }
 
 impl Sampler {
-    /// The distance is random, so that no pattern of requests can hide.
+    /// The gap is random, so that no periodic pattern of requests can evade sampling.
     fn draw(&mut self, prng: &mut Prng) {
         self.left = 1 + prng.below(2 * self.weight - 1);
     }
@@ -79,7 +79,7 @@ impl Sampler {
 /// What a shard has counted since its last report.
 pub(crate) struct Meter {
     period: Box<Period>,
-    /// The connections that may have counted something. Some may be gone.
+    /// The connections that may have uncollected usage. Some may be closed.
     counting: Vec<Key>,
     samplers: [Sampler; 5],
     prng: Prng,
@@ -98,7 +98,7 @@ impl Meter {
         }
     }
 
-    /// Notes that a connection may have counted something.
+    /// Registers a connection that may have uncollected usage.
     #[inline]
     pub(crate) fn note(&mut self, connection: &mut Connection) {
         if !connection.is_counting {
@@ -107,12 +107,12 @@ impl Meter {
         }
     }
 
-    /// Takes the connections that were noted. Each has to be passed to [`Meter::collect`].
+    /// Takes the registered connections. Each must be passed to [`Meter::collect`].
     pub(crate) fn take_counting(&mut self) -> Vec<Key> {
         std::mem::take(&mut self.counting)
     }
 
-    /// Takes what a connection has counted for its present client.
+    /// Collects a connection's usage for its current client.
     pub(crate) fn collect(&mut self, connection: &mut Connection) {
         let mut usage = std::mem::take(&mut connection.usage);
         let bytes = connection.received_bytes + connection.sent_bytes;
@@ -123,7 +123,7 @@ impl Meter {
         }
     }
 
-    /// Counts the duration of a request, and whether it has failed. A client that gives up is no failure.
+    /// Records a request's duration, and whether it failed. Cancellation by the client is not a failure.
     #[inline]
     pub(crate) fn ended(&mut self, rpc: Rpc, code: Code, nanoseconds: u64) {
         self.period.errors += u64::from(!matches!(code, Code::Ok | Code::Canceled));
@@ -134,7 +134,7 @@ impl Meter {
         }
     }
 
-    /// True if this occasion is a sample. [`Meter::count_sample`] has to follow then.
+    /// True if this occasion is sampled. In that case [`Meter::count_sample`] must follow.
     #[inline]
     pub(crate) fn is_sample(&mut self, occasion: Occasion) -> bool {
         let left = &mut self.samplers[occasion as usize].left;
@@ -161,7 +161,7 @@ impl Meter {
         sampler.draw(&mut self.prng);
     }
 
-    /// The time of the next report, if there is something to report or a rate of samples to adapt.
+    /// The time of the next report, if there is something to report or a sampling rate to adjust.
     pub(crate) fn next_timeout(&self) -> Option<Monotonic> {
         let is_idle = self.counting.is_empty() && self.samplers.iter().all(|sampler| sampler.weight == 1);
         (!is_idle).then(|| self.reported_at + REPORT_INTERVAL)

@@ -1,13 +1,13 @@
-//! The recorder hears what happens to requests, and keeps everything that is shown about them.
+//! The recorder observes the life cycle of requests, and collects all their metrics, logs and traces.
 //!
-//! A request has [`began`](Recorder::began), [`runs`](Recorder::runs) and [`ran`](Recorder::ran), may be
-//! [`replied`](Recorder::replied) to by the sequencer, is [`answered`](Recorder::answered), and has
+//! For a request, the calls are [`began`](Recorder::began), [`runs`](Recorder::runs) and [`ran`](Recorder::ran),
+//! [`replied`](Recorder::replied) if the sequencer is involved, [`note_response`](Recorder::note_response), and
 //! [`ended`](Recorder::ended).
 //!
 //! Owns: the `counters` for the metrics, the `meter` for `etchd top`, the `access_log`, the `slow_log`, and the
 //! spans of `traces`.
 //! Always true: nothing here changes what a request does, or when it runs.
-//! Not here: the texts of metrics and of log lines (`member::status`, `member::shard`).
+//! Not here: the formatting of metrics and log lines (`member::status`, `member::shard`).
 
 pub(crate) mod access_log;
 pub(crate) mod counters;
@@ -38,8 +38,8 @@ use meter::{Meter, Occasion, Sample, WATCH_EVENT_UNITS, write_units};
 use slow_log::{SlowLog, SlowRequests};
 use traces::Tracer;
 
-/// Units for applying a write from which on they count for its prefix. A shorter write counts only by its
-/// size.
+/// A write that takes at least this many work units to apply is charged to its prefix by those units. A faster one
+/// counts only by its size.
 const LONG_APPLY_UNITS: u32 = 128;
 
 /// What has to be logged or exported about requests that have ended.
@@ -52,9 +52,9 @@ pub struct Records {
     pub slow: Option<SlowRequests>,
 }
 
-/// Something that was done to a client, and that etcd would not have done.
+/// An action against a client that etcd would not have taken.
 pub enum Warning {
-    /// Watches were cancelled with their permission.
+    /// Watches were denied because their user lost permission.
     DeniedWatches {
         /// The user of the watches.
         user: Arc<str>,
@@ -66,18 +66,18 @@ pub enum Warning {
     },
 }
 
-/// Readings from which the cost of a request follows, if they are taken before and after its handler.
+/// Counters that are read before and after a handler. Their difference is the request's cost.
 pub(crate) struct Readings {
     /// The bytes that wait to be sent on its connection.
     pub unsent_bytes: usize,
     /// The units of work that the connection has used in its part of the turn.
     pub units: u32,
-    /// The bytes of proposals that the sequencer has not answered.
+    /// The bytes of proposals that the sequencer has not replied to.
     pub proposed_bytes: usize,
 }
 
-/// What needs the key of the request that is being handled. The code that sends a response does not know the
-/// key, so its caller supplies it afterwards. That costs all other requests only one branch.
+/// Where the current request's key must be stored. The code that sends a response does not know the key, so its
+/// caller supplies it afterwards. That costs all other requests only one branch.
 enum KeyTarget {
     /// The request has ended, and is the slowest so far.
     SlowLog,
@@ -100,7 +100,7 @@ fn first_key(call: &Call) -> Option<&[u8]> {
 pub(crate) struct Recorder {
     pub counters: Counters,
     pub meter: Meter,
-    /// Those that the loop has not logged yet.
+    /// Warnings that the event loop has not logged yet.
     pub warnings: Vec<Warning>,
     pub slow_log: SlowLog,
     key_target: Option<(Origin, KeyTarget)>,
@@ -126,7 +126,7 @@ impl Recorder {
         }
     }
 
-    /// A request has come with a message of so many bytes. `user` is the one that it has named.
+    /// A request has arrived with a message of `bytes` bytes. `user` is its user, if any.
     #[inline]
     pub(crate) fn began(
         &mut self,
@@ -155,7 +155,7 @@ impl Recorder {
         self.warnings.push(Warning::Aborted { address: to.peer.address.clone() });
     }
 
-    /// A message of so many bytes has come on a stream of requests.
+    /// A message of `bytes` bytes has arrived on a request stream.
     #[inline]
     pub(crate) fn received(&mut self, origin: &Origin, from: &mut Connection, bytes: usize) {
         self.counters.of(origin.rpc).received += 1;
@@ -165,8 +165,8 @@ impl Recorder {
         }
     }
 
-    /// The handler of a request is about to run. Returns true if the request is a sample, so that
-    /// [`Recorder::ran`] has to follow.
+    /// The handler of a request is about to run. Returns true if the request is sampled, in which case
+    /// [`Recorder::ran`] must follow.
     #[inline]
     pub(crate) fn runs(&mut self, origin: &Origin, message: &[u8], view: &View, now: Monotonic) -> bool {
         if let Some(line) = self.access_log.of(origin) {
@@ -175,7 +175,7 @@ impl Recorder {
         self.meter.is_sample(Occasion::Request)
     }
 
-    /// The handler of a sample has run.
+    /// The handler of a sampled request has run.
     pub(crate) fn ran(&mut self, rpc: Rpc, message: &[u8], before: &Readings, after: &Readings) {
         let bytes = message.len() + after.unsent_bytes.saturating_sub(before.unsent_bytes);
         let written =
@@ -185,7 +185,7 @@ impl Recorder {
         self.meter.count_sample(Occasion::Request, meter::key_of(rpc, message), sample);
     }
 
-    /// A long read has had a slice of so many units. The connection had `unsent_bytes` before it.
+    /// A long read has run a slice of `units` work units. The connection had `unsent_bytes` before it.
     pub(crate) fn has_read(&mut self, call: &Call, on: &mut Connection, unsent_bytes: usize, units: u32) {
         on.usage[Measure::Time as usize] += u64::from(units);
         if self.meter.is_sample(Occasion::Slice) {
@@ -195,8 +195,8 @@ impl Recorder {
         }
     }
 
-    /// A call sends a request to the sequencer. A write keeps its key, because its message is gone when the
-    /// reply comes.
+    /// A call sends a request to the sequencer. A write saves its key, because its message is gone by the time the
+    /// reply arrives.
     #[inline]
     pub(crate) fn note_sequencer_request(&mut self, call: &mut Call, request: &SequencerRequest) {
         let SequencerRequest::Propose(proposal) = request else { return };
@@ -239,7 +239,7 @@ impl Recorder {
     #[cold]
     fn deliver_key(&mut self, origin: &Origin, calls: &mut Calls, key: Option<&[u8]>) {
         let (Some((of, target)), Some(key)) = (self.key_target.take(), key) else { return };
-        // A request without a key may have left its target behind.
+        // The target may be left over from a request without a key.
         if (of.connection, of.stream, of.begun) != (origin.connection, origin.stream, origin.begun) {
             return;
         }
@@ -291,7 +291,7 @@ impl Recorder {
         }
     }
 
-    /// A client asks for a watch of this key, which a limit for clients may refuse.
+    /// A client requests a watch on this key, which a per-client limit may reject.
     pub(crate) fn watches(
         &mut self,
         origin: &Origin,
@@ -336,7 +336,7 @@ impl Recorder {
         }
     }
 
-    /// So many bytes of an answer were given to the session. They begin so many `messages`.
+    /// `bytes` bytes of a response were passed to the session. `messages` is how many messages start in them.
     #[inline]
     pub(crate) fn note_response(&mut self, origin: &Origin, messages: u64, bytes: usize) {
         self.counters.of(origin.rpc).sent += messages;
@@ -374,13 +374,13 @@ impl Recorder {
         }
     }
 
-    /// A send of a connection has ended.
+    /// A send on a connection has completed.
     #[inline]
     pub(crate) fn sent(&mut self, connection: &mut Connection, now: Monotonic) {
         self.access_log.complete(connection, false, now);
     }
 
-    /// A connection is gone.
+    /// A connection has closed.
     pub(crate) fn closed(&mut self, connection: &mut Connection, now: Monotonic) {
         if let Some(tracer) = &mut self.tracer {
             tracer.end_all(connection.key, &status::CONTEXT_CANCELED, now);

@@ -1,7 +1,7 @@
 //! The spans of requests that are traced (`--enable-distributed-tracing`).
 //!
-//! A request of a client that is traced itself belongs to the client's trace, and is recorded if that is. Of
-//! the other requests, a part is recorded, each as a trace of its own. The decisions are those of etcd.
+//! A request with a trace context joins the client's trace, and is recorded if that trace is sampled. A fraction
+//! of the other requests is recorded, each as its own trace. These are etcd's sampling rules.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +18,10 @@ use etchd_stdx::time::Monotonic;
 
 /// The spans of a shard's requests.
 pub(crate) struct Tracer {
-    /// Traces that begin here are recorded if the number in their id is lower.
+    /// A trace that starts here is recorded if the number in its id is below this.
     recorded_below: u64,
     ids: Prng,
-    /// The spans of requests that are not answered yet.
+    /// The spans of requests in progress.
     open: BTreeMap<(Key, StreamId), Span>,
     /// The bytes of `tracestate` in them.
     open_state_bytes: usize,
@@ -33,7 +33,7 @@ pub(crate) struct Tracer {
 const NUMBERS: u64 = 1 << 63;
 
 impl Tracer {
-    /// Records so many of a million requests whose clients are not traced themselves.
+    /// Samples `per_million` of every million requests that have no trace context.
     pub(crate) fn new(per_million: u32, seed: u64) -> Tracer {
         let recorded_below = u128::from(NUMBERS) * u128::from(per_million) / 1_000_000;
         Tracer {
@@ -90,7 +90,7 @@ impl Tracer {
         }
     }
 
-    /// Ends the spans of a connection that is gone. The sequencer may still work on its requests.
+    /// Ends the spans of a closed connection. The sequencer may still be working on its requests.
     pub(crate) fn end_all(&mut self, connection: Key, status: &Status, now: Monotonic) {
         let all = (connection, StreamId(0))..=(connection, StreamId(u32::MAX));
         while let Some((&key, _)) = self.open.range(all.clone()).next() {
