@@ -1,4 +1,4 @@
-//! Rejects the clients of a sole voter that hears the real leader of its cluster (`View::is_superseded`).
+//! Rejects the clients of a sole voter that has heard from its cluster's real leader (`View::is_superseded`).
 //!
 //! They get a status that makes them try another member. An operator can still examine the member, and save
 //! the writes that only it has.
@@ -18,7 +18,7 @@ pub(super) fn check(rpc: Rpc, view: &View) -> Result<(), Status> {
     Ok(())
 }
 
-/// The calls that would otherwise stay: watches, keepalive streams, lock waiters and observers.
+/// The calls that would otherwise stay open: watches, keepalive streams, lock waiters and observers.
 #[cold]
 pub(super) fn endless_calls(calls: &Calls) -> Vec<Key> {
     calls.iter().filter(|(_, call)| call.is_endless()).map(|(key, _)| key).collect()

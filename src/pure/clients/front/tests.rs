@@ -146,9 +146,8 @@ fn call(stream: u32, path: &str, message: &[u8]) -> Vec<u8> {
     [headers(stream, false, &fields), data(stream, true, &framed)].concat()
 }
 
-/// A chunk of a stream that takes several slices pins its revision until it is complete, even if the
-/// connection has no room for more meanwhile. Otherwise the cleaner would remove versions that the walk still
-/// needs.
+/// A stream's chunk that takes several slices pins its revision until it is complete, even if the connection runs
+/// out of space meanwhile. Otherwise the cleaner would remove versions that the walk still needs.
 #[test]
 fn a_chunk_in_flight_pins_its_revision() {
     let mut store = Store::new(1);
@@ -161,7 +160,7 @@ fn a_chunk_in_flight_pins_its_revision() {
         );
     }
     let revision = store.end_txn();
-    // Both the first and the second chunk have to pass over keys that were not there yet.
+    // Both the first and the second chunk have to skip keys that did not exist yet.
     for key in 0..keys {
         store.put(format!("k000009.{key:06}").as_bytes(), b"", 0);
     }
@@ -252,7 +251,7 @@ impl World {
         self.send(key, &request(stream, "/etcdserverpb.KV/Range", [name, b""], 0));
     }
 
-    /// Runs turns and carries out their results until nothing is left to do.
+    /// Runs turns and performs their I/O until nothing is left to do.
     fn settle(&mut self) {
         while turn(&mut self.front, &self.view, self.now) {}
         self.carry_out();
@@ -282,13 +281,13 @@ impl World {
         all.iter().filter(|frame| frame.ends()).map(|frame| frame.stream).collect()
     }
 
-    /// Tells the shard that this member leads now. 0 means that there is no leader.
+    /// Sets the leader in the shard's view. 0 means that there is none.
     fn hear_of(&mut self, leader: u64) {
         self.view.leader = leader;
         self.settle();
     }
 
-    /// Lets this many seconds pass, and wakes the shard in between as a loop does.
+    /// Advances time by this many seconds, waking the shard at its timeouts as the event loop does.
     fn wait(&mut self, seconds: u64) {
         let end = self.now + Duration::from_secs(seconds);
         while let Some(at) = self.front.next_timeout().filter(|at| *at <= end) {
@@ -299,7 +298,7 @@ impl World {
         self.now = end;
     }
 
-    /// Answers all requests for renewals of leases.
+    /// Replies to all pending lease renewals.
     fn respond_to_requests(&mut self) {
         while let Some(request) = self.front.poll_request() {
             let reply = FromSequencer::new(request.ticket, Reply::Renewed(5));
@@ -337,7 +336,7 @@ impl World {
     }
 }
 
-/// The first half of a put, whose message never becomes whole.
+/// The first half of a put, whose message is never completed.
 fn half_put(stream: u32) -> Vec<u8> {
     let fields = request::fields("/etcdserverpb.KV/Put", "localhost");
     let message = [&framed(&[0; 50_000])[..5], &[0; 40_000]].concat();
@@ -345,7 +344,7 @@ fn half_put(stream: u32) -> Vec<u8> {
     std::iter::once(headers(stream, false, &fields)).chain(parts).collect::<Vec<_>>().concat()
 }
 
-/// A change that no leader has yet is not made for a client that has cancelled it.
+/// A membership change that has not reached a leader is dropped when its client cancels it.
 #[test]
 fn a_change_of_the_members_is_given_up_with_its_client() {
     let mut world = World::new(usize::MAX);
@@ -414,7 +413,8 @@ fn only_a_sole_voter_rejects_a_put_from_its_own_view_of_the_alarms() {
     }
 }
 
-/// A read-only transaction that waits for long and then fails is reported as slow, though it has no answer.
+/// A read-only transaction that waits long and then fails is reported as slow, although it has no response
+/// message.
 #[test]
 fn a_slow_read_only_transaction_may_fail() {
     let mut world = World::new(1 << 20);
@@ -438,8 +438,8 @@ fn a_slow_read_only_transaction_may_fail() {
     assert_eq!((responses, slow.rpc, slow.took), (1, Rpc::Txn, Duration::from_secs(7)));
 }
 
-/// When the shard's memory is used up, connections that hold much of it get no new streams. They are closed
-/// after half a minute if they neither read answers nor complete requests. The others are still served.
+/// When the shard's memory is exhausted, connections that hold much of it get no new streams. They are closed
+/// after half a minute if they neither read responses nor complete requests. The others are still served.
 #[test]
 fn connections_that_hold_much_pay_when_memory_is_short() {
     let mut world = World::new(100_000);
@@ -491,7 +491,7 @@ fn a_client_that_sends_something_is_not_stalled() {
     assert!(world.front.gauges().held_bytes > 10_000 && !world.is_closed(slow));
 }
 
-/// Values that wait to be sent are in the key space anyway, so many unread lists do not use up the memory.
+/// Unsent values share the key space's memory, so many unread lists do not exhaust it.
 #[test]
 fn values_that_wait_take_no_memory_of_their_own() {
     let mut world = World::new(1 << 20);
@@ -504,7 +504,6 @@ fn values_that_wait_take_no_memory_of_their_own() {
     assert_eq!((world.resets(good), world.resets(slow), world.reached(Bound::Memory)), (vec![], vec![], 0));
 }
 
-/// As long as there is memory, a client may leave a stream unread and keep its others.
 #[test]
 fn a_stop_keeps_the_socket_of_a_client_that_still_reads() {
     let mut world = World::new(usize::MAX);
@@ -525,7 +524,7 @@ fn a_stop_keeps_the_socket_of_a_client_that_still_reads() {
     world.wait(1);
     assert!(world.is_closed(reading));
 
-    // Nobody waits for a client that has closed its side.
+    // The shard does not wait for a client that has closed its side.
     let gone = world.connect();
     world.get(gone, 1, b"large");
     world.front.handle_bytes(
@@ -539,6 +538,7 @@ fn a_stop_keeps_the_socket_of_a_client_that_still_reads() {
     assert!(world.is_closed(gone));
 }
 
+/// Without memory pressure, a client may leave a stream unread and keep its others.
 #[test]
 fn stalled_clients_stay_when_there_is_memory() {
     let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
@@ -561,8 +561,8 @@ fn watch(stream: u32) -> Vec<u8> {
     [headers(stream, false, &fields), data(stream, false, &create)].concat()
 }
 
-/// A client that does not read the answers to its keepalives can't send any number of them. When it reads the
-/// answers, it gets all of them.
+/// A client that does not read its keepalive responses can't send unlimited keepalives. Once it reads, it gets all
+/// responses.
 #[test]
 fn keepalives_wait_until_responses_are_taken() {
     const MESSAGES: usize = 2_000;
@@ -601,7 +601,7 @@ fn keepalives_wait_until_responses_are_taken() {
     assert!(window >= messages.len(), "it may go on: {window}");
 }
 
-/// If a lease was revoked at a revision, no answer may say that it lived at that revision.
+/// If a lease was revoked at a revision, no response may claim that it was alive at that revision.
 #[test]
 fn a_keepalive_gets_a_response_with_the_revision_from_before_the_renewal() {
     let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
@@ -623,8 +623,8 @@ fn a_keepalive_gets_a_response_with_the_revision_from_before_the_renewal() {
     assert_eq!(responses.map(|frame| frame.payload.to_vec()).collect::<Vec<_>>(), [response]);
 }
 
-/// Takes what is sent on all connections, like sockets that always have room, and adds the DATA of each
-/// stream to `received`.
+/// Drains the output of all connections, like sockets that never block, and appends each stream's DATA to
+/// `received`.
 fn take_sent(front: &mut Front, view: &View, now: Monotonic, received: &mut BTreeMap<u32, Vec<u8>>) {
     let mut transmit = Transmit::new(limits::shard::SEND_BYTES_MAX, limits::shard::SEND_PIECES_MAX);
     while let Some(outgoing) = front.poll_outgoing(&mut transmit, &mut usize::MAX.clone()) {
@@ -642,8 +642,8 @@ fn take_sent(front: &mut Front, view: &View, now: Monotonic, received: &mut BTre
     }
 }
 
-/// Watch streams whose clients open no window stay within their bound, in the hub and in the session. When
-/// the window is opened, each of them gets everything that it missed, once and in order.
+/// Watch streams whose clients open no window stay within their limit, in the hub and in the session. When the
+/// window opens, each gets everything that it missed, once and in order.
 #[test]
 fn stalled_watch_streams_hold_their_bound_and_miss_nothing() {
     const STREAMS: u32 = 50;
@@ -653,7 +653,7 @@ fn stalled_watch_streams_hold_their_bound_and_miss_nothing() {
     let connection = keys.insert(());
     front.handle_accepted(connection, 0, Peer::default(), now);
     let mut view_now = view(&mut store);
-    // The client's window has no bytes for any stream, and many for the connection.
+    // The client's stream windows are zero, and its connection window is large.
     let preface = [hello(&[(4, 0)]), window_update(0, 1 << 30)].concat();
     front.handle_bytes(connection, &preface, &view_now, now);
     let mut received = BTreeMap::new();
@@ -714,7 +714,7 @@ fn without_a_leader_streams_end_that_want_one() {
     assert_eq!(world.ended(client), [1]);
 }
 
-/// The clients of a dead leader come to the other members before these have elected the next one.
+/// The clients of a dead leader connect to the other members before those have elected a new one.
 #[test]
 fn without_a_leader_new_requests_wait_for_one_election() {
     let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
@@ -773,7 +773,7 @@ fn a_superseded_member_ends_watches_and_rejects_new_ones_at_once() {
     assert_eq!(world.ended(client), [1, 3]);
 }
 
-/// A watch beyond the member's bound is refused, and counted for the metrics.
+/// A watch beyond the member's limit is rejected, and counted in the metrics.
 #[test]
 fn watches_beyond_the_bound_are_counted() {
     let now = Monotonic(1_000_000_000);
@@ -834,7 +834,7 @@ impl Lister {
         take_sent(&mut self.front, &self.view, self.now, &mut self.received);
     }
 
-    /// The bytes that the account holds for long answers and for requests that wait for them.
+    /// The bytes that the account holds for long responses and for requests that wait for them.
     fn kept(&mut self) -> usize {
         self.held(MemoryPurpose::LongResponses) + self.held(MemoryPurpose::LongRequests)
     }
@@ -895,7 +895,7 @@ fn gets_that_arrive_together_get_responses_like_single_ones() {
         3
     );
 
-    // What was found for gets that wait for ReadIndex is too old when they run.
+    // The early lookups of gets that wait for ReadIndex are stale by the time they run.
     let mut waiting = new_lister(&mut store);
     waiting.view.local_read_ok = false;
     waiting.send(&gets.concat());
@@ -907,8 +907,7 @@ fn gets_that_arrive_together_get_responses_like_single_ones() {
     assert!(waiting.received[&1].windows(5).any(|part| part == b"newer"));
 }
 
-/// A long answer that is ready only after its client has cancelled the request keeps nothing: no event would
-/// ever end it.
+/// A long response that becomes ready after its client has cancelled holds nothing: no event would ever end it.
 #[test]
 fn a_long_response_for_nobody_is_dropped() {
     let mut lister = Lister::new();
@@ -923,8 +922,7 @@ fn a_long_response_for_nobody_is_dropped() {
     assert_eq!((lister.front.context.calls.len(), lister.kept()), (0, 0));
 }
 
-/// Lists keep records until the client takes them. Lists that keep too much together are made one after the
-/// other.
+/// Lists hold records until the client reads them. If together they hold too much, they run one after another.
 #[test]
 fn lists_that_nobody_takes_wait_and_short_reads_do_not() {
     const LISTS: u32 = 400;
@@ -942,7 +940,7 @@ fn lists_that_nobody_takes_wait_and_short_reads_do_not() {
     lister.send(&request(2 * LISTS + 1, "/etcdserverpb.KV/Range", [b"k000007", b""], 0));
     lister.turn();
     assert_eq!(lister.completed(), responded + 1, "a short one does not wait");
-    // The client cancels some of the lists, both those that are being made and those that wait.
+    // The client cancels some of the lists, both running and waiting ones.
     for list in [0, 1, LISTS - 1] {
         lister.send(&raw(kind::RST_STREAM, 0, 2 * list + 1, &8_u32.to_be_bytes()));
     }
@@ -975,8 +973,8 @@ fn where_too_many_lists_wait_all_requests_do() {
     assert_eq!((lister.kept(), lister.front.context.calls.len()), (0, 0));
 }
 
-/// A proposal that is lost with its leader is answered late, so the other requests wait for it only for a
-/// limited time.
+/// A proposal that is lost with its leader gets its reply late, so other requests wait for it only for a limited
+/// time.
 #[test]
 fn a_transaction_without_a_response_holds_others_up_for_a_second() {
     let mut world = World::new(usize::MAX);
@@ -995,8 +993,8 @@ fn a_transaction_without_a_response_holds_others_up_for_a_second() {
     assert!(world.front.poll_request().is_none());
 }
 
-/// The reply to a transaction comes together with those to other requests, which must not wait until its
-/// answer is made.
+/// The reply to a transaction arrives together with other replies, which must not wait for its response to be
+/// encoded.
 #[test]
 fn the_long_response_of_a_transaction_is_made_in_later_turns() {
     let mut lister = Lister::new();
@@ -1048,8 +1046,8 @@ fn requests_of_one_connection_give_way() {
     assert_eq!(lister.completed(), u64::from(GETS));
 }
 
-/// Input that waits is handled before more is received. A client that requests more than it is served reaches
-/// the bound of streams, and the waiting input does not grow with each opportunity to receive more.
+/// Pending input is handled before more is received. A client that sends requests faster than they are served hits
+/// the stream limit, and the pending input does not grow with each opportunity to receive more.
 #[test]
 fn input_that_waits_is_taken_before_more_is_received() {
     const HASHES: u32 = 400;

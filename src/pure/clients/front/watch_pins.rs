@@ -13,19 +13,19 @@ use etchd_sequencer::node::View;
 use etchd_stdx::limits::pinned::WATCH_STALL_SECONDS;
 use etchd_stdx::time::Monotonic;
 
-/// What has happened since watchers began to keep compacted revisions.
+/// The state tracked while watchers keep compacted revisions.
 pub(super) struct WatchPins {
-    /// The most free space that there has been.
+    /// The peak free space.
     most_space: Space,
     readers: BTreeMap<StreamKey, Reader>,
     pub(super) next_check: Monotonic,
 }
 
 struct Reader {
-    /// The messages that the hub has sent, and the bytes of them that the client has not taken. The second
-    /// number shows the progress within a large message.
+    /// The number of messages that the hub has sent, and the bytes of them that the client has not read. The
+    /// second number shows progress within a large message.
     position: (u64, usize),
-    /// The checks since that has changed. They are counted, so that a pause of the member stalls no client.
+    /// The checks since `position` last changed. Counting checks means that a paused member stalls no client.
     stalled_seconds: u64,
 }
 

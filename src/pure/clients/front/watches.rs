@@ -25,7 +25,7 @@ pub(super) struct Watches {
     pub(super) fan_out: FanOut,
     /// Present while watchers keep compacted revisions.
     pins: Option<WatchPins>,
-    /// Calls by the hub's names of their streams.
+    /// The call of each hub stream, by stream key.
     calls: HashMap<u64, Key, foldhash::fast::FixedState>,
     /// Random numbers for the jitter of periodic progress notifications.
     prng: Prng,
@@ -60,7 +60,7 @@ impl Watches {
         self.hub.close_stream(stream);
     }
 
-    /// Reads a part of what is new in the key space, and does everything that is due.
+    /// Runs a slice of event delivery, and handles the timers that are due.
     pub(super) fn turn(&mut self, view: &View, now: Monotonic) {
         if view.install == Install::NoData {
             return;
@@ -77,7 +77,7 @@ impl Watches {
         }
     }
 
-    /// Releases compacted revisions that watchers may keep no longer.
+    /// Releases compacted revisions that watchers may no longer keep.
     #[inline]
     pub(super) fn limit_pins(
         &mut self,

@@ -1,4 +1,4 @@
-//! What the path and the header fields of a request mean for an RPC, as in grpc-gateway.
+//! Maps a request's path and headers to an RPC and its metadata, as grpc-gateway does.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -53,11 +53,10 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// How long the client waits for the answer, if it has a deadline. Zero means that the deadline has
-    /// passed.
+    /// How long the client waits for the response, if it has a deadline. Zero means that the deadline has passed.
     ///
     /// # Errors
-    /// Returns the answer to a value that is not understood.
+    /// The response to an invalid value.
     pub(super) fn timeout(self) -> Result<Option<Duration>, Rejected> {
         let Some(value) = self.first("grpc-timeout").filter(|value| !value.is_empty()) else {
             return Ok(None);
@@ -75,7 +74,7 @@ impl<'a> Fields<'a> {
     /// Checks the fields that become metadata in base64.
     ///
     /// # Errors
-    /// Returns the answer to a value that is no base64.
+    /// The response to a value that is not base64.
     pub(super) fn check_binary(self) -> Result<(), Rejected> {
         let is_binary = |name: &str| name.starts_with(METADATA) && name.ends_with("-bin");
         let mut wrong = self.0.iter().filter(|(name, _)| is_binary(name));
@@ -87,10 +86,10 @@ impl<'a> Fields<'a> {
         Err(rejected(Code::InvalidArgument, text))
     }
 
-    /// Checks the fields that grpc-gateway passes on without looking at them, as gRPC then does.
+    /// Applies gRPC's checks to the headers that grpc-gateway forwards unchecked.
     ///
     /// # Errors
-    /// Returns the answer to a field that gRPC does not send.
+    /// The response to a header that gRPC would not send.
     pub(super) fn check_metadata(self) -> Result<(), Rejected> {
         if self.first(METADATA).is_some() {
             return Err(rejected(Code::Internal, "there is an empty key in the header".to_owned()));
@@ -106,8 +105,8 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// The metadata of the request. These are the fields with the gateway's own prefix, as far as gRPC can
-    /// send their values, and the client's credentials.
+    /// The request's metadata: the headers with the gateway's prefix whose values gRPC can send, and the client's
+    /// credentials.
     pub(super) fn meta(self) -> Meta {
         let metadata = |name| self.all(name).find(|value| is_printable(value));
         let texts = Texts {
@@ -156,7 +155,7 @@ fn capitalized(word: &str) -> String {
     letters.next().map_or_else(String::new, |first| first.to_ascii_uppercase().to_string() + letters.as_str())
 }
 
-/// The position that Go names for invalid base64, which has padding if its length is a multiple of four.
+/// The position that Go reports for invalid base64, which is taken as padded if its length is a multiple of four.
 fn invalid_base64_at(value: &[u8]) -> Option<usize> {
     let is_letter = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
     let Some(end) = value.iter().position(|byte| !is_letter(byte)) else {

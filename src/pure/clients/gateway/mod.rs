@@ -1,8 +1,8 @@
 //! Serves etcd's RPCs as HTTP paths with JSON, like etcd's gateway (grpc-gateway and protojson).
 //!
 //! Owns: nothing.
-//! Always true: JSON is converted directly to protobuf and back, as the schema describes it. A request that
-//! cannot be parsed is refused like in etcd, and no part of it is executed.
+//! Always true: JSON is converted directly to protobuf and back, as the schema describes it. A request that cannot
+//! be parsed is rejected as in etcd, and no part of it is executed.
 //! Not here: the paths (`api/rpcs`), connections (`session`), and the meaning of an RPC (`front`).
 
 mod head;
@@ -36,16 +36,16 @@ pub struct Begun {
     pub rpc: Rpc,
     /// The metadata from the request's header fields.
     pub meta: Meta,
-    /// How long the client waits for the answer, if it has a deadline.
+    /// How long the client waits for the response, if it has a deadline.
     pub timeout: Option<Duration>,
-    /// The messages in protobuf. There is one, or any number for an RPC with many requests.
+    /// The messages as protobuf. There is one, or any number for an RPC with a request stream.
     pub messages: Vec<Bytes>,
 }
 
-/// Nothing can be done within a shorter time, so such a deadline counts as passed.
+/// No request can complete in less time, so a shorter timeout counts as expired.
 const TIMEOUT_MIN: Duration = Duration::from_micros(1);
 
-/// An HTTP status, and the gRPC status that belongs to it.
+/// An HTTP status, and the corresponding gRPC status.
 pub type Rejected = (u16, Status);
 
 /// True for all paths below the gateway's prefixes, whether there is an RPC or not.
@@ -56,7 +56,7 @@ pub fn is_path(path: &str) -> bool {
 /// Parses a request to a path of the gateway. Each of its messages may have `message_bytes_max` bytes.
 ///
 /// # Errors
-/// Returns etcd's answer to a request that is not executed.
+/// etcd's response to a request that is not executed.
 pub fn begin(request: &HttpRequest, message_bytes_max: usize) -> Result<Begun, Rejected> {
     let Some(rpc) = rpc_at(&request.path) else {
         return Err((404, Status::new(Code::NotFound, "Not Found")));
@@ -99,8 +99,8 @@ fn messages(rpc: Rpc, body: &[u8]) -> Result<Vec<Bytes>, String> {
         // Everything after the first value is ignored.
         return Ok(vec![next()?.unwrap_or_default()]);
     }
-    // As in etcd, a value that cannot be parsed ends a stream of requests. The requests before it are valid. etcd
-    // does parse an unknown enum name, so its clients would not expect that silence.
+    // As in etcd, an unparsable value silently ends a request stream, and the requests before it are valid. An
+    // unknown enum name is an error instead: etcd does parse it, so its clients would not expect that silence.
     let messages = std::iter::from_fn(|| next().transpose());
     let messages =
         messages.take_while(|message| message.as_ref().err().is_none_or(|error| read::is_about_enum(error)));
@@ -111,9 +111,9 @@ fn messages(rpc: Rpc, body: &[u8]) -> Result<Vec<Bytes>, String> {
     Ok(messages)
 }
 
-/// Takes the first request of an RPC from the front of `text`. `None` if there is only white space.
+/// Consumes the first request of an RPC from the front of `text`. `None` if there is only whitespace.
 fn take_message(rpc: Rpc, text: &mut &[u8]) -> Result<Option<Bytes>, String> {
-    // The schema does not contain this RPC's service. The request is refused later.
+    // The schema does not contain this RPC's service. The request is rejected later.
     let Some(SchemaRpc { request: (name, _), .. }) = of(rpc) else { return Ok(None) };
     let Some(value) = scan::first_value(text)? else { return Ok(None) };
     let json = &text[value.clone()];
@@ -125,13 +125,13 @@ fn of(rpc: Rpc) -> Option<&'static SchemaRpc> {
     SCHEMA.rpcs.iter().find(|known| known.path == rpc.row().path)
 }
 
-/// Begins a message of `length` bytes that answers the RPC with this number.
+/// Starts converting a response message of `length` bytes for the RPC with this route number.
 pub fn message(route: u16, length: usize) -> Box<dyn JsonMessage> {
     let rpc = of(Rpc::ALL[usize::from(route)]);
     Box::new(write::Writer::new(&SCHEMA, rpc.map(|rpc| &rpc.response.0[..]), length))
 }
 
-/// Converts a status to JSON. Clients that were made for etcd 3.5 and before look for the text in `error`.
+/// Converts a status to JSON. Clients written for etcd 3.5 and earlier expect the message in `error`.
 pub fn status(code: Code, text: &str) -> Vec<u8> {
     let mut out = b"{\"error\":".to_vec();
     write::text(text, &mut out);
@@ -148,15 +148,15 @@ pub fn last_line(code: Code, text: &str) -> Vec<u8> {
     out
 }
 
-/// Writes the two fields that etcd shows of a status, and the end of their object.
+/// Writes the two status fields that etcd exposes, and closes their object.
 fn code_and_message(code: Code, text: &str, out: &mut Vec<u8>) {
     write!(out, "\"code\":{},\"message\":", code as u32).expect("memory takes all");
     write::text(text, out);
     out.push(b'}');
 }
 
-/// The answer to a request that is refused before its body was received. At paths of the gateway it is JSON,
-/// with the status that a gRPC client gets for the same reason.
+/// The response to a request that is rejected before its body is received. On gateway paths it is JSON, with the
+/// status that a gRPC client gets for the same reason.
 pub fn rejection(path: &str, status: u16) -> (u16, &'static str, String) {
     if !is_path(path) {
         return reject_in_text(path, status);
@@ -171,7 +171,7 @@ pub fn rejection(path: &str, status: u16) -> (u16, &'static str, String) {
     (http_status(code), "application/json", json)
 }
 
-/// The HTTP status that belongs to a gRPC status.
+/// The HTTP status for a gRPC status code.
 pub fn http_status(code: Code) -> u16 {
     match code {
         Code::Ok => 200,

@@ -23,14 +23,14 @@ pub(super) fn is_about_enum(error: &str) -> bool {
 /// Parses a value whose syntax was checked, and which has to be a message of the type `name`.
 ///
 /// # Errors
-/// Returns protojson's text that says what is wrong, and where.
+/// protojson's error message, with the position.
 pub(super) fn message(schema: &Schema, name: &str, json: &[u8]) -> Result<Vec<u8>, String> {
     let mut reader = Reader { schema, tokens: Tokens::new(json), out: Output::default() };
     let first = reader.tokens.next()?;
     if !first.is(b'{') {
         return Err(reader.tokens.unexpected(&first));
     }
-    // The messages that are being read, the innermost last. There can be thousands, which is too much for the
+    // An explicit stack of the open messages, innermost last. There can be thousands, which would overflow the
     // thread's stack.
     let mut open = vec![Message::new(name)];
     while let Some(message) = open.last_mut() {
@@ -61,7 +61,7 @@ struct Message<'s> {
     name: &'s str,
     /// The numbers of the fields that were read.
     seen: Vec<u32>,
-    /// True if a member of the union was read.
+    /// True if a member of the `oneof` was read.
     has_union: bool,
     /// The field whose list of messages is being read.
     items: Option<(u32, &'s SchemaField)>,
@@ -77,7 +77,7 @@ impl<'s> Message<'s> {
 
 /// What follows in a message.
 enum Step<'s> {
-    /// The message in the field with this number, which has this type, begins.
+    /// A nested message starts, with this field number and type.
     Inner(u32, &'s str),
     /// A field or a list has ended.
     Next,
@@ -166,7 +166,7 @@ impl<'s> Reader<'s, '_> {
         }
     }
 
-    /// Reads a value that is no message, or an element of a list of such values.
+    /// Reads a scalar value, or an element of a list of scalars.
     fn scalar(&mut self, number: u32, field: &SchemaField) -> Result<(), String> {
         let token = self.tokens.next()?;
         // Zero is written only where it differs from a missing field.
@@ -229,15 +229,15 @@ impl Scalar<'_> {
     }
 }
 
-/// A protobuf message that is being written. The lengths of inner messages, which come before their contents
-/// but are known only after them, are put in at the end.
+/// A protobuf message being written. The length prefixes of nested messages are known only after their contents,
+/// so they are inserted at the end.
 #[derive(Default)]
 struct Output {
     /// The message without these lengths.
     bytes: Vec<u8>,
-    /// The place and the value of each length, in the order of their places.
+    /// The offset and value of each length prefix, sorted by offset.
     lengths: Vec<(usize, usize)>,
-    /// The bytes that the known lengths will take.
+    /// The encoded size of the length prefixes known so far.
     lengths_len: usize,
 }
 
@@ -245,7 +245,7 @@ impl Output {
     /// Begins the message in the field with this number. Returns what [`Output::end_message`] needs.
     fn begin_message(&mut self, number: u32) -> usize {
         put_key(&mut self.bytes, number, BYTES);
-        // Until the end of the message, its place in the list has the length of what was written before.
+        // Until the message ends, its entry holds the total length written before it.
         self.lengths.push((self.bytes.len(), self.bytes.len() + self.lengths_len));
         self.lengths.len() - 1
     }
@@ -289,7 +289,7 @@ fn camel(name: &str) -> Cow<'_, str> {
     Cow::Owned(letters.collect())
 }
 
-/// The value of a number, or of a string that begins with one, if the field can have it.
+/// The value of a number, or of a string that begins with one, if it fits the field's type.
 fn fitting<T: TryFrom<i128>>(token: &Token<'_>) -> Option<T> {
     let value = match &token.kind {
         Kind::Number => integer(token.raw),

@@ -1,5 +1,5 @@
-//! Finds the end of a JSON value, and refuses broken JSON with the texts of Go's `encoding/json`, which reads
-//! the bodies of etcd's gateway before protojson does. What strings contain is checked later (`tokens`).
+//! Finds the end of a JSON value, and rejects malformed JSON with the messages of Go's `encoding/json`, which
+//! reads the bodies of etcd's gateway before protojson does. String contents are checked later (`tokens`).
 
 use std::ops::Range;
 
@@ -9,7 +9,7 @@ use etchd_stdx::limits::http2::JSON_LEVELS_MAX;
 /// Finds the first value. `None` if there is only white space. Everything after the value is ignored.
 ///
 /// # Errors
-/// Returns a text that says what is wrong.
+/// The syntax error, in Go's words.
 pub(super) fn first_value(json: &[u8]) -> Result<Option<Range<usize>>, String> {
     let mut scanner = Scanner { json, at: 0 };
     let Some(_) = scanner.peek() else { return Ok(None) };
@@ -31,7 +31,7 @@ enum Open {
 }
 
 impl Scanner<'_> {
-    /// The next byte that is no white space.
+    /// The next byte that is not whitespace.
     fn peek(&mut self) -> Option<u8> {
         while let Some(b' ' | b'\t' | b'\r' | b'\n') = self.json.get(self.at) {
             self.at += 1;
@@ -43,7 +43,7 @@ impl Scanner<'_> {
         self.peek().ok_or_else(end)
     }
 
-    /// Takes the next byte, white space included.
+    /// Consumes the next byte, even if it is whitespace.
     fn next(&mut self) -> Result<u8, String> {
         let byte = self.json.get(self.at).copied().ok_or_else(end)?;
         self.at += 1;
@@ -92,7 +92,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// Takes the name of an object's field and the colon.
+    /// Consumes an object's key and the colon.
     fn key(&mut self) -> Result<(), String> {
         let first = self.seen()?;
         if first != b'"' {
@@ -154,7 +154,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// Takes a number. What follows it is looked at afterwards.
+    /// Consumes a number. The caller checks what follows it.
     fn number(&mut self) -> Result<(), String> {
         if self.json[self.at] == b'-' {
             self.at += 1;

@@ -15,53 +15,53 @@ use etchd_state::api::rpcs::Rpc;
 
 pub use super::socket_text::SocketText;
 
-/// The text that a server adds to the client's key (RFC 6455, section 1.3).
+/// The GUID that a server appends to the client's key (RFC 6455, section 1.3).
 const PROOF: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Bytes of the client's key.
 const KEY_BYTES: usize = 16;
-/// Reads that key. As in Go, the unused bits of its last letter may be set.
+/// Decodes that key. As in Go, the unused bits of its last character may be set.
 const KEY: GeneralPurpose =
     GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
-/// What the operator has said about the web page that opens a WebSocket.
+/// How far the configuration trusts the web page that opens a WebSocket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Page {
-    /// `--cors` names it, it has the server's own address, or the client is no page.
+    /// `--cors` names its origin, it has the server's own origin, or the client is not a browser.
     Trusted,
-    /// `--cors` allows all pages. For them, browsers keep the user's credentials out of requests whose
-    /// answers they show.
+    /// `--cors` allows all origins. With that wildcard, browsers expose only responses to requests without the
+    /// user's credentials.
     Anonymous,
     /// It is not allowed.
     Foreign,
 }
 
-/// A WebSocket that may begin.
+/// An accepted WebSocket handshake.
 #[derive(Debug)]
 pub struct Opened {
     /// The RPC at the path, if there is one.
     pub rpc: Option<Rpc>,
     /// The metadata for it.
     pub meta: Meta,
-    /// The header fields of the answer.
+    /// The headers of the response.
     pub fields: Vec<(&'static str, String)>,
 }
 
-/// True if a client wants to change the protocol of its connection to WebSocket.
+/// True if the request is a WebSocket upgrade.
 pub fn is_upgrade(request: &HttpRequest) -> bool {
     request.version == HttpVersion::Http11
         && lists(request, "connection", "upgrade")
         && lists(request, "upgrade", "websocket")
 }
 
-/// True if a field has this word among the values between its commas.
+/// True if a header's comma-separated values include `wanted`.
 fn lists(request: &HttpRequest, field: &str, wanted: &str) -> bool {
     let values = request.fields.iter().filter(|(name, _)| name == field);
     let mut words = values.flat_map(|(_, value)| value.split(|byte| *byte == b','));
     words.any(|word| word.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes()))
 }
 
-/// Checks such a request. Browsers let every page open a WebSocket, and add the user's cookies and
-/// certificate, so the page's origin has to be checked here.
+/// Checks an upgrade request. Browsers let every page open a WebSocket, and add the user's cookies and
+/// certificate, so the page's origin must be checked here.
 ///
 /// # Errors
 /// The HTTP status for a request that breaks a rule.
@@ -93,8 +93,8 @@ pub fn open(request: &HttpRequest, page: Page, has_certificate: bool) -> Result<
     if protocol.starts_with(b"Bearer") {
         fields.push(("Sec-WebSocket-Protocol", "Bearer".to_owned()));
     }
-    // A web page can't set header fields, so its token comes in a cookie or after the name of a protocol.
-    // Other clients may use the same fields as over HTTP.
+    // A web page can't set headers, so its token is in a cookie or follows a subprotocol name. Other clients may
+    // use the same headers as over HTTP.
     let mut meta = Meta { via_gateway: true, ..Fields(&request.fields).meta() };
     if let Some(token) = cookie.or_else(|| offered_token(protocol)) {
         let client_version = meta.texts.and_then(|texts| texts.client_version.clone());
@@ -114,7 +114,7 @@ fn cookie(request: &HttpRequest) -> Option<&[u8]> {
     Some(value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(value))
 }
 
-/// The token that follows the protocol `Bearer`.
+/// The token that follows the subprotocol `Bearer`.
 fn offered_token(protocol: &[u8]) -> Option<&[u8]> {
     const NAME: &[u8] = b"Bearer,";
     let place = protocol.windows(NAME.len()).position(|part| part == NAME)?;

@@ -17,8 +17,8 @@ pub struct SocketText {
     rpc: Rpc,
     message_bytes_max: usize,
     text: Vec<u8>,
-    /// The bytes of `text` whose requests were taken, and those that were searched for the end of the next
-    /// one.
+    /// The bytes of `text` already consumed as requests. `searched` is how far the search for the end of the next
+    /// one has advanced.
     taken: usize,
     searched: usize,
     /// The number of brackets that are open at `searched`. No string is open there.
@@ -31,8 +31,8 @@ impl SocketText {
         SocketText { rpc, message_bytes_max, text: Vec::new(), taken: 0, searched: 0, depth: 0 }
     }
 
-    /// Searches on. Returns true when the text can be judged: its value has ended, or it can't become a
-    /// request.
+    /// Continues the search. Returns true when the text is ready to parse: its value has ended, or it can't become
+    /// a request.
     fn search(&mut self) -> bool {
         let mut is_in_string = false;
         while let Some(&byte) = self.text.get(self.searched) {

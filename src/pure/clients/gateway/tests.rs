@@ -110,7 +110,7 @@ fn what_can_not_be_read_is_rejected_in_the_words_of_go() {
     assert_eq!(status.text, "proto: syntax error (line 1:13): unexpected token null");
 }
 
-/// The stack of the thread has no room for a call at each level.
+/// Recursing once per level would overflow the thread's stack.
 #[test]
 fn values_may_be_nested_as_deeply_as_in_go() {
     let ignored = |levels: usize| format!("{{\"x\":{}{}}}", "[".repeat(levels), "]".repeat(levels));

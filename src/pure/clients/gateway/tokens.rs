@@ -1,11 +1,11 @@
-//! The parts of a JSON value whose syntax was checked (`scan`), and the texts and positions with which
-//! protojson refuses them.
+//! Tokenizes a JSON value whose syntax was checked (`scan`), and produces protojson's error messages and
+//! positions.
 
 use std::borrow::Cow;
 
 use etchd_protocol::wire::grpc::status::quote;
 
-/// A part of a JSON value. There are none for commas and colons, and a field's name is a string.
+/// The kind of a token. Commas and colons are not tokens, and a field name is a string.
 #[derive(Debug)]
 pub(super) enum Kind<'a> {
     Null,
@@ -22,7 +22,7 @@ pub(super) struct Token<'a> {
     pub(super) kind: Kind<'a>,
     /// The position of the first byte.
     pub(super) at: usize,
-    /// The part as it was received.
+    /// The token's source text.
     pub(super) raw: &'a [u8],
 }
 
@@ -31,7 +31,7 @@ impl Token<'_> {
         matches!(self.kind, Kind::Bracket(found) if found == bracket)
     }
 
-    /// The part as it was received. All strings of a token are valid UTF-8.
+    /// The token's source text, for messages. It is always valid UTF-8.
     pub(super) fn shown(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(self.raw)
     }
@@ -50,7 +50,7 @@ impl<'a> Tokens<'a> {
         Tokens { json, at: 0 }
     }
 
-    /// The first byte of the next part.
+    /// The first byte of the next token.
     pub(super) fn peek(&mut self) -> u8 {
         while let b' ' | b'\t' | b'\r' | b'\n' | b',' | b':' = self.json[self.at] {
             self.at += 1;
@@ -58,10 +58,10 @@ impl<'a> Tokens<'a> {
         self.json[self.at]
     }
 
-    /// Takes the next part.
+    /// Consumes the next token.
     ///
     /// # Errors
-    /// Returns protojson's text about a string with invalid contents.
+    /// protojson's message for a string with invalid contents.
     pub(super) fn next(&mut self) -> Result<Token<'a>, String> {
         let first = self.peek();
         let at = self.at;
@@ -84,7 +84,7 @@ impl<'a> Tokens<'a> {
         Ok(Token { kind, at, raw: &self.json[at..self.at] })
     }
 
-    /// Takes a whole value. Its strings are checked, too.
+    /// Skips a whole value, and still validates its strings.
     pub(super) fn skip_value(&mut self) -> Result<(), String> {
         let mut open = 0_usize;
         loop {
@@ -126,7 +126,7 @@ impl<'a> Tokens<'a> {
         }
     }
 
-    /// Takes what comes before the next escape or the end of the string. `begin` is where the string began.
+    /// Consumes text up to the next escape or the end of the string. `begin` is the start of the string.
     fn plain(&mut self, begin: usize) -> Result<Cow<'a, str>, String> {
         let rest = &self.json[self.at..];
         let length = rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\')).count();
@@ -137,7 +137,7 @@ impl<'a> Tokens<'a> {
         Ok(Cow::Borrowed(plain))
     }
 
-    /// Takes the digits after `\u`, and the second half of a surrogate pair.
+    /// Consumes the digits after `\u`, and the second half of a surrogate pair.
     fn code_point(&mut self, begin: usize) -> Result<char, String> {
         let mut units = vec![code_unit(&self.json[self.at..]).expect("the syntax was checked")];
         self.at += 4;
@@ -157,12 +157,12 @@ impl<'a> Tokens<'a> {
         }
     }
 
-    /// protojson's text about what is wrong at a position.
+    /// protojson's error message for a position.
     pub(super) fn error(&self, at: usize, text: &str) -> String {
         format!("proto: ({}): {text}", self.position(at))
     }
 
-    /// protojson's text about a part that cannot be where it is.
+    /// protojson's error message for an unexpected token.
     pub(super) fn unexpected(&self, token: &Token<'_>) -> String {
         self.syntax_error(token.at, &format!("unexpected token {}", token.shown()))
     }
@@ -176,7 +176,7 @@ impl<'a> Tokens<'a> {
         let before = &self.json[..at];
         let lines = before.iter().filter(|byte| **byte == b'\n').count();
         let line = before.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
-        // As in Go, each byte that is no UTF-8 counts as one.
+        // As in Go, each invalid UTF-8 byte counts as one column.
         let letters: usize =
             line.utf8_chunks().map(|chunk| chunk.valid().chars().count() + chunk.invalid().len()).sum();
         format!("line {}:{}", lines + 1, letters + 1)
@@ -191,8 +191,8 @@ fn code_unit(digits: &[u8]) -> Option<u16> {
     u16::from_str_radix(std::str::from_utf8(digits.get(..4)?).ok()?, 16).ok()
 }
 
-/// The value of a number at the beginning of a text, if it is a whole one. As in protojson, the exponent may
-/// have no digits, and what follows the number has no effect if a delimiter separates it.
+/// The value of the number at the start of `text`, if it is an integer. As in protojson, the exponent may have no
+/// digits, and what follows the number is ignored if a delimiter separates it.
 pub(super) fn integer(text: &[u8]) -> Option<i128> {
     let (is_negative, text) = text.strip_prefix(b"-").map_or((false, text), |rest| (true, rest));
     let digits = |text: &[u8]| text.iter().take_while(|byte| byte.is_ascii_digit()).count();

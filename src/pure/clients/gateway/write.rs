@@ -1,8 +1,8 @@
 //! Converts protobuf to JSON, as protojson does for etcd: fields have their names from the schema, integers
 //! of 64 bits are strings, and fields that are zero are left out.
 //!
-//! An answer may have gigabytes, most of which lie in the key space. The JSON is therefore written in parts,
-//! from pieces of the protobuf message that arrive one after the other.
+//! A response may be gigabytes long, most of it stored in the key space. So the JSON is written incrementally, as
+//! the pieces of the protobuf message arrive.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
@@ -14,11 +14,11 @@ use etchd_protocol::session::{JsonMessage, Piece};
 use etchd_protocol::wire::protobuf::{BYTES, Reader, packed_varints};
 use etchd_state::api::schema::{Schema, SchemaField};
 
-/// The longest beginning of a field: its key, and its number or length.
+/// The longest field header: the tag, and a varint value or length.
 const FIELD_HEAD_BYTES_MAX: usize = 5 + 10;
 
-/// Converts a message to JSON. The message was made by etchd, so its fields are in order, and the elements of
-/// a list follow each other.
+/// Converts a message to JSON. etchd encoded the message, so its fields are in order, and the elements of a list
+/// are adjacent.
 #[derive(Clone, Debug)]
 pub(super) struct Writer {
     schema: &'static Schema,
@@ -70,8 +70,8 @@ impl Writer {
         Writer { schema, input: Input::default(), has_begun: false, open, value: None }
     }
 
-    /// Writes the next field, or about `room` bytes of a long one. Returns false if nothing can be written
-    /// before more of the message arrives.
+    /// Writes the next field, or about `space` bytes of a long one. Returns false if nothing can be written until
+    /// more of the message arrives.
     fn step(&mut self, space: usize, out: &mut Vec<u8>) -> bool {
         if let Some(value) = &mut self.value {
             let has_moved = value.write(&mut self.input, space, out);
@@ -194,7 +194,7 @@ impl Message {
 }
 
 impl BytesValue {
-    /// Appends about `room` bytes of base64, and the closing quote at the end. Returns false if there is no
+    /// Appends about `space` bytes of base64, and the closing quote at the end. Returns false if there is no
     /// input.
     fn write(&mut self, input: &mut Input, space: usize, out: &mut Vec<u8>) -> bool {
         let mut bytes = input.first();

@@ -16,7 +16,7 @@ use etchd_store::mvcc::KvView;
 pub struct HeldWatch {
     /// True if it was not held before.
     pub is_new: bool,
-    /// The first revision that it has not got.
+    /// The first revision that it has not received.
     pub next_revision: Revision,
 }
 

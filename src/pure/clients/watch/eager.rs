@@ -1,14 +1,13 @@
-//! Progress notifications for a client that has just requested progress, and probably waits for more of it.
+//! Extra progress notifications for a client that has just requested progress, and probably waits for more.
 //!
-//! Kubernetes' API server answers a consistent read from its cache: it reads the store's revision, and waits
-//! until its watch has reached that. For a quiet kind of object only a progress notification ends the wait,
-//! and the API server requests one at most every 100 ms. So for that long after a request, its stream is told
-//! of new revisions without asking.
+//! Kubernetes' API server serves a consistent read from its cache: it reads the store's revision, and waits until
+//! its watch has reached it. For a rarely changing resource, only a progress notification ends the wait, and the
+//! API server requests one at most every 100 ms. So for that long after a request, its stream gets unsolicited
+//! notifications of new revisions.
 //!
-//! Each notification costs the client CPU time. One therefore leaves at once only when the stream's
-//! connection has read a newer revision. A client with several endpoints may have read it from another
-//! member. It then repeats its request as soon as it may, and only such a stream also gets notifications by a
-//! slow timer.
+//! Each notification costs the client CPU time, so one is sent immediately only when the stream's connection has
+//! read a newer revision. A client with several endpoints may have read it from another member. It then repeats
+//! its request as soon as it may, and only such a stream also gets notifications from a slow timer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,24 +18,25 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 
-/// The time after a progress request for which its stream gets further notifications.
+/// How long after a progress request its stream gets further notifications.
 const PERIOD: Duration = Duration::from_millis(100);
 /// A request within this time of the last one shows that a read has waited for it.
 const REPEAT_WITHIN: Duration = Duration::from_millis(110);
-/// The time between two notifications by the timer, and the least time if the connection has read a newer
-/// revision.
+/// The interval of timer-driven notifications. `SPACING_AFTER_READ` is the minimum interval once the connection
+/// has read a newer revision.
 const SPACING: Duration = Duration::from_millis(25);
 const SPACING_AFTER_READ: Duration = Duration::from_millis(2);
-/// The most watchers with `progress_notify` on a stream that gets them. Each needs a message of its own.
+/// The most `progress_notify` watchers that a stream may have to get eager notifications. Each needs its own
+/// message.
 const WATCHERS_MAX: usize = 4;
-/// The bound for a stream's list of such watchers, which also has those that were cancelled lately.
+/// The limit on the length of a stream's list of such watchers, which includes recently cancelled ones.
 const LISTED_MAX: usize = 32;
 
 /// The streams that have requested progress within the last [`REPEAT_WITHIN`]. Some may be closed.
 #[derive(Default)]
 pub(super) struct EagerProgress {
     streams: BTreeMap<StreamKey, ProgressRequester>,
-    /// Each of them once, by [`ProgressRequester::due`].
+    /// One entry per stream, ordered by [`ProgressRequester::due`].
     timers: BTreeSet<(Monotonic, StreamKey)>,
 }
 
@@ -65,7 +65,7 @@ impl ProgressRequester {
 }
 
 impl EagerProgress {
-    /// Notes a progress request, whose answer will have at least this revision.
+    /// Records a progress request, whose response will have at least this revision.
     pub(crate) fn note_request(&mut self, key: StreamKey, revision: Revision, now: Monotonic) {
         let has_repeated = self.streams.contains_key(&key);
         self.set(
@@ -80,7 +80,8 @@ impl EagerProgress {
         );
     }
 
-    /// Notes that the stream's connection has read this revision. False if it has not asked lately.
+    /// Records that the stream's connection has read this revision. False if the stream has no recent progress
+    /// request.
     pub(crate) fn has_read(&mut self, key: StreamKey, read: Revision) -> bool {
         let Some(&requester) = self.streams.get(&key) else { return false };
         if read > requester.read {
@@ -134,7 +135,7 @@ impl EagerProgress {
     }
 }
 
-/// Tells those watchers of a stream that want notifications, and have no event of the revision `delivered`.
+/// Notifies a stream's watchers that want progress notifications and have no event at revision `delivered`.
 fn notify(registry: &mut Registry, key: StreamKey, delivered: Revision) {
     let Some(stream) = registry.streams.get(key.0) else { return };
     let has_few = stream.notified_count <= WATCHERS_MAX && stream.notified.len() <= LISTED_MAX;

@@ -1,7 +1,7 @@
 //! Ends a stream whose client has ignored the cancellation of its last watch, and would wait for ever.
 //!
-//! The client first gets a moment to cancel the watch or close the stream itself. If etcd's Go client sees the
-//! end together with the cancellation, it opens a new stream with the same token and keeps it. In grpc-proxy,
+//! The client first gets a grace period to cancel the watch or close the stream itself. If etcd's Go client sees
+//! the end together with the cancellation, it opens a new stream with the same token and keeps it. In grpc-proxy,
 //! the later watches of all users would then use the token of a deleted user.
 
 use std::collections::VecDeque;
@@ -13,16 +13,16 @@ use super::stream::Queued;
 use etchd_stdx::limits::watch::CANCEL_GRACE_SECONDS;
 use etchd_stdx::time::Monotonic;
 
-/// The streams whose last watch was cancelled lately. Some may be closed.
+/// The streams whose last watch was cancelled recently. Some may be closed.
 #[derive(Default)]
 pub(super) struct Ending {
-    /// Those that have no deadline yet, because messages are taken without a time.
+    /// Streams that have no deadline yet, because `poll_message` is not given the time.
     added: Vec<StreamKey>,
     deadlines: VecDeque<(Monotonic, StreamKey)>,
 }
 
 impl Ending {
-    /// Notes that the cancellation was sent.
+    /// Records that the cancellation was sent.
     pub(super) fn add(&mut self, key: StreamKey) {
         self.added.push(key);
     }

@@ -2,8 +2,8 @@
 //!
 //! Owns: encoded events and lists until the slice ends. Takes: records with their previous versions.
 //! Gives: batches that can be queued.
-//! Always true: watchers with the same events share one list and one batch. A list never changes; extending
-//! it makes a new one.
+//! Always true: watchers with the same events share one list and one batch. A list is immutable; extending it
+//! creates a new one.
 //! Not here: which watcher gets which list.
 
 use std::ops::Range;
@@ -17,7 +17,7 @@ use etchd_stdx::limits::watch::COPIED_BYTES_MAX;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::RecordRef;
 
-/// Bytes of a record from which on an event refers to the stored message instead of copying it.
+/// An event references a record of at least this many bytes instead of copying it.
 const RECORD_SHARED_BYTES_MIN: usize = 4 * 1024;
 
 /// The number of a list of events. [`EMPTY`] has no events.
@@ -100,8 +100,8 @@ impl Events {
         self.events.len() as u32 - 1
     }
 
-    /// Copies a small record, and refers to a large or an unread one. `start` is the beginning of the part of
-    /// the text that is not finished yet.
+    /// Copies a small record, and references a large or unread one. `start` is the offset of the unfinished part
+    /// of `text`.
     fn put_record(&mut self, record: &RecordRef, start: &mut usize) {
         let bytes = record.kv_len();
         let saves_memory = self.text.len() > COPIED_BYTES_MAX && bytes > COPIED_SHARED_PIECE_BYTES_MAX;
@@ -152,8 +152,8 @@ impl Events {
         self.lists[list as usize].events as usize
     }
 
-    /// About the bytes of further memory that it takes to send all events once: a copy of the text, and
-    /// pieces for the large records.
+    /// The approximate extra memory needed to send all events once: a copy of the text, and pieces for the large
+    /// records.
     pub(crate) fn bytes_to_send(&self) -> usize {
         const PIECES_BYTES: usize = 200;
         self.text.len() + (self.parts.len() - self.events.len()) * PIECES_BYTES

@@ -1,15 +1,15 @@
-//! A reader of the log of revisions that gives events to the watchers that it serves.
+//! A flow reads the revision log, and delivers events to the watchers that it serves.
 //!
-//! Owns: its position, the revision under way, the events of the slice, and, for a sweep, its watchers.
+//! Owns: its position, the current revision, the events of the slice, and, for a sweep, its watchers.
 //! Takes: a view and work units. Gives: messages in the queues of the registry's streams.
 //! Always true: a watcher gets all its events of a revision or none of them. Within a slice a watcher has at
 //! most one entry. Events that a sweep has gathered are queued at the end of the slice.
 //! Not here: which flow serves a waiting watcher, and the requests of clients.
 //!
-//! The flow at the newest revision (the head) and the sweeps behind it share this code. They differ in two
-//! ways. The head queues each revision as it comes, while a sweep gathers many revisions for one response.
-//! And the watchers of a sweep come from `waiting` when the sweep reaches their revision, and join the head
-//! when the sweep has arrived there.
+//! The flow at the newest revision (the head) and the catch-up flows behind it (sweeps) share this code. They
+//! differ in two ways. The head queues each revision as it arrives, while a sweep gathers many revisions into one
+//! response. And a sweep takes its watchers from `waiting` when it reaches their revision, and passes them to the
+//! head once it has caught up.
 
 use std::collections::VecDeque;
 
@@ -38,7 +38,7 @@ pub(super) struct Flow {
     /// The first revision that is not delivered yet.
     next: Revision,
     cursor: LogCursor,
-    /// The records of the revision under way, in order.
+    /// The records of the current revision, in order.
     records: Vec<RecordRef>,
     /// Records that were read ahead.
     ahead: VecDeque<RecordRef>,
@@ -50,7 +50,7 @@ pub(super) struct Flow {
     shows_previous: bool,
     events: Events,
     entries: Vec<Entry>,
-    /// The entries that have events of the revision under way.
+    /// The entries that have events of the current revision.
     touched: Vec<u32>,
     matched: Vec<u32>,
     /// The watchers of a sweep.
@@ -61,7 +61,7 @@ pub(super) struct Flow {
     pub pause: Pause,
     /// The compact revision of the last snapshot. No pin has kept the history below it.
     floor: Revision,
-    /// The next watcher that the head checks while it stands before compacted revisions.
+    /// The next watcher to check while the head is stopped before a gap of compacted revisions.
     checked: u32,
 }
 
@@ -77,9 +77,9 @@ struct Entry {
     /// The watcher, or [`NONE`] if it has left.
     watcher: u32,
     is_touched: bool,
-    /// All its events, including those of the revision under way.
+    /// All its events, including those of the current revision.
     list: List,
-    /// Its events of complete revisions. Room for them is reserved in its stream.
+    /// Its events of complete revisions. Space for them is reserved in its stream.
     committed: List,
 }
 
@@ -99,8 +99,8 @@ impl Flow {
         Flow::new(Class::Far, Place::Far, 0)
     }
 
-    /// The sweep in which watchers take turns whose clients have made room for more events. The other sweeps
-    /// have moved on by then, and return only after a pass over the whole history.
+    /// The sweep that serves, in turns, watchers whose streams have space again. The other sweeps have moved on by
+    /// then, and return only after a pass over the whole history.
     pub(crate) fn resumed() -> Flow {
         Flow::new(Class::Resumed, Place::Resumed, 0)
     }
@@ -143,8 +143,7 @@ impl Flow {
         self.phase != Phase::Reading
     }
 
-    /// About the bytes of further memory that the events need which were found so far for the revision under
-    /// way.
+    /// The approximate extra memory needed by the events found so far for the current revision.
     pub(crate) fn bytes_to_finish(&self) -> usize {
         if matches!(self.phase, Phase::Matching { .. }) { self.events.bytes_to_send() } else { 0 }
     }
@@ -175,7 +174,7 @@ impl Flow {
         self.ahead.clear();
     }
 
-    /// Forgets what was read ahead in a store that was replaced. The current revision is finished from its
+    /// Discards what was read ahead from a replaced store. The current revision is finished from its collected
     /// records.
     pub(crate) fn store_replaced(&mut self, floor: Revision) {
         if !self.is_inside() {
@@ -239,8 +238,8 @@ impl Flow {
         Step::Done(())
     }
 
-    /// Delivers revisions as a sweep, at most up to the head. When the sweep has arrived there, its watchers
-    /// join the head, unless that is in the middle of a revision.
+    /// Delivers revisions as a sweep, at most up to the head. Once the sweep has caught up, its watchers join the
+    /// head, unless that is in the middle of a revision.
     pub(crate) fn run_sweep(
         &mut self,
         registry: &mut Registry,
@@ -316,8 +315,8 @@ impl Flow {
         waiting.next().filter(|_| self.pause == Pause::Over).map(|&(first, _)| first)
     }
 
-    /// True if the watchers of this sweep have to make way for others. A turn grows with their number,
-    /// because each of them has to leave and join again.
+    /// True if this sweep's watchers must yield to others. A turn grows with their number, because each of them
+    /// has to leave and rejoin.
     fn is_turn_over(&self, registry: &Registry) -> bool {
         self.place == Place::Resumed
             && self.turn_records >= registry.config.turn_records + self.members.len()
@@ -530,8 +529,7 @@ impl Flow {
         }
     }
 
-    /// Completes the revision under way for one watcher. Either the watcher gets its events, or it falls
-    /// behind.
+    /// Completes the current revision for one watcher. Either the watcher gets its events, or it falls behind.
     fn commit(&mut self, registry: &mut Registry, at: u32) {
         let entry = &mut self.entries[at as usize];
         entry.is_touched = false;
@@ -679,8 +677,8 @@ impl Flow {
         }
     }
 
-    /// Takes in the waiting watchers that start between the present revision and `last`. False if some are
-    /// left for the next slice.
+    /// Adds the waiting watchers that start between the current revision and `last`. False if some are left for
+    /// the next slice.
     fn take_in(&mut self, registry: &mut Registry, last: Revision, work: &mut Work) -> bool {
         while let Some(&(_, number)) = registry.waiting.range((self.next, 0)..=(last, NONE)).next() {
             if work.is_spent() {
@@ -709,7 +707,7 @@ impl Flow {
         registry.cancel(number, |is_last| Queued::Compacted { watch_id, compact_revision, is_last });
     }
 
-    /// Moves one watcher from the sweep to the head, where the sweep has arrived.
+    /// Moves one watcher from the sweep to the head, which the sweep has reached.
     fn leave_one(&mut self, registry: &mut Registry, next: Revision) {
         if let Some(&number) = self.members.last() {
             self.leave(registry, number);
@@ -718,12 +716,12 @@ impl Flow {
     }
 }
 
-/// The approximate size of a message without its events, in bytes. It counts when etcd decides whether to cut
-/// a message.
+/// The approximate size in bytes of a message without its events. etcd includes it when deciding whether to
+/// fragment a message.
 const HEAD_BYTES: usize = 40;
-/// The number of records that are read at once, so that their lookups wait for memory together.
+/// The number of records that are read at once, so that the cache misses of their lookups overlap.
 const READ_AHEAD_RECORDS: usize = 16;
-/// With fewer intervals than this, the whole index is in the cache anyway.
+/// With fewer intervals than this, the whole index is in the CPU cache anyway.
 const PREFETCH_INTERVALS_MIN: usize = 4_096;
 /// The number of entries whose memory is kept for the next slice.
 const ENTRIES_KEPT: usize = 16 * 1024;

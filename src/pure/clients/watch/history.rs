@@ -1,4 +1,4 @@
-//! Keeps the revisions that watchers still need, also after a compaction.
+//! Keeps the revisions that watchers still need, even after a compaction.
 //!
 //! A watcher that is behind reads its events from the store at its client's speed, where etcd would have
 //! buffered them. It therefore pins its next revision, and is cancelled only once that may have been cleaned.
@@ -14,8 +14,8 @@ use etchd_stdx::types::Revision;
 use etchd_store::mvcc::KvView;
 
 impl Hub {
-    /// The lowest revision at which the cleaner has to keep the key space for watchers. It has the
-    /// previous versions for the next events.
+    /// The lowest revision that the cleaner must keep readable for watchers. It holds the previous versions for
+    /// the next events.
     #[inline]
     pub fn pinned(&self) -> Option<Revision> {
         let registry = &self.registry;
@@ -30,11 +30,11 @@ impl Hub {
             .min()
             .filter(|_| !registry.has_bug(super::WatchBug::Unpinned))
             .map(|pinned| pinned.max(registry.history_start));
-        // A sweep ends the revision that it has begun, also if that is released meanwhile.
+        // A sweep finishes the revision that it has started, even if its pin is released meanwhile.
         sweeps().filter(|sweep| sweep.is_inside()).map(Flow::delivered).chain(behind).chain(head).min()
     }
 
-    /// Notes how far the cleaner may have come.
+    /// Advances `history_start` to the revision that the cleaner may have reached.
     #[inline]
     pub(super) fn advance_history(&mut self, view: &KvView) {
         if self.registry.history_start < view.compact_revision() {
@@ -61,7 +61,7 @@ impl Hub {
         self.registry.set_pin(key, None);
     }
 
-    /// Gives up all compacted revisions. Watchers that are behind and need one are cancelled.
+    /// Releases all compacted revisions. Watchers that are behind and need one are cancelled.
     pub fn release_compacted(&mut self, view: &KvView) {
         self.registry.history_start = view.compact_revision();
         for (key, _) in self.pinning_streams(view) {

@@ -53,7 +53,8 @@ pub struct Hub {
 pub struct Ready {
     /// The stream.
     pub stream: StreamKey,
-    /// True if it has only a few events that many others have, too. It is reported again when that changes.
+    /// True if it has only a few events, which many other streams have too. It is reported again when that
+    /// changes.
     pub may_wait: bool,
 }
 
@@ -73,7 +74,7 @@ pub struct Counts {
     pub events_sent: u64,
     /// Events in the queues.
     pub events_pending: u64,
-    /// How often a watcher found no room in its stream and fell behind.
+    /// How often a watcher fell behind because its stream was full.
     pub became_unsynced: u64,
     /// Queued bytes. Encoded events that several streams share count for each of them.
     pub queued_bytes: usize,
@@ -110,8 +111,7 @@ impl Hub {
         }
     }
 
-    /// Opens a stream. The interval of its periodic progress notifications is longer by up to a tenth, which
-    /// is drawn once.
+    /// Opens a stream. Its interval for periodic progress notifications gets up to a tenth of jitter, drawn once.
     pub fn open_stream(&mut self, now: Monotonic, prng: &mut Prng) -> StreamKey {
         let interval = self.registry.config.progress_interval;
         let jitter_max = u64::try_from(interval.as_nanos() / 10).unwrap_or(u64::MAX);
@@ -128,7 +128,7 @@ impl Hub {
         self.registry.streams.iter().map(|(_, stream)| stream.event_bytes()).max().unwrap_or(0)
     }
 
-    /// Closes a stream, which then gives no more messages. Later slices remove its watchers.
+    /// Closes a stream, which then yields no more messages. Later slices remove its watchers.
     pub fn close_stream(&mut self, key: StreamKey) {
         self.registry.set_pin(key, None);
         let Some(stream) = self.registry.streams.remove(key.0) else { return };
@@ -138,8 +138,8 @@ impl Hub {
         self.closing.push_back(stream.ids.into_iter());
     }
 
-    /// Answers a create request, with etcd's checks in etcd's order. `permitted` has the text of the refusal
-    /// if the caller may not watch the range. Returns the id if the watch was created.
+    /// Handles a create request, with etcd's checks in etcd's order. `permitted` has the error message if the
+    /// caller may not watch the range. Returns the id if the watch was created.
     pub fn create(
         &mut self,
         key: StreamKey,
@@ -147,7 +147,7 @@ impl Hub {
         permitted: Result<(), String>,
         view: &KvView,
     ) -> Option<i64> {
-        // Watchers of closed streams decrease even if many streams are created between two slices.
+        // This drains the watchers of closed streams even if many streams are created between two slices.
         self.take_out(&mut Work::new(CLOSED_PER_CREATE));
         let stream = self.registry.streams.get(key.0)?;
         let start_key: &[u8] = if request.key.is_empty() { b"\0" } else { &request.key };
@@ -231,8 +231,8 @@ impl Hub {
         }
     }
 
-    /// Answers a cancel request. Events that are already queued come first. A request with an unknown id gets
-    /// no answer.
+    /// Handles a cancel request. Events that are already queued are sent first. A request with an unknown id gets
+    /// no response.
     pub fn cancel(&mut self, key: StreamKey, id: i64, view: &KvView) {
         let Some(stream) = self.registry.streams.get(key.0) else { return };
         let Some(number) = self.registry.find(stream, id) else {
@@ -252,10 +252,9 @@ impl Hub {
         }
     }
 
-    /// Takes a progress request. It is answered when everything up to the revision of the view is queued for
-    /// all watches of the stream. It gets no answer if the stream has no watch, if one starts in the future,
-    /// or if a compaction has cancelled one that the client has not cancelled since. Requests that wait share
-    /// one answer.
+    /// Handles a progress request. The response is queued once all watches of the stream have everything up to the
+    /// view's revision. There is no response if the stream has no watch, if one starts in the future, or if a
+    /// compaction has cancelled one that the client has not cancelled since. Pending requests share one response.
     pub fn request_progress(&mut self, key: StreamKey, view: &KvView, now: Monotonic) {
         #[cfg(any(test, feature = "testing"))]
         if self.registry.has_bug(super::WatchBug::Overtake)
@@ -286,14 +285,14 @@ impl Hub {
         }
     }
 
-    /// Notes that the connection of a stream has learnt the view's revision from a read, so that its client
-    /// may wait for that progress. False if reads do not matter until its next progress request.
+    /// Records that a stream's connection has learned the view's revision from a read, so its client may be
+    /// waiting for that progress. False if reads do not matter until its next progress request.
     pub fn note_read(&mut self, key: StreamKey, view: &KvView) -> bool {
         self.eager.has_read(key, view.revision())
     }
 
-    /// Continues in another store. Watchers get the revisions in between, or are cancelled if the store has
-    /// compacted those. A store that does not `have_data` must not be pumped.
+    /// Switches to another store. Watchers get the revisions in between, or are cancelled if the store has
+    /// compacted those. If `have_data` is false, the store must not be pumped.
     pub fn store_replaced(&mut self, view: &KvView, have_data: bool) {
         let has_gap = have_data && !self.registry.has_bug(super::WatchBug::SkipsGap);
         let floor = if has_gap { view.compact_revision() } else { -1 };
@@ -309,7 +308,7 @@ impl Hub {
     }
 
     /// Delivers events for one slice of work: removes watchers of closed streams, moves the head towards the
-    /// revision of the view, lets watchers that are behind catch up, and answers progress requests.
+    /// view's revision, lets watchers that are behind catch up, and responds to progress requests.
     pub fn pump(&mut self, view: &KvView, work: &mut Work) -> Step<()> {
         self.advance_history(view);
         let result = loop {
@@ -356,8 +355,7 @@ impl Hub {
         result
     }
 
-    /// About the bytes of further memory that the events need which were found so far for unfinished
-    /// revisions.
+    /// The approximate extra memory needed by the events found so far for unfinished revisions.
     pub fn bytes_to_finish(&self) -> usize {
         [&self.head, &self.near, &self.far, &self.resumed].into_iter().map(Flow::bytes_to_finish).sum()
     }
@@ -378,15 +376,15 @@ impl Hub {
                 (!sweep.is_idle() || self.registry.behind_count > 0 && may_start()) && sweep.wait.is_over()
             })
             || !self.registry.progress_due.is_empty();
-        // Sweeps and answers may wait for the head.
+        // Sweeps and progress responses may be waiting for the head.
         flows_have_work && self.head.wait.is_over()
             || !self.unread.is_empty() && self.unread.wait.is_over()
             || !self.registry.released.is_empty()
             || !self.closing.is_empty()
     }
 
-    /// The next stream whose queue was empty and has messages now. The caller takes its messages until there
-    /// are none left. If it has no room for all of them, it has to come back by itself.
+    /// The next stream whose queue has become non-empty. The caller takes its messages until none are left. If it
+    /// runs out of space first, it must poll the stream again on its own.
     pub fn poll_ready(&mut self) -> Option<Ready> {
         while let Some(key) = self.registry.ready.pop_front() {
             let Some(stream) = self.registry.streams.get_mut(key.0) else { continue };
@@ -398,11 +396,10 @@ impl Hub {
         None
     }
 
-    /// Takes the next message of a stream, if there is one and if the client's stream has `room` for more
-    /// bytes. A message that is larger than the room is returned whole. If there is no room, the stream
-    /// counts as stalled until the client has taken everything, and little is queued on it. A message that
-    /// has to be read from the disk first is not returned, and the stream becomes ready again when that is
-    /// done.
+    /// Takes the next message of a stream, if there is one and `space` is not zero. A message larger than `space`
+    /// is returned whole. If there is no space, the stream counts as stalled until the client has read everything,
+    /// and little is queued on it. A message that must first be read from disk is not returned, and the stream
+    /// becomes ready again when that is done.
     pub fn poll_message(&mut self, key: StreamKey, space: usize) -> Option<WatchMessage> {
         let stream = self.registry.streams.get_mut(key.0)?;
         if space == 0 {
@@ -425,8 +422,8 @@ impl Hub {
         Some(message.into_message())
     }
 
-    /// The number of bytes that may wait for the stream's client in addition to what is queued here, if they
-    /// are copies.
+    /// The most bytes of copied messages that may wait for the stream's client, in addition to what is queued
+    /// here.
     pub fn unsent_bytes_max(&self, key: StreamKey) -> usize {
         self.registry.streams.get(key.0).map_or(0, |stream| self.registry.budget().copied(stream))
     }
@@ -437,7 +434,7 @@ impl Hub {
         self.registry.streams.get(key.0).map_or(0, |stream| stream.ids.len() + stream.lost.len())
     }
 
-    /// The number of create requests that were refused because of a bound since the last call.
+    /// The number of create requests rejected by a limit since the last call.
     pub fn drain_rejected(&mut self) -> u64 {
         std::mem::take(&mut self.registry.rejected)
     }
@@ -480,7 +477,7 @@ impl Hub {
             }
             self.ticks.pop_first();
             let stream = self.registry.streams.get_mut(key.0).expect("a closed stream has no tick");
-            // Missed ticks are dropped, and later ones keep their rhythm.
+            // Missed ticks are dropped, and later ones keep their phase.
             let period_nanos = u64::try_from(stream.tick_period.as_nanos()).unwrap_or(u64::MAX).max(1);
             let missed = (now.0 - time.0) / period_nanos;
             stream.tick_time = Monotonic(time.0.saturating_add((missed + 1).saturating_mul(period_nanos)));
@@ -517,12 +514,12 @@ impl Hub {
         self.registry.streams.get_mut(key.0).into_iter().flat_map(Stream::batches_mut)
     }
 
-    /// Sets the bytes of events that may be queued on all streams together. It drops nothing.
+    /// Sets the limit on event bytes queued on all streams together. Nothing already queued is dropped.
     pub(crate) fn set_queues_bytes_max(&mut self, bytes: usize) {
         self.registry.config.queues_bytes_max = bytes;
     }
 
-    /// Checks that all parts agree. The time grows with the number of watchers and streams.
+    /// Checks the internal invariants. The time grows with the number of watchers and streams.
     #[cfg(test)]
     pub(super) fn verify(&self) {
         self.registry.verify();
@@ -613,7 +610,7 @@ impl Hub {
         })
     }
 
-    /// The next fetch that a flow waits for. `pump` has to be called when it has ended.
+    /// The next fetch that a flow waits for. `pump` must be called when it completes.
     pub fn poll_fetch(&mut self) -> Option<Fetch> {
         self.fetches.pop()
     }
@@ -633,7 +630,7 @@ impl Hub {
         }
     }
 
-    /// Removes watchers of closed streams, and lets blocked watchers continue if their streams have room.
+    /// Removes watchers of closed streams, and resumes blocked watchers whose streams have space.
     fn run_chores(&mut self, work: &mut Work) -> Step<()> {
         self.take_out(work);
         if !self.closing.is_empty() {

@@ -1,30 +1,28 @@
 //! The scheduler decides whose work a shard does next.
 //!
-//! A shard is one thread, and the log is one queue. If both served requests in the order of their arrival, a
-//! client with thousands of calls under way would put all of them in front of another client's single get, or
-//! of the keepalive on which a lock depends. Refusing such a client would need a limit, and nobody knows the
-//! right one. So the scheduler refuses nothing. It hears what requests have cost, and answers whether a
-//! client may begin another one. The others stay in their connections, where flow control slows the client
-//! down.
+//! A shard is one thread, and the Raft log is one queue. If both served requests in arrival order, a client with
+//! thousands of calls in flight would put all of them ahead of another client's single get, or of the keepalive
+//! that a lock depends on. Rejecting such a client would need a limit, and no value is right for all workloads. So
+//! the scheduler rejects nothing. It tracks what requests cost, and decides whether a client may start another
+//! one. The rest stay in their connections, where flow control applies backpressure to the client.
 //!
 //! Suppose that A has sent 10,000 puts, and B sends a get:
 //!
 //! 1. A's connection gets a part of the turn. It ends after about 100 µs, because another client is active,
 //!    or earlier if A has filled its window of proposals ([`shares`]). The connection then waits in the
 //!    scheduler's queue and is not read.
-//! 2. B's connection gets its own part, and the get is answered in the same turn.
+//! 2. B's connection gets its own part, and the get completes in the same turn.
 //! 3. A sends a keepalive on a second connection. Its [`Class`] lets it go first, although A has no share
 //!    left.
-//! 4. The sequencer answers some of the puts. A has room again, and a later turn takes its connection out of
-//!    the queue.
+//! 4. The sequencer replies to some of the puts. A has capacity again, and a later turn dequeues its connection.
 //!
 //! Long reads get slices at the end of a turn. With `--greedy-client-percent`, A would also pause between its
-//! parts while B's thread waits for a processor ([`pace`]).
+//! parts while B's thread waits for a CPU ([`pace`]).
 //!
 //! Owns: the share of each client, the queue of connections whose events wait, and the work that is left in a
 //! turn.
-//! Always true: a client that is alone may use the whole core. A connection is in the queue at most once, and
-//! clients take turns there.
+//! Always true: a sole client may use the whole core. A connection is in the queue at most once, and the queue
+//! serves clients round-robin.
 //! Not here: the order of sends (`connections::output`), and the limits that operators set (`state::usage`).
 //! Decision 0019 has the reasons.
 
@@ -50,14 +48,14 @@ use etchd_stdx::work::Work;
 use pace::Pace;
 use shares::{ClientKey, Shares};
 
-/// Long reads get one unit of work for so many that requests have taken.
+/// Long reads get one unit of work for every this many units that requests have used.
 const REQUEST_UNITS_FOR_EACH_READ_UNIT: u32 = 8;
 
 /// The scheduler of one shard.
 #[derive(Default)]
 pub(crate) struct Scheduler {
     pub shares: Shares,
-    /// The part of the turn's work for the current connection. Handlers charge it with what they do.
+    /// The current connection's work budget in this turn. Handlers charge their work to it.
     pub work: Work,
     /// `None` until `--greedy-client-percent` is set for the first time.
     pace: Option<Pace>,
@@ -69,13 +67,13 @@ pub(crate) struct Scheduler {
     /// The units of work that requests have used in this turn, and since the long reads last had a turn.
     units_of_turn: u32,
     units_since_reads: u32,
-    /// The number of turns in a row in which long reads have given way.
+    /// The number of consecutive turns in which long reads have yielded.
     turns_without_reads: u32,
 }
 
-/// What the scheduler hears.
+/// Accounting: the scheduler's inputs.
 impl Scheduler {
-    /// Lets the pace read the CPU time and the waits of the shard's thread.
+    /// Samples the CPU time and the CPU waits of the shard's thread, if pacing needs them.
     #[inline]
     pub(crate) fn read_clocks(
         &mut self,
@@ -110,8 +108,8 @@ impl Scheduler {
         self.work = Work::new(left.min(EVENTS_UNITS).min(self.units_left(client)));
     }
 
-    /// Ends that part, and returns the units that it has used. A request may have given the connection to
-    /// another client.
+    /// Ends that part, and returns the units that it used. A request may have moved the connection to another
+    /// client meanwhile.
     #[inline]
     pub(crate) fn end_part(&mut self, at_beginning: ClientKey, at_end: ClientKey) -> u32 {
         let units = self.work.used();
@@ -122,22 +120,21 @@ impl Scheduler {
         units
     }
 
-    /// Notes a request to the sequencer. Only proposals have `bytes`.
+    /// Records a request to the sequencer. `bytes` is non-zero only for proposals.
     #[inline]
     pub(crate) fn note_request(&mut self, client: ClientKey, bytes: usize) {
         self.charge_pace(client, if bytes > 0 { PROPOSAL_UNITS } else { 0 });
         self.shares.note_request(client, bytes);
     }
 
-    /// Notes the reply to such a request, which came after so many nanoseconds. The sequencer has done
-    /// `units` of work for it.
+    /// Records the reply to such a request. `nanoseconds` is its latency, and `units` the sequencer's work for it.
     #[inline]
     pub(crate) fn note_response(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
         self.charge_pace(client, units.saturating_sub(PROPOSAL_UNITS));
         self.shares.note_response(client, bytes, nanoseconds, units);
     }
 
-    /// Notes a slice of a long read.
+    /// Records a slice of a long read.
     pub(crate) fn has_read(&mut self, client: ClientKey, class: Class, units: u32) {
         self.charge_pace(client, if class.lists_keys() { units } else { 0 });
     }
@@ -151,8 +148,8 @@ impl Scheduler {
         }
     }
 
-    /// With authentication only users count for the pace, because a login or a new connection of a greedy
-    /// user would otherwise pass for a modest client.
+    /// With authentication, only users are paced, because a greedy user's login or new connection would otherwise
+    /// look like a modest client.
     #[inline]
     fn charge_pace(&mut self, client: ClientKey, units: u32) {
         if let Some(pace) = self.pace.as_mut()
@@ -164,7 +161,7 @@ impl Scheduler {
     }
 }
 
-/// What the scheduler answers.
+/// Decisions: the scheduler's outputs.
 impl Scheduler {
     /// True while the current connection may begin any request: its part has work left, and its client has
     /// credits.
@@ -173,8 +170,8 @@ impl Scheduler {
         !self.work.is_spent() && self.shares.has_space(client, link)
     }
 
-    /// True if the connection's next event does not have to wait for its client's share. That is also true if
-    /// it has none, because a connection that waits is not read, and its next keepalive would wait, too.
+    /// True if the connection's next event need not wait for its client's share. Also true if it has no event,
+    /// because a waiting connection is not read, so its next keepalive would wait too.
     pub(crate) fn may_go_first(&self, connection: &Connection, view: &View, link: &SequencerLink) -> bool {
         let is_urgent = match connection.session.upcoming() {
             Upcoming::NoRpc => !connection.session.has_unread() && connection.waiting_for_leader.is_empty(),
@@ -200,7 +197,7 @@ impl Scheduler {
         self.waiting_count
     }
 
-    /// Takes the next connection out of the queue whose client may work, if the turn has work left.
+    /// Dequeues the next connection whose client may work, if the turn has work left.
     pub(crate) fn poll(&mut self, link: &SequencerLink) -> Option<Key> {
         if self.units_of_turn == EVENTS_UNITS_PER_TURN {
             return None;
@@ -219,9 +216,9 @@ impl Scheduler {
             .any(|client| self.shares.has_space(client, link) && self.pause_end(client).is_none())
     }
 
-    /// Decides whether long reads give way in this turn to long sends and to requests that wait (`has_bulk`).
-    /// A turn does not do both, so that new requests do not wait for both. The reads have their turn at least
-    /// now and then.
+    /// Decides whether long reads yield this turn to large sends and waiting requests (`has_bulk`). A turn does
+    /// only one of the two, so that new requests do not wait for both. Reads yield for a limited number of
+    /// consecutive turns.
     pub(crate) fn gives_way_to_bulk(&mut self, is_reading: bool, has_bulk: bool) -> bool {
         if !is_reading {
             self.units_since_reads = 0;
@@ -232,16 +229,16 @@ impl Scheduler {
         gives_way
     }
 
-    /// The units of work for this turn of the long reads. They grow with the work for requests since the last
-    /// such turn, so that reads keep their least share.
+    /// The work budget of the long reads in this turn. It grows with the work spent on requests since their last
+    /// turn, so that reads keep a minimum share.
     pub(crate) fn take_read_units(&mut self) -> u32 {
         let requests = std::mem::take(&mut self.units_since_reads).min(EVENTS_UNITS_PER_TURN);
         let units = RANGE_UNITS.max(requests / REQUEST_UNITS_FOR_EACH_READ_UNIT);
         self.active_pace().map_or(units, |pace| units.min(pace.slice_units()))
     }
 
-    /// True if a long read of this client may get a slice. Only lists of keys pause. Operators ask for the
-    /// other reads, such as a backup, which should take no longer beside modest clients.
+    /// True if a long read of this client may get a slice. Only lists of keys are paced. The other reads, such as
+    /// a backup, come from operators, and should not slow down when modest clients are present.
     pub(crate) fn may_read(&self, (client, lists_keys): (ClientKey, bool)) -> bool {
         !lists_keys || self.pause_end(client).is_none()
     }
@@ -263,8 +260,8 @@ impl Scheduler {
         self.pace.as_ref().filter(|pace| pace.is_on)
     }
 
-    /// The end of the client's pause, if it makes one. A pause begins with a turn, so that the client's
-    /// requests can't keep its long reads from their part of the turn before.
+    /// The end of the client's pause, if it is paused. A pause only starts at a turn boundary, so that the
+    /// client's requests can't deprive its long reads of their part of the current turn.
     #[inline]
     fn pause_end(&self, client: ClientKey) -> Option<Monotonic> {
         let pace = self.active_pace()?;

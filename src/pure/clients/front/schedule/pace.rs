@@ -1,14 +1,13 @@
-//! Makes greedy clients pause between short slices of their work, while modest clients would wait for a
-//! processor.
+//! Throttles greedy clients by pausing them between short slices of work, while modest clients would otherwise
+//! wait for a CPU.
 //!
-//! The pace is off unless `--greedy-client-percent` turns it on.
-//! Each client has a leaky bucket of work on each shard. It drains at the rate that corresponds to that part
-//! of the core, and the client is greedy while it overflows. The rate is a part of the thread's CPU time and
-//! not a number of requests, because a unit of work takes between 50 ns and more than a microsecond.
-//! Always true: a client is paced only while it is greedy, another one is modest, and a thread of the member
-//! waits for a processor. Even then it gets its part of the core.
-//! Not here: the queues that leave out a client during its pause (`Scheduler`). Decision 0019 has the
-//! reasons.
+//! Pacing is off unless `--greedy-client-percent` is set.
+//! Each client has a leaky bucket of work on each shard. It drains at the rate that corresponds to that percentage
+//! of the core, and the client is greedy while it overflows. The rate is a fraction of the thread's CPU time, not
+//! a number of requests, because a unit of work takes from 50 ns to over a microsecond.
+//! Always true: a client is paced only while it is greedy, another one is modest, and a thread of the member waits
+//! for a CPU. Even then it gets its percentage of the core.
+//! Not here: the queues that skip a client during its pause (`Scheduler`). Decision 0019 has the reasons.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,18 +28,18 @@ const GREEDY_MILLISECONDS: u64 = 1_000;
 #[derive(Default)]
 pub(crate) struct Bucket(u64);
 
-/// The pace of one shard.
+/// The pacing state of one shard.
 pub(crate) struct Pace {
     crowding: Arc<Crowding>,
     waits: WaitChecker,
-    /// The part of the core that a greedy client gets. `None` if nobody is to be paced.
+    /// The percentage of the core that a greedy client gets. `None` if pacing is off.
     percent: Option<u64>,
-    /// The CPU time that a unit of work has recently taken, together with all that it caused on this thread.
+    /// The recent CPU time per unit of work, including everything that the work caused on this thread.
     unit_nanoseconds: u64,
     /// The time and the thread's CPU time when that was measured, and the units since then.
     measured: (Monotonic, Duration),
     units: u64,
-    /// The units that have drained from a bucket since the start, and the time until which they are counted.
+    /// The total units drained from any bucket since startup, counted up to `drained_at`.
     drained: u64,
     drained_at: Monotonic,
     now: Monotonic,
@@ -67,7 +66,7 @@ impl Pace {
         }
     }
 
-    /// Reads the CPU time and the waits of the shard's thread, each only if it is needed.
+    /// Samples the CPU time and the CPU waits of the shard's thread, each only if it is needed.
     #[inline]
     pub(crate) fn measure(
         &mut self,
@@ -97,8 +96,8 @@ impl Pace {
         }
     }
 
-    /// Decides whether greedy clients pause in the turn that begins. `percent` is the part of the core that
-    /// each gets then.
+    /// Decides whether greedy clients pause in the new turn. `percent` is the share of the core that each gets
+    /// then.
     pub(crate) fn begin_turn(&mut self, percent: Option<u64>) {
         self.percent = percent.filter(|percent| (1..100).contains(percent));
         self.is_on = self.percent.is_some()
@@ -117,7 +116,7 @@ impl Pace {
         (SLICE_NANOSECONDS / self.unit_nanoseconds) as u32
     }
 
-    /// Adds work to a client's bucket, and tells the other shards what kind of client it is.
+    /// Adds work to a client's bucket, and publishes to the other shards whether the client is greedy or modest.
     #[inline]
     pub(crate) fn charge(&mut self, bucket: &mut Bucket, client: &ClientTotals, units: u32) {
         let now = self.now;
@@ -134,13 +133,13 @@ impl Pace {
             return;
         }
         if !client.greedy.holds(now) {
-            // This client has counted as modest until now. Others that are modest say so again with their
-            // next request.
+            // This client counted as modest until now. Other modest clients set the flag again with their next
+            // request.
             self.crowding.modest.end();
             self.is_on = false;
         }
-        // A client does not pay later for work that it did while there was room, and one large write causes
-        // no long pause.
+        // A client does not pay later for work done while there was spare CPU, and one large write causes no long
+        // pause.
         let owed = if self.is_on { overflow.min(BURST_UNITS) } else { 0 };
         bucket.0 -= overflow - owed;
         let owed_before = overflow.saturating_sub(units.into());
@@ -153,7 +152,7 @@ impl Pace {
         bucket.0.saturating_sub(self.drained + BURST_UNITS)
     }
 
-    /// The end of a client's pause, if it has to make one while greedy clients pause.
+    /// The end of a client's pause, if its bucket overflows. It applies only while pacing is active.
     #[inline]
     pub(crate) fn pause_end(&self, bucket: &Bucket) -> Option<Monotonic> {
         let overflow = self.overflow(bucket);

@@ -1,18 +1,17 @@
-//! The clients of a shard, and the share that each of them has of the core and of the way into the log.
+//! The clients of a shard, and each one's share of the core and of the proposal pipeline.
 //!
 //! A client is a user, or else a name in a certificate together with an address, or else an address. Its
 //! connections share what it gets.
-//! Always true: a client that is alone may use the whole core, and nearly all credits. No client can take all
-//! of them.
+//! Always true: a sole client may use the whole core, and nearly all credits. No client can take all of them.
 //!
-//! The log has one queue, in the order of arrival, so a share bounds what a client may have in it:
+//! The Raft log is a single FIFO queue, so a share limits what a client may have in it:
 //!
 //! - **Credits.** A client may take seven for each one that is still free, which leaves some for a newcomer.
 //!   Urgent requests may take fifteen.
-//! - **A window of proposals**, while others write, too. It follows the time of the quickest recent write: a
-//!   fixed one would cost throughput on a slow disk, or add much to the wait on a fast one.
-//! - **Work for applying.** A small transaction can take long to apply. Each reply says how much work its
-//!   entry was, and a client with expensive ones has fewer under way.
+//! - **A window of proposals**, while others are writing too. It scales with the latency of the fastest recent
+//!   write: a fixed one would cost throughput on a slow disk, or add much latency on a fast one.
+//! - **Apply work.** A small transaction can take long to apply. Each reply reports the work that its entry took,
+//!   and a client with expensive entries may have fewer in flight.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,12 +28,11 @@ use etchd_stdx::limits::usage::NAME_BYTES_MAX;
 use etchd_stdx::slab::{Key, Slab};
 use etchd_stdx::time::Monotonic;
 
-/// Requests that a client may have outstanding for each credit that is still free, and bytes for each free
-/// byte. A client that is alone thus gets seven eighths of the credits, and there are always some for another
-/// one.
+/// Requests that a client may have outstanding for each credit that is still free, and likewise for bytes. A sole
+/// client thus gets seven eighths of the credits, and some are always left for another one.
 const CREDITS_FOR_EACH_FREE_ONE: usize = 7;
-/// That number for keepalives and other urgent requests. They pass their client's other requests, and still
-/// leave a sixteenth of the credits to other clients.
+/// The same for keepalives and other urgent requests. They overtake their client's other requests, and still leave
+/// a sixteenth of the credits to other clients.
 const URGENT_CREDITS_FOR_EACH_FREE_ONE: usize = 15;
 
 /// A client of this shard. It is valid while the client has a connection here, or waits for the sequencer.
@@ -55,7 +53,7 @@ pub(super) struct Share {
     pub totals: Arc<ClientTotals>,
     pub is_user: bool,
     connections: usize,
-    /// All requests that the sequencer has not answered, and the number of proposals among them.
+    /// All requests awaiting the sequencer's reply. `proposals` is the number of proposals among them.
     outstanding: Outstanding,
     proposals: usize,
     /// The bytes that are reserved for their responses. They take credits, but no part of the window, because
@@ -76,11 +74,10 @@ pub(crate) struct Shares {
     turn: u64,
     /// True while several clients send requests to the member.
     pub(super) is_core_shared: bool,
-    /// While several clients write: the proposals that each may have under way. Its shards get equal parts of
-    /// them.
+    /// While several clients are writing: the proposals that each may have in flight, split evenly among its
+    /// shards.
     window: Option<Outstanding>,
-    /// The units of work for applying that the proposals of a client may be expected to take together, if
-    /// that has a bound.
+    /// The limit, if any, on the expected total apply work of a client's proposals in flight.
     apply_units_max: Option<usize>,
     /// The shortest time that a proposal took since the shares were last adapted, in nanoseconds.
     quickest: Option<u64>,
@@ -131,7 +128,7 @@ impl Shares {
         (key, Arc::clone(&share.totals))
     }
 
-    /// Takes a connection away from its client.
+    /// Removes a connection from its client.
     pub(crate) fn leave(&mut self, client: ClientKey) {
         self.clients.get_mut(client).expect("a client with a connection is there").connections -= 1;
         self.forget_if_gone(client);
@@ -145,7 +142,7 @@ impl Shares {
         }
     }
 
-    /// Notes a request to the sequencer. Only proposals have `bytes`.
+    /// Records a request to the sequencer. `bytes` is non-zero only for proposals.
     #[inline]
     pub(super) fn note_request(&mut self, client: ClientKey, bytes: usize) {
         let Some(share) = self.clients.get_mut(client) else { return };
@@ -162,8 +159,7 @@ impl Shares {
         }
     }
 
-    /// Notes the reply to such a request, which came after so many nanoseconds. The sequencer has done
-    /// `units` of work for it.
+    /// Records the reply to such a request. `nanoseconds` is its latency, and `units` the sequencer's work for it.
     #[inline]
     pub(super) fn note_response(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
         let Some(share) = self.clients.get_mut(client) else { return };
@@ -216,7 +212,7 @@ impl Shares {
             .is_some_and(|share| self.has_credit(share, link, URGENT_CREDITS_FOR_EACH_FREE_ONE))
     }
 
-    /// True if the client has fewer than so many credits for each one that is still free.
+    /// True if the client holds fewer than `for_each_free_one` credits for each one that is still free.
     #[inline]
     fn has_credit(&self, share: &Share, link: &SequencerLink, for_each_free_one: usize) -> bool {
         let free = link.free();
@@ -234,7 +230,7 @@ impl Shares {
         self.clients.get(client).filter(|share| share.worked.0 == self.turn).map_or(0, |share| share.worked.1)
     }
 
-    /// Notes work for the client's requests in this turn.
+    /// Records work for the client's requests in this turn.
     #[inline]
     pub(super) fn worked(&mut self, client: ClientKey, units: u32) {
         if let Some(Share { worked, .. }) = self.clients.get_mut(client)
@@ -244,24 +240,24 @@ impl Shares {
         }
     }
 
-    /// Into how many parts memory is divided so that a connection of this client gets one of them.
+    /// The divisor that gives a connection's fair share of memory: clients times this client's connections.
     pub(crate) fn parts_of_memory(&self, client: ClientKey) -> usize {
         (self.clients.len() * self.clients.get(client).map_or(1, |share| share.connections)).max(1)
     }
 
-    /// Takes some of the clients that have proposed since the last call, and two if there were several.
+    /// Takes up to two of the clients that have proposed since the last call.
     pub(crate) fn take_writers(&mut self) -> Vec<Arc<[u8]>> {
         std::mem::take(&mut self.writers)
     }
 
-    /// Decides what is shared until the next call.
+    /// Sets the limits that apply until the next call.
     pub(crate) fn adapt(&mut self, is_core_shared: bool, is_log_shared: bool) {
         self.is_core_shared = is_core_shared;
         let window = self.quickest.take().map(|quickest| Outstanding {
             requests: WINDOW_PROPOSALS_MIN.max((quickest / PROPOSAL_NANOSECONDS) as usize),
             bytes: WINDOW_BYTES_MIN.max((quickest / BYTE_NANOSECONDS) as usize),
         });
-        // While no write ends, a window helps nobody and would hold back the client's reads.
+        // While no write completes, a window helps no other client, and would hold back this client's reads.
         self.apply_units_max =
             window.map(|_| if is_log_shared { SHARED_APPLY_UNITS_MAX } else { APPLY_UNITS_MAX });
         self.window = if is_log_shared { window } else { None };

@@ -1,4 +1,4 @@
-//! The service Auth: logins, new passwords, and operations on users and roles, which are entries of the log.
+//! The Auth service: logins, new passwords, and operations on users and roles, which go through the Raft log.
 //!
 //! Hashing or comparing a password takes about 50 ms, and signing a token up to 1 ms. Separate threads do
 //! this, and the call waits for the result.
@@ -62,7 +62,7 @@ pub(crate) fn change_password(request: &mut Request<'_>) -> HandlerResult {
     let change: AuthUserChangePasswordRequest = decode_request(request.message)?;
     let admitted = request.admit(Wanted::Entry)?;
     if change.password.0.is_empty() {
-        // As in etcd, the client's hash is stored. Without one, no password fits any more.
+        // As in etcd, the client's hash is stored. Without one, no password matches any more.
         return propose(admitted, AuthOperation::UserChangePassword(change));
     }
     let password = change.password.clone();
@@ -100,7 +100,7 @@ fn check_password(mut admitted: Admitted<'_, '_>, request: AuthenticateRequest) 
     Ok(admitted.compute(job, state))
 }
 
-/// Continues a login or a new password whose credential job has ended.
+/// Resumes a login or a password change whose credential job has finished.
 ///
 /// # Errors
 /// Returns the status that ends the request.
@@ -143,8 +143,8 @@ pub(crate) fn handle_job_done(
     Ok(())
 }
 
-/// Proposes the token of a login with the right password, so that all members know it. A signed token is made
-/// later, and no member has to remember it.
+/// Proposes the token of a login whose password matched, so that all members know it. A signed token is created
+/// later, and no member has to store it.
 fn notify_members(to: &mut Responder<'_>, login: Login, token: Secret) -> Result<(), Status> {
     let simple_token = if to.context.config.jwt.is_some() { Secret::default() } else { token };
     let request = InternalAuthenticateRequest {
@@ -163,8 +163,8 @@ fn notify_members(to: &mut Responder<'_>, login: Login, token: Secret) -> Result
     Ok(())
 }
 
-/// Answers a login that all members know of. If users or roles have changed since the password was looked up,
-/// the password is compared again, as in etcd.
+/// Responds to a login whose entry has been applied. If users or roles have changed since the password was looked
+/// up, the password is checked again, as in etcd.
 pub(crate) fn respond_to_login(
     to: &mut Responder<'_>,
     state: State,

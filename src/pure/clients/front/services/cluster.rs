@@ -1,4 +1,4 @@
-//! The service Cluster: the members as clients list and change them.
+//! The Cluster service: listing and changing members.
 
 use bytes::Bytes;
 
@@ -19,7 +19,7 @@ use etchd_state::api::status::{self, Status};
 pub(crate) fn member_add(request: &mut Request<'_>) -> HandlerResult {
     let MemberAddRequest { peer_urls, is_learner } = decode_request(request.message)?;
     let peer_urls = checked_urls(&peer_urls)?;
-    // The id is a hash of the URLs and of a text that differs each time.
+    // The id is a hash of the URLs and a unique salt.
     let id = member_id(&peer_urls, &request.next_id().to_string());
     let member = Member { id, peer_urls, is_learner, ..Member::default() };
     let kind = if is_learner { ConfChangeKind::AddLearnerNode } else { ConfChangeKind::AddNode };
@@ -67,7 +67,7 @@ fn change_members(
     Ok(admitted.request_change(SequencerRequest::ChangeMembers(change), member))
 }
 
-/// Answers a change with the resulting list of members.
+/// Responds to a membership change with the resulting member list.
 pub(crate) fn respond_to_change(to: &mut Responder<'_>, changed: u64) {
     let (header, members) = (to.header(0), &to.view.members[..]);
     let added = members.iter().find(|member| member.id == changed && to.origin.rpc == Rpc::MemberAdd);
@@ -84,7 +84,7 @@ pub(crate) fn member_list(request: &mut Request<'_>) -> HandlerResult {
     Ok(admitted.respond(&response))
 }
 
-/// The view that a list of the members needs.
+/// The freshness that MemberList requires.
 pub(crate) fn freshness_of_list(message: &Bytes, _: usize) -> Freshness {
     let is_linearizable = decode::<MemberListRequest>(message).is_ok_and(|request| request.linearizable);
     if is_linearizable { Freshness::Linearizable } else { Freshness::ANY }

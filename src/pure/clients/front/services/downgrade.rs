@@ -1,4 +1,4 @@
-//! The RPC Downgrade: checks whether the cluster may go down by a minor version, and begins or cancels this.
+//! The Downgrade RPC: validates, starts or cancels a downgrade of the cluster by one minor version.
 
 use crate::front::admission::Wanted;
 use crate::front::request::{HandlerResult, Request, Responder};
@@ -27,7 +27,7 @@ pub(crate) fn downgrade(request: &mut Request<'_>) -> HandlerResult {
             let ver = check_target(&downgrade.version, view)?;
             Some(DowngradeInfoSet { enabled: true, ver })
         }
-        // Like etcd, this accepts the end of a downgrade when there is none.
+        // Like etcd, this accepts a cancellation when no downgrade is in progress.
         action::CANCEL => view.downgrade_target.as_ref().map(|_| DowngradeInfoSet::default()),
         _ => return Err(status::UNKNOWN_METHOD),
     };
@@ -39,7 +39,7 @@ pub(crate) fn downgrade(request: &mut Request<'_>) -> HandlerResult {
     Ok(admitted.propose(entry))
 }
 
-/// Answers a downgrade that was applied.
+/// Responds to a downgrade request that was applied.
 pub(crate) fn respond_to_downgrade(to: &mut Responder<'_>) {
     let response = response(to);
     to.respond(&response);
@@ -53,22 +53,22 @@ fn response(to: &Responder<'_>) -> DowngradeResponse {
     }
 }
 
-/// The storage's version in the messages of a snapshot. It goes down with the cluster's, as far as
-/// releases have one.
+/// The storage version in Snapshot responses. It follows the cluster version down to 3.6, the first release that
+/// has one.
 pub(crate) fn storage_version(to: &Responder<'_>) -> String {
     let cluster = to.view.cluster_version.as_deref().filter(|version| major_minor(version) >= Some((3, 6)));
     cluster.unwrap_or(to.context.config.storage_version).to_owned()
 }
 
-/// The storage's version in the answer to Status. Up to 3.5 the storage had none, and etcd then says 3.5.0.
+/// The storage version in the Status response. Up to 3.5 there was none, and etcd then reports 3.5.0.
 pub(crate) fn shown_storage_version(to: &Responder<'_>) -> String {
     let is_old =
         to.view.cluster_version.as_deref().and_then(major_minor).is_some_and(|version| version < (3, 6));
     if is_old { "3.5.0".to_owned() } else { storage_version(to) }
 }
 
-/// Returns the version as `major.minor.0` if the cluster may go down to it. That is allowed only for the
-/// version before its own.
+/// Returns the version as `major.minor.0` if the cluster may downgrade to it. Only the previous minor version is
+/// allowed.
 fn check_target(version: &str, view: &View) -> Result<String, Status> {
     let target = parse(version).ok_or(status::WRONG_DOWNGRADE_VERSION_FORMAT)?;
     let cluster = view.cluster_version.as_deref().and_then(major_minor);
@@ -82,7 +82,7 @@ fn check_target(version: &str, view: &View) -> Result<String, Status> {
     Ok(version_text(target))
 }
 
-/// Reads `3.6` or a semantic version, which has three numbers and perhaps more behind `-` or `+`.
+/// Parses `3.6` or a semantic version, which has three numbers and an optional suffix after `-` or `+`.
 fn parse(version: &str) -> Option<(u64, u64)> {
     let numbers = version.split(['-', '+']).next()?;
     let count = numbers.split('.').count();

@@ -1,11 +1,11 @@
-//! What a read demands of the view on which it runs.
+//! The freshness that a read requires of its view.
 
 use etchd_stdx::types::Revision;
 
-/// How new the view has to be on which a request runs.
+/// How recent the view must be that a request runs on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Freshness {
-    /// It has to show everything that any client was told before the request.
+    /// It must reflect everything that any client had observed before the request.
     Linearizable,
     /// It should have this revision. With 0 any view will do.
     Revision(Revision),

@@ -1,4 +1,4 @@
-//! The service Health of gRPC: Check, List, and Watch.
+//! gRPC's Health service: Check, List and Watch.
 
 use crate::front::admission::Wanted;
 use crate::front::calls::State;

@@ -1,4 +1,4 @@
-//! The service KV: Range, RangeStream, Put, DeleteRange, Txn and Compact, with their answers.
+//! The KV service: Range, RangeStream, Put, DeleteRange, Txn and Compact.
 //!
 //! Requests are decoded and validated in etcd's order, then admitted, then read or proposed.
 
@@ -77,15 +77,14 @@ fn walk_range(admitted: Admitted<'_, '_>, range: &RangeRequest) -> HandlerResult
     Ok(admitted.read(state))
 }
 
-/// Looks up the keys of the gets that a client has sent together, so that each does not wait for memory by
-/// itself.
+/// Looks up the keys of a client's pipelined gets as a batch, so that their cache misses overlap.
 pub(crate) fn get_ahead(session: &Session, kv: &KvView, found: &mut VecDeque<(StreamId, Version)>) {
     let calls = session.waiting_calls(Rpc::Range as u16);
     let keys = calls.filter_map(|(stream, message)| Some((stream, GetView::decode(message)?.key)));
     kv.get_ahead(keys, |stream, version| found.push_back((stream, version)));
 }
 
-/// The view that a range needs. Undecodable requests are refused by their handlers.
+/// The freshness that a range requires. Undecodable requests are rejected by their handlers.
 pub(crate) fn freshness_of_range(message: &Bytes, _: usize) -> Freshness {
     let of = |serializable, revision| {
         if serializable { Freshness::Revision(revision) } else { Freshness::Linearizable }
@@ -110,7 +109,7 @@ pub(crate) fn status_out_of_reach(why: OutOfReach) -> Status {
     }
 }
 
-/// Runs a slice of a range. When the range was walked, it is answered at once or part by part.
+/// Runs a slice of a range. Once the walk is complete, the response is sent whole or in parts.
 pub(crate) fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     if let State::Range { walk, values, revision } = &mut call.state {
         let Step::Done(found) = walk.step(&to.view.kv, work) else { return Slice::More };
@@ -130,8 +129,8 @@ pub(crate) fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Wor
     read_answer(to, call, work)
 }
 
-/// Runs a slice of a long answer. The answer begins only when the call has its turn among the connection's
-/// long answers.
+/// Runs a slice of a long response. It starts only when the call has its turn among the connection's long
+/// responses.
 pub(crate) fn read_answer(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let State::Responding(response) = &mut call.state else { unreachable!("the call has its answer") };
     if call.has_no_turn && !response.announced { Slice::More } else { send_response(to, response, work) }
@@ -143,7 +142,7 @@ fn respond_to_range(to: &mut Responder<'_>, response: &RangeResponse) {
     response_records(to, body);
 }
 
-/// Sends an answer that may have records in files. If they are not in memory, a call waits for them.
+/// Sends a response that may have records in files. If they are not resident, a call waits for them.
 #[inline]
 fn response_records(to: &mut Responder<'_>, body: Body) {
     if body.has_unread() { respond_from_files(to, body) } else { to.response_body(body) }
@@ -161,11 +160,11 @@ fn respond_from_files(to: &mut Responder<'_>, body: Body) {
     }
 }
 
-/// Sends parts of a long answer for as long as the client has room.
+/// Sends parts of a long response while the stream has space.
 fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut Work) -> Slice {
     let Some(length) = response.measure(work) else { return Slice::More };
     let stream = to.origin.stream;
-    // A short answer is queued whole, and thousands of them may have waited for the disk.
+    // A short response is queued whole, and thousands of them may have been waiting for the disk.
     if response.is_short() && to.connection.session.is_backlogged() {
         response.pause();
         return Slice::Deferred;
@@ -223,7 +222,7 @@ pub(crate) fn range_stream(request: &mut Request<'_>) -> HandlerResult {
 
 /// Runs a slice of a RangeStream.
 pub(crate) fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, work: &mut Work) -> Slice {
-    // A chunk that has begun continues even if the client has no room. If it waited for room, it would pin no
+    // A chunk in progress continues even if the stream has no space, because a call that waits for space pins no
     // revision.
     if read.pinned().is_none() {
         read.is_waiting = to.connection.session.stream_space(to.origin.stream) == 0;
@@ -310,7 +309,7 @@ pub(crate) fn txn(request: &mut Request<'_>) -> HandlerResult {
     })
 }
 
-/// The view that a transaction needs. One that writes runs when it is applied.
+/// The freshness that a transaction requires. One that writes runs at apply time instead.
 pub(crate) fn freshness_of_txn(message: &Bytes, ops_max: usize) -> Freshness {
     let Some(txn) = decode_txn(message, ops_max).ok().filter(validate::is_read_only) else {
         return Freshness::ANY;
@@ -325,7 +324,7 @@ pub(crate) fn freshness_of_txn(message: &Bytes, ops_max: usize) -> Freshness {
     Freshness::Revision(revisions.max().unwrap_or(0))
 }
 
-/// True for a transaction that only reads, and may do so in any view.
+/// True for a read-only transaction that may run on any view.
 pub(crate) fn is_serializable_read(message: &Bytes, ops_max: usize) -> bool {
     decode_txn(message, ops_max)
         .is_ok_and(|txn| validate::is_read_only(&txn) && validate::is_serializable(&txn))
@@ -374,11 +373,11 @@ pub(crate) fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut Work)
     Slice::Done
 }
 
-/// Answers a transaction that was applied. A long answer is made in the turns of the long reads, so that
-/// other requests do not have to wait for it.
+/// Responds to an applied transaction. A long response is encoded in slices like a long read, so that other
+/// requests do not wait for it.
 pub(crate) fn respond_to_txn(to: &mut Responder<'_>, mut response: TxnResponse) {
     response.header = to.header(response.header.revision);
-    // Thousands of transactions may be in flight when the client stops reading, and a short answer copies its
+    // Thousands of transactions may be in flight when the client stops reading, and a short response copies its
     // records.
     let records_max = if to.connection.session.is_backlogged() { 1 } else { WHOLE_RECORDS_MAX };
     if records_of(&response) > records_max {

@@ -1,5 +1,4 @@
-//! The service Lease: LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases, with their
-//! answers.
+//! The Lease service: LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases.
 
 use std::sync::Arc;
 
@@ -22,7 +21,7 @@ use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
 use etchd_stdx::types::{LeaseId, Revision};
 
-/// The approximate number of bytes that the answer to a keepalive takes while it is made.
+/// The approximate size in bytes of a pending keepalive response.
 const KEEPALIVE_RESPONSE_BYTES: usize = 64;
 
 pub(crate) fn grant(request: &mut Request<'_>) -> HandlerResult {
@@ -33,7 +32,7 @@ pub(crate) fn grant(request: &mut Request<'_>) -> HandlerResult {
     Ok(admitted.propose(proposal))
 }
 
-/// The log entry of a grant, with the TTL that the client will be told. An `id` of 0 gets a new one.
+/// The log entry for a grant, with the TTL that the response will report. If `id` is 0, one is generated.
 pub(crate) fn grant_entry(request: &mut Request<'_>, ttl: i64, id: LeaseId) -> LeaseGrantRequest {
     let id = if id == 0 { new_id(request) } else { id };
     let config = &request.scope().context.config;
@@ -102,7 +101,7 @@ pub(crate) fn open_keepalives(request: &mut Request<'_>) -> Key {
     to.open_call(State::KeepAlive { outstanding: 0, half_closed: false, meta, user })
 }
 
-/// Asks for a renewal; `stream` is the call of the keepalive stream.
+/// Requests a renewal. `stream` is the call of the keepalive stream.
 pub(crate) fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), Status> {
     let LeaseKeepAliveRequest { id: lease } = decode(request.message).map_err(Status::undecodable_message)?;
     // The member may not have known the token when the stream began.
@@ -118,15 +117,15 @@ pub(crate) fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), S
             *user = logged_in.map(Arc::new);
         }
     }
-    // As in etcd, the answer has the revision from before the renewal. Otherwise a client could be told that
-    // its lease lived at a revision at which it was already revoked.
+    // As in etcd, the response has the revision from before the renewal. Otherwise it could claim that the lease
+    // was alive at a revision at which it was already revoked.
     let header = admitted.newest_header();
     admitted.send_request(SequencerRequest::KeepAlive(lease), State::Renewal { lease, of: stream, header });
     pace(&mut request.scope(), stream);
     Ok(())
 }
 
-/// Answers one keepalive of the stream with this call.
+/// Responds to one keepalive on the stream whose call is `stream`.
 pub(crate) fn respond_to_keepalive(
     scope: &mut ConnectionScope<'_>,
     stream: Key,
@@ -151,13 +150,13 @@ pub(crate) fn respond_to_keepalive(
     if ends {
         scope.context.end_stream(scope.connection, stream, &Status::OK);
     } else if pace(scope, stream) {
-        // The requests are taken in the next turn, even if nothing else comes from this client.
+        // Handle the released requests in the next turn, even if this client sends nothing else.
         scope.context.scheduler.wait(scope.connection);
     }
 }
 
-/// Holds back a stream of keepalives while too many of its answers wait. Returns true if held requests have
-/// to be taken now.
+/// Applies backpressure to a keepalive stream while too many of its responses are unsent. Returns true if held
+/// requests were released and must be handled.
 pub(crate) fn pace(scope: &mut ConnectionScope<'_>, stream: Key) -> bool {
     let Some(call) = scope.context.calls.get(stream) else { return false };
     let (stream, State::KeepAlive { outstanding, .. }) = (call.origin.stream, &call.state) else {
@@ -170,7 +169,7 @@ pub(crate) fn pace(scope: &mut ConnectionScope<'_>, stream: Key) -> bool {
     scope.connection.pace(stream, waiting)
 }
 
-/// Handles the end of a client's keepalives. The stream ends when all of them are answered.
+/// Handles the half-close of a keepalive stream. The stream ends once every keepalive has its response.
 pub(crate) fn half_closed(scope: &mut ConnectionScope<'_>, stream: Key) {
     let Some(call) = scope.context.calls.get_mut(stream) else { return };
     if let State::KeepAlive { outstanding, half_closed, .. } = &mut call.state {

@@ -1,5 +1,5 @@
-//! The service Maintenance: Status, Alarm, Hash, HashKV, Snapshot, Defragment and MoveLeader. Downgrade has a
-//! file of its own.
+//! The Maintenance service: Status, Alarm, Hash, HashKV, Snapshot, Defragment and MoveLeader. Downgrade has its
+//! own file.
 
 use super::downgrade::{shown_storage_version, storage_version};
 use super::kv::status_out_of_reach;
@@ -24,7 +24,7 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{HashKv, HashWalk, HistoryHash};
 
-/// The size of an empty database in the answer to Status, which is one page: etcdctl divides by it.
+/// The size that Status reports for an empty database: one page, because etcdctl divides by it.
 const EMPTY_BYTES: u64 = 4_096;
 
 pub(crate) fn status(request: &mut Request<'_>) -> HandlerResult {
@@ -79,25 +79,25 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// A member that is alone lists its alarms at once. Everything else goes through the log, as in etcd.
+/// A sole member lists its alarms locally. Everything else goes through the Raft log, as in etcd.
 pub(crate) fn alarm(request: &mut Request<'_>) -> HandlerResult {
     let (message, alarm): (_, AlarmRequest) = (request.message, decode_request(request.message)?);
     let wanted = if alarm.action == action::GET { Wanted::Nothing } else { Wanted::Entry };
     let mut admitted = request.admit(wanted)?;
     match alarm.action {
-        // A member with a full disk may get nothing into its log, and shows an alarm that the others do not
+        // A member with a full disk may be unable to append to its log, and shows an alarm that the others do not
         // have.
         action::GET if admitted.view.local_read_ok || admitted.view.is_full() => {
             let alarms = admitted.view.shown_alarms(admitted.context.config.member_id, alarm.alarm);
             let response = AlarmResponse { header: admitted.newest_header(), alarms: &alarms };
             Ok(admitted.respond(&response))
         }
-        // One that was raised through an etcd member can still be listed and cleared.
+        // An unknown alarm that was raised through an etcd member can still be listed and cleared.
         action::ACTIVATE if !(kind::NONE..=kind::CORRUPT).contains(&alarm.alarm) => {
             Err(status::INVALID_ALARM_TYPE)
         }
         action::GET | action::ACTIVATE | action::DEACTIVATE => {
-            // An alarm must not refuse the request that ends it.
+            // An alarm must not block the request that clears it.
             let entry = admitted.entry(0, |header| log_payload::encode_raw(header, message, &alarm));
             Ok(admitted.propose(entry))
         }
@@ -165,7 +165,7 @@ fn digest(hash_kv: u32, view: &View) -> u32 {
     digest
 }
 
-/// Begins a snapshot, whose parts are made when the short answers are on their way.
+/// Starts a snapshot. Its parts are produced after short responses have been sent.
 pub(crate) fn snapshot(request: &mut Request<'_>) -> HandlerResult {
     let EmptyRequest = decode(request.message).map_err(Status::undecodable_message)?;
     let mut admitted = request.admit(Wanted::Nothing)?;

@@ -1,9 +1,9 @@
-//! The handlers of the RPCs. There is one file for each service, with its requests and its answers.
+//! The RPC handlers, one file per service.
 //!
-//! Owns: only the tables that lead from an RPC to its handler, from a reply of the sequencer to the answer,
-//! and from a read to its next slice.
-//! Takes: requests, replies, reads. Gives: answers, and what is left to do.
-//! Always true: each table names every case, so that the compiler reports a new one that is missing.
+//! Owns: only the dispatch tables: from an RPC to its handler, from a sequencer reply to the response, and from a
+//! read to its next slice.
+//! Takes: requests, replies, reads. Gives: responses, and the remaining work.
+//! Always true: each table is exhaustive, so that the compiler reports a missing case.
 //! Not here: Lock and Election (`locks`), when a request runs (`run`), and when a read gets its slice
 //! (`reads`).
 
@@ -82,7 +82,7 @@ pub(crate) fn handler(rpc: Rpc) -> Handler {
         Rpc::AuthEnable => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::Enable)),
         Rpc::AuthDisable => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::Disable)),
         Rpc::AuthStatus => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::Status)),
-        // A login has to know all users that any client was told of.
+        // A login must see every user that any client has observed.
         Rpc::Authenticate => Read(auth::authenticate, |_, _| Freshness::Linearizable),
         Rpc::AuthUserAdd => Call(auth::user_add),
         Rpc::AuthUserGet => Call(|request| auth::operate(request, AuthOperation::UserGet)),
@@ -135,7 +135,7 @@ pub(crate) fn reads_keys(rpc: Rpc, message: &Bytes, ops_max: usize) -> bool {
     }
 }
 
-/// Answers a call with the reply of the sequencer.
+/// Responds to a call with the sequencer's reply.
 pub(crate) fn respond(to: &mut Responder<'_>, state: &mut State, reply: Reply) {
     match (state, reply) {
         (State::InnerTxn, reply) => contest::respond_to_change(to, reply),
@@ -182,7 +182,7 @@ fn respond_with_outcome(to: &mut Responder<'_>, outcome: Outcome) {
     }
 }
 
-/// Runs a slice of a call that reads. The last slice answers the call.
+/// Runs a slice of a read. The last slice completes the call.
 pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let slice = match &mut call.state {
         State::Range { .. } => kv::read_range(to, call, work),
@@ -218,7 +218,7 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> 
     slice.or_fetch(work)
 }
 
-/// Continues a contender or an observer that has waited for a turn in which the sequencer takes requests.
+/// Resumes a contender or an observer that was waiting for a turn in which the sequencer accepts requests.
 pub(crate) fn resume(to: &mut Responder<'_>, state: State) {
     match state {
         State::Contender(call) => steps::resume(to, call),

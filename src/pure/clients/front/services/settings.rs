@@ -1,4 +1,4 @@
-//! The service Settings, which only etchd has: an operator changes settings of a running member.
+//! The Settings service, an etchd extension with which an operator changes the settings of a running member.
 
 use crate::front::admission::Wanted;
 use crate::front::calls::State;
@@ -22,13 +22,13 @@ pub(crate) fn change(request: &mut Request<'_>) -> HandlerResult {
     ))
 }
 
-/// Answers with all settings that apply now.
+/// Responds with all current settings.
 pub(crate) fn respond(to: &mut Responder<'_>) {
     let header = HeaderOnly { header: to.newest_header() };
     to.respond(&SettingsReply(header, SettingsMessage::from(&to.view.settings)));
 }
 
-/// The answer has the fields of two messages: the header, and the settings.
+/// The response is the concatenation of two messages: the header and the settings.
 struct SettingsReply(HeaderOnly, SettingsMessage);
 
 impl Encode for SettingsReply {

@@ -1,4 +1,4 @@
-//! The service Shadow, which only etchd has: what `etchd migrate` has to know about this member.
+//! The Shadow service, an etchd extension that reports this member's state to `etchd migrate`.
 
 use prost::Message;
 

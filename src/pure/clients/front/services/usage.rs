@@ -1,4 +1,4 @@
-//! The service Usage, which only etchd has: who uses this member, and how much lies under each prefix.
+//! The Usage service, an etchd extension: which clients use this member, and how much is stored under each prefix.
 
 use prost::Message;
 

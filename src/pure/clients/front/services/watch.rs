@@ -1,4 +1,4 @@
-//! The service Watch: the requests of watch streams, and the hub's messages to clients.
+//! The Watch service: handles requests on watch streams, and sends the hub's messages to clients.
 //!
 //! `pure/clients/watch` decides which watcher gets which event.
 
@@ -17,9 +17,8 @@ use etchd_stdx::slab::Key;
 
 /// Watch messages up to this size are copied into one buffer. Larger ones are sent in pieces.
 const COPIED_BYTES_MAX: usize = 64 * 1024;
-/// A watch stream gets more messages when its session holds less than this part of the stream's bound. A
-/// stalled stream then holds few copies, and a stream that is read still has some messages while others are
-/// sent.
+/// A watch stream is refilled when its session holds less than the stream's limit divided by this. A stalled
+/// stream then holds few copies, and an active one still has messages queued while others are being sent.
 pub(crate) const REFILL_PARTS: usize = 8;
 
 /// Begins a stream of watches.
@@ -66,7 +65,7 @@ pub(crate) fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(),
     Ok(())
 }
 
-/// Tells the hub of a read, if the connection has lately requested progress.
+/// Notifies the hub of a read, if the connection has recently requested progress.
 #[inline]
 pub(crate) fn note_read(scope: &mut ConnectionScope<'_>) {
     if let Some(stream) = scope.connection.progress_requester
@@ -102,7 +101,7 @@ fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRe
         fragment: watch.fragment,
     };
     let ConnectionScope { context, view, .. } = request.scope();
-    // The hub queues the answer on the stream, whether or not the watch was created.
+    // The hub queues the response on the stream, whether or not the watch was created.
     let id = context.watches.hub.create(hub_stream, &create, permitted, &view.kv);
     if let Some(subscriber) = subscriber.filter(|_| id.is_some()) {
         context.watches.permitted.add(hub_stream, subscriber, is_json, &view.auth);
@@ -111,7 +110,7 @@ fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRe
     id
 }
 
-/// Counts the request for a watch for its client and its key. Returns the reason if a limit refuses it.
+/// Counts a watch request for its client and its key. Returns the reason if a limit rejects it.
 fn count_watch(request: &mut Request<'_>, key: &[u8]) -> Result<(), String> {
     let (origin, ConnectionScope { context, connection, view }) = (request.origin(), request.scope());
     let admitted = connection.memory.client().admit_watch(&view.settings.client_limits, context.now);
@@ -119,19 +118,19 @@ fn count_watch(request: &mut Request<'_>, key: &[u8]) -> Result<(), String> {
     admitted.map_err(|status| status.message.into_owned())
 }
 
-/// Sends the messages of a watch stream, and then holds back its requests while answers to them wait. Events
-/// have a bound of their own.
+/// Sends the messages of a watch stream, and then holds back its requests while responses to them are unsent.
+/// Events have their own limit.
 pub(crate) fn deliver_and_pace(scope: &mut ConnectionScope<'_>, call: Key) {
     let has_space = deliver(scope, call);
     let Some(hub_stream) = stream_of(scope, call) else { return };
     let Some(call) = scope.context.calls.get(call) else { return };
-    // If the client has no room, the session will report when there is some.
+    // If the stream has no space, the session will report when it does.
     let waiting = if has_space { 0 } else { scope.context.watches.hub.queued_bytes(hub_stream) };
     scope.connection.pace(call.origin.stream, waiting);
 }
 
-/// Sends the messages of a watch stream for as long as its client has room. Returns false if there is no room
-/// left. The session then reports when there is some.
+/// Sends the messages of a watch stream while it has space. Returns false if it ran out. The session then reports
+/// when there is space again.
 pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: Key) -> bool {
     let ConnectionScope { context, connection, view } = scope;
     let Some(Call { origin, state: State::Watch { hub_stream, .. }, .. }) = context.calls.get(call) else {
@@ -168,9 +167,8 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: Key) -> bool {
     }
 }
 
-/// The number of bytes for which a watch stream's client has room. It is 0 until the client has read most of
-/// what it was sent before, and then large. While it is 0, some bytes are queued, and their completion
-/// reports the room.
+/// The number of bytes that may be queued on a watch stream. It is 0 until the client has read most of what it was
+/// sent, and then large. While it is 0, some bytes are queued, and the completion of their send reports the space.
 fn space_of(connection: &mut Connection, stream: StreamId, unsent_bytes_max: usize) -> usize {
     let unsent = connection.session.stream_unsent(stream);
     if unsent > unsent_bytes_max / REFILL_PARTS {

@@ -138,7 +138,7 @@ fn a_watch_stops_with_the_permission_for_its_range_before_any_later_event() {
     }
 }
 
-/// A member that is behind the log may not know a login that another member has answered.
+/// A lagging member may not know a login that another member has completed.
 #[test]
 fn a_token_is_waited_for_until_its_login_is_applied() {
     let mut world = world();
@@ -175,7 +175,7 @@ fn a_token_is_waited_for_until_its_login_is_applied() {
     assert_eq!(world.front.gauges().watch.watchers, 1, "the watch is permitted");
 }
 
-/// Go's client gives up a watch whose token is refused, but opens it again after `Unavailable`.
+/// Go's client abandons a watch whose token is rejected, but reopens it after `Unavailable`.
 #[test]
 fn a_watch_is_not_rejected_for_a_token_that_could_not_be_checked() {
     let mut world = world();
@@ -194,8 +194,8 @@ fn a_watch_is_not_rejected_for_a_token_that_could_not_be_checked() {
     assert_eq!(world.front.counters().rpcs()[Rpc::Watch as usize].handled[Code::Unavailable as usize], 1);
 }
 
-/// When another token ends, the connection looks up its own one again. The sequencer still has to be told
-/// that it is used.
+/// When another token ends, the connection looks up its own again. Its use must still be reported to the
+/// sequencer.
 #[test]
 fn a_use_is_notified_also_after_another_token_ended() {
     let mut world = world();
@@ -336,8 +336,8 @@ fn a_password_is_compared_again_if_users_changed_meanwhile() {
     assert!(sent.windows(7).any(|bytes| bytes == b"token.1"), "the client has its token");
 }
 
-/// A client that gives up closes its connection. Over HTTP/1 this looks like the end of its requests, and no
-/// password should be compared for a client that has gone.
+/// A client that times out closes its connection. Over HTTP/1 this looks like the end of its requests, and no
+/// password should be checked for a client that has left.
 #[test]
 fn a_password_is_not_compared_for_a_client_that_has_gone() {
     let mut world = world();
@@ -371,8 +371,8 @@ fn a_password_is_not_compared_for_a_client_that_has_gone() {
     assert!(world.front.poll_credential_job().is_none());
 }
 
-/// While authentication is off, everybody could claim to be the operator, so only clients on the same machine
-/// may change settings.
+/// While authentication is off, anyone could claim to be the operator, so only clients on the same machine may
+/// change settings.
 #[test]
 fn settings_are_changed_by_root_or_from_the_same_machine() {
     let operator = |world: &mut World, peer: Peer, meta: &Meta| {

@@ -1,4 +1,4 @@
-//! Tests of calls that were taken before their client's unread answers reached the limit.
+//! Tests of calls that were accepted before their client's unread responses reached the limit.
 
 use super::*;
 use etchd_state::api::requests::DeleteRangeRequest;
@@ -7,12 +7,12 @@ use etchd_stdx::fetch::cold::Cache;
 use etchd_store::mvcc::RecordRef;
 
 const CALLS: usize = 200;
-/// Small enough to be copied into an answer.
+/// Small enough to be copied into a response.
 const VALUE_BYTES: usize = 4_000;
-/// Few enough for a short answer.
+/// Few enough for a short response.
 const KEYS: usize = 15;
 const RESPONSE_BYTES: usize = KEYS * VALUE_BYTES;
-/// The answer that reaches the limit is queued whole.
+/// The response that reaches the limit is queued whole.
 const UNSENT_BYTES_MAX: usize = limits::http2::CONNECTION_SEND_BYTES_MAX + 2 * RESPONSE_BYTES;
 
 /// A shard with a client that has not opened its connection's window.

@@ -1,5 +1,5 @@
-//! Tests that answers which are not read, and calls which wait for a leader, do not block the other calls of
-//! their connection, and that such calls can be given up.
+//! Tests that unread responses, and calls that wait for a leader, do not block the other calls of their
+//! connection, and that such calls can be cancelled.
 
 use super::*;
 use etchd_state::api::requests::{PutRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest};
@@ -7,7 +7,7 @@ use etchd_stdx::limits::http2::STALLED_SEND_BYTES_MAX;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
-/// A shard over 2,000 keys with values of 4,000 bytes, which are copied into answers.
+/// A shard over 2,000 keys with values of 4,000 bytes, which are copied into responses.
 fn world(held_bytes_max: usize) -> World {
     let mut store = Store::new(1);
     for key in 0..2_000 {
@@ -17,7 +17,7 @@ fn world(held_bytes_max: usize) -> World {
     World { view: view(&mut store), ..World::new(held_bytes_max) }
 }
 
-/// Connects a client that asks for all keys on so many streams, and takes only the first window of each.
+/// Connects a client that requests all keys on each of `streams` streams, and reads only the first window of each.
 fn pause_streams(world: &mut World, streams: u32) -> Key {
     let client = world.connect();
     let requests =
@@ -40,7 +40,7 @@ fn calls_get_responses_beside_streams_that_their_client_has_paused() {
     assert_eq!(world.ended(client), [101, 103]);
 }
 
-/// All requests arrive while memory is plenty, and the clients send nothing afterwards.
+/// All requests arrive while memory is plentiful, and the clients send nothing afterwards.
 #[test]
 fn paused_streams_stay_within_the_bounds_of_connection_client_and_shard() {
     const LOW: usize = 8 << 20;
@@ -53,7 +53,7 @@ fn paused_streams_stay_within_the_bounds_of_connection_client_and_shard() {
         world.view.settings.client_limits.bytes = client_max;
         (0..clients).for_each(|_| _ = pause_streams(&mut world, 3_000 / clients));
         (0..5).for_each(|_| drop(world.requested()));
-        // Each connection may have begun some more streams with the memory that it always has.
+        // Each connection may have started a few more streams with its guaranteed memory.
         let most = bound + clients as usize * 4 * limits::account::RESPONSES_BYTES_MAX;
         let held = world.front.gauges().held_bytes;
         assert!((bound / 2..most).contains(&held), "{held} of {most} with {shard_max} and {client_max:?}");
@@ -80,7 +80,7 @@ fn without_a_leader_serializable_reads_pass_the_calls_that_wait() {
             world.send(connection, &call(last, RANGE, &get(true)));
             assert_eq!(world.ended(connection), [last], "{path}");
         }
-        // None of the calls that were passed is lost, and they begin in their order.
+        // None of the overtaken calls is lost, and they start in order.
         world.hear_of(2);
         while !requested.is_empty() {
             for ToSequencer { ticket, .. } in requested {

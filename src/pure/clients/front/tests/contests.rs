@@ -21,9 +21,9 @@ use etchd_store::mvcc::{RangeQuery, RangeWalk};
 struct Contest {
     world: World,
     applier: Applier,
-    /// The users and revisions of users in the entries so far.
+    /// The user and auth revision of each entry so far.
     callers: Vec<(String, u64)>,
-    /// The number of reads that had to ask the leader.
+    /// The number of ReadIndex requests.
     read_indexes: usize,
 }
 
@@ -62,7 +62,7 @@ impl Contest {
         outcome.expect("it is applied")
     }
 
-    /// Answers the next request to the sequencer, if there is one.
+    /// Replies to the next request to the sequencer, if there is one.
     fn respond_to_next(&mut self) -> bool {
         let Some(request) = self.world.front.poll_request() else { return false };
         let reply = self.carry_out(request);
@@ -81,7 +81,7 @@ impl Contest {
         self.world.settle();
     }
 
-    /// Does what the sequencer is asked to, and returns the reply.
+    /// Executes a request to the sequencer, and returns the reply.
     fn carry_out(&mut self, request: ToSequencer) -> FromSequencer {
         let reply = match request.request {
             SequencerRequest::Propose(proposal) => {
@@ -104,7 +104,7 @@ impl Contest {
         while self.respond_to_next() {}
     }
 
-    /// Sends a request by a new client, and does nothing else.
+    /// Sends a request from a new client, and does nothing else.
     fn send(&mut self, path: &str, body: &str, token: &str) -> Key {
         let key = self.receive(path, body, token);
         self.begin();
@@ -137,25 +137,25 @@ impl Contest {
         key
     }
 
-    /// Lets a client go away.
+    /// Disconnects a client, and lets the shard settle.
     fn leave(&mut self, client: Key) {
         self.hang_up(client);
         self.settle();
     }
 
-    /// Lets a client go away, and does nothing else.
+    /// Disconnects a client, and does nothing else.
     fn hang_up(&mut self, client: Key) {
         self.world.front.handle_closed(client, true, &self.world.view, self.world.now);
     }
 
-    /// The revision in the header of a client's answer.
+    /// The revision in the header of a client's response.
     fn revision(&self, client: Key) -> i64 {
         let response = self.response_of(client);
         let (_, rest) = response.split_once(r#""revision":""#).expect("it has a header");
         rest.split('"').next().and_then(|number| number.parse().ok()).expect("it is a number")
     }
 
-    /// The values that an observer was told.
+    /// The values that an observer has received.
     fn values(&self, observer: Key) -> Vec<String> {
         self.response_of(observer).split(r#""value":""#).skip(1).map(|rest| rest[..4].to_owned()).collect()
     }
@@ -215,13 +215,13 @@ fn a_lock_goes_from_one_client_to_the_next() {
         assert_eq!(contest.keys(), ["l/1", "l/2", "l/3"]);
         assert_eq!((contest.response_of(second), contest.response_of(third)), (String::new(), String::new()));
         assert_eq!(contest.read_indexes, 0);
-        // The second one gives up, so the third one is next.
+        // The second one leaves, so the third one is next.
         contest.leave(second);
         assert_eq!(contest.keys(), ["l/1", "l/3"]);
         assert_eq!(contest.response_of(third), "");
         contest.call("lock/unlock", r#"{"key":"bC8x"}"#);
         assert!(contest.response_of(third).contains(KEY_3), "{}", contest.response_of(third));
-        // After a wait, other members are asked whether the key still exists.
+        // After a wait, ReadIndex confirms that the key still exists.
         assert_eq!(contest.read_indexes, usize::from(!is_alone));
         assert_eq!(contest.world.front.gauges().watch.streams, 0);
     }
@@ -283,8 +283,7 @@ fn a_call_whose_client_has_gone_before_it_begins_leaves_nothing() {
     }
 }
 
-/// The sequencer takes few requests at once. All keys are deleted all the same, and a deletion that is lost
-/// is repeated.
+/// The sequencer accepts only a few requests at once. All keys are still deleted, and a lost deletion is retried.
 #[test]
 fn keys_are_deleted_within_the_credits() {
     let mut contest = Contest::new();
@@ -311,7 +310,7 @@ fn keys_are_deleted_within_the_credits() {
     assert_eq!(contest.world.front.context.calls.len(), 0);
 }
 
-/// Each step is made as the client's user, also the last one after the client has gone.
+/// Each step runs as the client's user, even the last one after the client has left.
 #[test]
 fn steps_are_authorized_as_the_client() {
     let role = |name: &str, perm_type| Role {
@@ -407,7 +406,7 @@ fn an_observer_is_notified_of_every_leader() {
     assert_eq!(contest.world.front.gauges().watch.streams, 0);
 }
 
-/// The entries of a call that was given up, of its clean-up and of its repetition may come in any order.
+/// The entries of a cancelled call, of its clean-up and of its retry may be applied in any order.
 #[test]
 fn a_repeated_call_keeps_its_key_in_every_order() {
     for path in BOTH_SERVICES {
@@ -485,7 +484,7 @@ fn a_shared_key_stays_if_it_has_become_the_first_before_the_clean_up() {
     assert_eq!(contest.keys(), ["l/2"]);
 }
 
-/// A client that tries again and again on one connection, and gives up at last, must leave nothing behind.
+/// A client that retries repeatedly on one connection, and finally cancels, must leave nothing behind.
 #[test]
 fn a_clean_up_comes_before_the_next_request_of_its_connection() {
     let mut contest = Contest::new();
@@ -502,7 +501,7 @@ fn a_clean_up_comes_before_the_next_request_of_its_connection() {
     assert_eq!(contest.keys(), ["l/1"]);
 }
 
-/// A member of etcd or of an older release tells a repeated call yes without a mark.
+/// A member running etcd or an older release lets a repeated call succeed without a mark.
 #[test]
 fn beside_members_that_do_not_mark_only_the_clean_ups_of_etcd_are_made() {
     let mut contest = Contest::new();
@@ -548,7 +547,7 @@ fn a_holder_that_locks_again_makes_no_revision() {
     }
 }
 
-/// The member of the second client hears of its entry only after the first one has unlocked.
+/// The second client's member applies its entry only after the first client has unlocked.
 #[test]
 fn a_later_holder_is_notified_a_higher_revision() {
     let mut contest = Contest::new();
@@ -591,7 +590,7 @@ fn an_observer_goes_on_after_a_leader_that_came_and_went_between_two_turns() {
     assert_eq!(contest.values(observer), ["MTEx", "MjIy"]);
 }
 
-/// Random keys come and go, also between the slices of a search, and their history is compacted.
+/// Random keys are added and deleted, even between the slices of a search, and their history is compacted.
 #[test]
 fn a_waiting_line_finds_the_key_ahead() {
     let (mut contest, mut lines, mut prng) = (Contest::new(), WaitingLines::default(), Prng::new(1));

@@ -18,13 +18,13 @@ fn get(stream: u32, revision: i64) -> Vec<u8> {
     call(stream, "/etcdserverpb.KV/Range", &encode(&range(revision)))
 }
 
-/// The numbers of reads that were answered, and that were refused because of their revision.
+/// The numbers of reads that succeeded, and that were rejected because of their revision.
 fn results(world: &World) -> [u64; 2] {
     let of = |rpc: Rpc, code: Code| world.front.counters().rpcs()[rpc as usize].handled[code as usize];
     [Code::Ok, Code::OutOfRange].map(|code| of(Rpc::Range, code) + of(Rpc::Txn, code))
 }
 
-/// Answers the only ReadIndex that is under way with a view at this revision.
+/// Replies to the only ReadIndex in flight, with a view at this revision.
 fn catch_up(world: &mut World, revision: i64) {
     let mut store = Store::new(1);
     while store.revision() < revision {

@@ -27,7 +27,7 @@ fn send(front: &mut Front, view: &View, now: Monotonic, reads: bool) -> Vec<u8> 
     Vec::new()
 }
 
-/// The chunks of an answer so far, or its whole body.
+/// The chunks of a response so far, or its whole body.
 fn chunks(response: &[u8]) -> Vec<&[u8]> {
     let end_of_line = |bytes: &[u8]| bytes.windows(2).position(|two| two == b"\r\n").expect("a line ends");
     let head = response.windows(4).position(|four| four == b"\r\n\r\n").expect("a head") + 4;

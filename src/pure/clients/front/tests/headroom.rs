@@ -1,9 +1,8 @@
-//! Tests of answers that do not fit into the memory.
+//! Tests of responses that do not fit in memory.
 
 use super::*;
 
-/// Lets one client ask for all keys and another for a few, and gives the number of calls that have ended for
-/// lack of memory.
+/// One client requests all keys and another a few. Returns the number of calls that failed for lack of memory.
 fn rejected(rpc: Rpc, space: u64, request: impl Fn(&[u8]) -> Vec<u8>) -> u64 {
     let mut store = Store::new(1);
     for key in 0..80_000 {

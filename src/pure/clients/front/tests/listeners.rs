@@ -1,4 +1,4 @@
-//! Tests of the rules that hold for a client on every way in: gRPC, HTTP and WebSocket.
+//! Tests of the rules that apply to a client on every protocol: gRPC, HTTP and WebSocket.
 
 use super::*;
 use etchd_protocol::session::Pressure;
@@ -18,8 +18,8 @@ impl World {
         key
     }
 
-    /// Sends bytes in the parts in which a socket gives them, until the connection is closed. Requests over
-    /// HTTP go to the gateway.
+    /// Sends bytes in chunks of a receive buffer's size, until the connection is closed. HTTP requests go to the
+    /// gateway.
     fn upload(&mut self, key: Key, bytes: &[u8]) {
         for part in bytes.chunks(limits::shard::RECEIVE_BUFFER_BYTES) {
             self.send(key, part);

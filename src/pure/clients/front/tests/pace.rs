@@ -1,4 +1,4 @@
-//! Tests of the pauses that greedy clients make on a crowded machine.
+//! Tests of the throttling of greedy clients under CPU contention.
 
 use super::shares::{RANGE, calls, open_stream};
 use super::*;
@@ -43,7 +43,7 @@ impl Scene {
         (0..100).for_each(|_| self.world.settle());
     }
 
-    /// Lets a millisecond pass, in which the thread may wait for a processor for half of the time.
+    /// Advances time by a millisecond. If `is_crowded`, the thread waits for a CPU for half of it.
     fn tick(&mut self, is_crowded: bool) {
         let (world, waits) = (&mut self.world, &mut self.waits);
         world.now = world.now + MILLISECOND;
@@ -80,8 +80,8 @@ impl Scene {
         self.world.handled(Rpc::Range, Code::Ok)
     }
 
-    /// Wakes the shard only when it asks for that, as a loop does. The modest client sends a keepalive now
-    /// and then.
+    /// Wakes the shard only at its timeouts, as the event loop does. The modest client sends occasional
+    /// keepalives.
     fn run_for(&mut self, milliseconds: u32) {
         for _ in 0..milliseconds {
             let (end, stream) = (self.world.now + MILLISECOND, self.stream(1));
@@ -148,8 +148,8 @@ fn a_list_is_paced_until_the_modest_client_is_silent_or_the_machine_has_capacity
         // With a hundredth of the core, the list would take longer than any of these times.
         scene.world.view.settings.greedy_percent = Some(1);
         for stream in [scene.stream(1), scene.stream(1)] {
-            // No key is as new as the request's min_mod_revision, so the list looks at all of them and has a
-            // short answer.
+            // No key is as new as the request's `min_mod_revision`, so the list scans all of them and has a short
+            // response.
             let range = b"\x0a\x01k\x12\x01l\x50\x7f";
             let head = headers(stream, false, &request::fields(RANGE, "localhost"));
             scene.world.send(scene.greedy, &[head, data(stream, true, &framed(range))].concat());

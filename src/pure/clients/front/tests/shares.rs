@@ -12,7 +12,7 @@ use etchd_stdx::limits::shares::{
 pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
 
-/// So many calls for one key, on the streams from `first` on.
+/// `count` calls for one key, on the streams from `first` on.
 pub(super) fn calls(path: &str, key: &[u8], first: u32, count: u32) -> Vec<u8> {
     (0..count).flat_map(|nth| request(first + 2 * nth, path, [key, b""], 0)).collect()
 }
@@ -36,7 +36,7 @@ impl World {
         self.front.report_usage(0, Duration::from_millis(1), LogLoad::default(), &self.view, self.now);
     }
 
-    /// Runs enough turns for all requests that may go, and returns those for the sequencer.
+    /// Runs enough turns for all requests that may proceed, and returns those for the sequencer.
     pub(super) fn requested(&mut self) -> Vec<ToSequencer> {
         (0..100).for_each(|_| self.settle());
         std::iter::from_fn(|| self.front.poll_request()).collect()
@@ -355,7 +355,7 @@ fn a_line_of_the_access_log_has_the_time_of_each_stage() {
     assert!(line.code == Code::Ok && line.request_bytes >= 18 && line.response_bytes > 0, "{line:?}");
 }
 
-/// Leases get the time of a slow log write only while the board says this.
+/// Leases are extended by the duration of a slow WAL write only while `UsageStats` reports this.
 #[test]
 fn the_board_knows_whether_keepalives_wait_behind_writes() {
     let mut world = World::new(usize::MAX);

@@ -12,7 +12,7 @@ fn world() -> (World, Key) {
 }
 
 impl World {
-    /// Sends a request, lets the sequencer reply after so many milliseconds, and returns the report.
+    /// Sends a request, has the sequencer reply after the given delay, and returns the report.
     fn delay(
         &mut self,
         client: Key,

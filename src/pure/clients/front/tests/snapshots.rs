@@ -23,7 +23,7 @@ fn send_request(stream: u32) -> Vec<u8> {
     [headers(stream, false, &fields), data(stream, true, &framed(b""))].concat()
 }
 
-/// The messages of a stream: each blob, and the number of bytes that were said to follow it.
+/// The messages of a stream: each blob, and its `remaining_bytes`.
 fn parts(world: &World, key: Key) -> Vec<(Vec<u8>, u64)> {
     let data =
         frames(&world.sent[&key].0).into_iter().filter(|frame| frame.kind == kind::DATA && frame.stream == 1);
@@ -83,7 +83,7 @@ fn a_snapshot_that_is_given_up_holds_nothing_back() {
     assert_eq!(world.front.oldest_pinned(), None);
 }
 
-/// A client may request more snapshots than it reads. Those that wait have no instant yet, and keep no
+/// A client may request more snapshots than it reads. Those that wait have not captured a view yet, and hold no
 /// memory.
 #[test]
 fn snapshots_of_one_connection_have_turns() {

@@ -285,7 +285,7 @@ impl Fixture {
         self.world.front.oldest_pinned().is_some_and(|pinned| pinned < self.world.view.kv.compact_revision())
     }
 
-    /// Reads everything. True if the last event has come.
+    /// Reads everything. True if the last event has arrived.
     fn catches_up(&mut self) -> bool {
         (0..1_000).for_each(|_| self.read(10_000));
         self.has_got("last")
