@@ -10,7 +10,7 @@
 //! | `peers/` | etcd's peer protocol, sans I/O: which member dials which, and what each connection carries | message handling, snapshot contents |
 //! | `cluster/` | member IDs, membership changes, and bootstrap through DNS or a discovery service | Raft progress |
 //! | `raft/` | terms, votes, leadership and entry order, on top of the `raft` crate | what an entry means |
-//! | `repair.rs` | the marker of a repair, and which peers have to respond before one begins | files, requests |
+//! | `repair.rs` | the repair marker, and which peers must respond before a repair begins | files, requests |
 //! | `wal/` | the write-ahead log's format, batching and recovery | files |
 //!
 //! # Where to find things

@@ -3,13 +3,13 @@
 //! Owns: the watched keys and intervals, each stored once, and the watchers of each.
 //! Takes: an interval and the number of a watcher (a slot that the caller chooses); a key.
 //! Gives: the watchers of a key, by class.
-//! Always true: a watcher is in exactly one node. The watchers of a node are sorted by class, so that a flow
-//! never looks at those of another flow. The greatest end of each subtree is known.
+//! Always true: a watcher is in exactly one node. The watchers of a node are sorted by class, so a flow never
+//! visits another flow's watchers. Each subtree records its greatest interval end.
 //! Not here: which events a watcher wants, and when it gets them.
 //!
-//! Exact keys are found by hash. So are prefixes, with one lookup for each length in use, and the number of
-//! lengths is bounded; many prefixes therefore cost only cache misses. All other intervals are in a treap
-//! that is ordered by their start and knows the greatest end of each subtree.
+//! Exact keys are found by hash. So are prefixes, with one lookup per prefix length in use. The number of lengths
+//! is limited, so many prefixes cost only cache misses. All other intervals are in a treap that is ordered by
+//! start and augmented with the greatest end of each subtree.
 
 use std::cmp::Ordering;
 use std::hash::{BuildHasher, Hasher};
@@ -20,10 +20,10 @@ use hashbrown::HashTable;
 use super::pages::Pages;
 use etchd_stdx::prng::Prng;
 
-/// Distinct prefix lengths that are looked up by hash. Prefixes of further lengths are kept in the tree.
+/// The most distinct prefix lengths that are looked up by hash. Prefixes of other lengths go into the treap.
 const HASHED_LENGTHS_MAX: usize = 16;
-/// Bytes of a prefix that is looked up by hash, so that hashing a long key costs little. Longer prefixes
-/// are kept in the tree.
+/// The longest prefix that is looked up by hash, which keeps hashing cheap for long keys. Longer prefixes go into
+/// the treap.
 const HASHED_PREFIX_BYTES_MAX: usize = 256;
 
 /// The flow that serves a watcher. The watchers within a node are in this order.
@@ -35,9 +35,9 @@ pub enum Class {
     Near = 1,
     /// The sweep that starts far behind.
     Far = 2,
-    /// The sweep for watchers that continue after their stream was full.
+    /// The sweep for watchers that resume after their stream was full.
     Resumed = 3,
-    /// No flow at the moment.
+    /// Not served by any flow at the moment.
     Resting = 4,
 }
 
@@ -48,7 +48,7 @@ const CLASSES: [Class; 5] = [Class::Synced, Class::Near, Class::Far, Class::Resu
 pub enum Interval<'a> {
     /// A single key.
     Point(&'a [u8]),
-    /// The keys from `start` to before `end`, where `start < end`.
+    /// The half-open range `start..end`, where `start < end`.
     Between(&'a [u8], &'a [u8]),
     /// All keys from this one on.
     From(&'a [u8]),
@@ -69,7 +69,7 @@ impl Interval<'_> {
 /// The index of all watched intervals.
 pub struct Index {
     nodes: Pages<Node>,
-    /// The place of each node in the treap, by node. It is only as long as the nodes of the treap need.
+    /// The treap links, indexed by node. Only as long as the treap's nodes require.
     links: Vec<Links>,
     free: Vec<u32>,
     /// The nodes of the kinds `Point` and `Prefix`.
@@ -78,7 +78,7 @@ pub struct Index {
     lengths: Vec<(usize, u32)>,
     /// The root of the treap, which has all other nodes.
     root: u32,
-    /// The place of each watcher, by its number.
+    /// The node and position of each watcher, indexed by watcher number.
     places: Vec<Place>,
     hasher: FixedState,
     priorities: Prng,
@@ -115,7 +115,7 @@ struct Node {
 
 const _: () = assert!(size_of::<Node>() == 64);
 
-/// The start and the end of an interval. They are in the node itself if they are short.
+/// The start and end of an interval, stored inline if they are short.
 #[derive(Debug)]
 enum NodeBytes {
     Inline(u8, [u8; INLINE_BYTES]),
@@ -125,7 +125,7 @@ enum NodeBytes {
 /// The number of bytes that fill a node up to one cache line.
 const INLINE_BYTES: usize = 38;
 
-/// The place of a node in the treap.
+/// A node's links in the treap.
 #[derive(Clone, Copy, Debug)]
 struct Links {
     left: u32,
@@ -169,8 +169,8 @@ impl Index {
         }
     }
 
-    /// Adds a watcher with the class `Resting`. Its number must be free. The caller reuses small numbers,
-    /// because the index needs memory up to the greatest one.
+    /// Adds a watcher with the class `Resting`. Its number must be unused. The caller should reuse small numbers,
+    /// because the index's memory grows with the greatest one.
     pub fn insert(&mut self, watcher: u32, interval: Interval<'_>) {
         let node = match self.find(interval) {
             Some(node) => node,
@@ -216,8 +216,7 @@ impl Index {
                 self.remove_node(node);
             }
             Holders::Many(many) => {
-                // The last class has no bound that would have to move, so the last watcher may take the
-                // place.
+                // The last class has no end bound to adjust, so the last watcher can fill the gap.
                 many.watchers.swap_remove(position as usize);
                 if let Some(moved) = many.watchers.get(position as usize) {
                     self.places[*moved as usize].position = position;
@@ -231,7 +230,7 @@ impl Index {
         }
     }
 
-    /// Gives a watcher to another flow.
+    /// Moves a watcher to another flow.
     pub fn set_class(&mut self, watcher: u32, class: Class) {
         let Place { node, position } = self.places[watcher as usize];
         match &mut self.nodes[node].holders {
@@ -244,7 +243,7 @@ impl Index {
         }
     }
 
-    /// The key and the range end of a watcher's interval, as a request would name them.
+    /// A watcher's interval as the `key` and `range_end` of a request.
     pub fn range_of(&self, watcher: u32) -> (&[u8], Vec<u8>) {
         let node = &self.nodes[self.places[watcher as usize].node];
         let range_end = match node.kind {
@@ -286,9 +285,8 @@ impl Index {
         self.collect_below(self.root, key, class, into);
     }
 
-    /// Appends one watcher for each node that a lookup of these keys will probably find by hash. This lets
-    /// the processor wait for several cache lines at once. With many intervals, single lookups would wait for
-    /// one line after the other.
+    /// Appends one watcher for each node that a lookup of these keys will probably find by hash. This overlaps the
+    /// cache misses, which separate lookups in a large index would take one after another.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, into: &mut Vec<u32>) {
         let first = into.len();
         for key in keys {
@@ -368,7 +366,7 @@ impl Index {
         None
     }
 
-    /// Counts a hashed prefix of this length. False if no more lengths may be hashed.
+    /// Counts a hashed prefix of this length. Returns false if the length cannot be hashed.
     fn take_length(&mut self, length: usize) -> bool {
         match self.lengths.binary_search_by_key(&length, |&(length, _)| length) {
             Ok(at) => {
@@ -535,7 +533,7 @@ impl Index {
         self.links[at as usize].greatest = greatest;
     }
 
-    /// Checks everything that the module header promises. The time grows with the index.
+    /// Checks the invariants in the module header. The time grows with the size of the index.
     #[cfg(test)]
     pub fn verify(&self) {
         let mut watchers = 0;
@@ -653,7 +651,7 @@ impl Many {
         CLASSES[self.bounds.iter().filter(|&&bound| bound <= position).count()]
     }
 
-    /// Moves the watcher at `position` to `class`, with one swap for each class border in between.
+    /// Moves the watcher at `position` to `class`, with one swap per class boundary crossed.
     fn shift(&mut self, mut position: u32, class: Class, mut placed: impl FnMut(u32, u32)) {
         let mut swap = |watchers: &mut Vec<u32>, from: u32, to: u32| {
             watchers.swap(from as usize, to as usize);
@@ -742,8 +740,7 @@ mod tests {
         }
     }
 
-    /// Makes random inserts, removals and changes of class, and compares the index with a list of all
-    /// watchers.
+    /// Compares the index with a plain list of watchers under random inserts, removals and class changes.
     #[test]
     fn agrees_with_brute_force() {
         for seed in 0..60 {
@@ -793,8 +790,7 @@ mod tests {
         }
     }
 
-    /// If there are more lengths of prefixes than are hashed, the others are found in the treap. All of them
-    /// can be removed again.
+    /// Prefixes beyond the limit on hashed lengths are found in the treap, and all can be removed again.
     #[test]
     fn prefixes_of_many_lengths_are_all_found() {
         let mut index = Index::new(1);

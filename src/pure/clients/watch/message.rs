@@ -1,7 +1,6 @@
 //! Encodes the messages of a watch stream.
 //!
-//! Owns: the encoding of a `WatchResponse`. Takes: a message that the hub has decided on, and the ids of the
-//! member that answers.
+//! Owns: the encoding of a `WatchResponse`. Takes: a message from the hub, and the ids of the responding member.
 //! Gives: bytes, or pieces that refer to stored records.
 //! Always true: fields come in ascending order and zeros are omitted, as in etcd's own encoder.
 //! Not here: which message is sent when.
@@ -20,28 +19,27 @@ use etchd_store::mvcc::RecordRef;
 pub struct HeaderIds {
     /// The id of the cluster.
     pub cluster_id: u64,
-    /// The id of the member that answers.
+    /// The id of the responding member.
     pub member_id: u64,
-    /// The member's present term.
+    /// The member's current term.
     pub raft_term: Term,
 }
 
 /// One message of a watch stream.
 #[derive(Clone)]
 pub struct WatchMessage {
-    /// The id of the watch. It is -1 for a refused create request and for an answer that concerns the whole
-    /// stream.
+    /// The id of the watch, or -1 for a rejected create request and for a response about the whole stream.
     pub watch_id: i64,
     /// The revision in the header. 0 is omitted.
     pub revision: Revision,
-    /// True if the message answers a create request.
+    /// True if the message responds to a create request.
     pub created: bool,
     /// True if this is the last message of the watch.
     pub canceled: bool,
     /// The compact revision if it is the reason for the cancel, the first undelivered revision of a denied
     /// watch, and otherwise 0.
     pub compact_revision: Revision,
-    /// The reason why a create request was refused, otherwise empty.
+    /// Why a create request was rejected, otherwise empty.
     pub cancel_reason: Cow<'static, str>,
     /// True if more events of the same revision follow.
     pub fragment: bool,
@@ -56,12 +54,12 @@ pub struct WatchMessage {
 pub struct Batch {
     pub(super) events: u32,
     pub(super) bytes: usize,
-    /// True if some of its records lay unread in files when it was made.
+    /// True if some of its records had not been read from disk when it was built.
     pub(super) has_unread: bool,
     pub(crate) pieces: Box<[Piece]>,
 }
 
-/// A change of a key, as the server itself reads it from a message.
+/// A change to a key, decoded from a message for the server's own use.
 pub struct Change {
     /// True if the key was deleted.
     pub is_delete: bool,
@@ -76,9 +74,9 @@ pub struct Change {
 /// A part of a message.
 #[derive(Clone)]
 pub enum Piece {
-    /// Bytes that were made for this message.
+    /// Bytes that were encoded for this message.
     Bytes(Bytes),
-    /// A stored `KeyValue`, which is sent from where it lies. The piece keeps it in memory.
+    /// A stored `KeyValue`, sent without copying. The piece keeps it in memory.
     Record(RecordRef),
 }
 
@@ -108,7 +106,7 @@ impl WatchMessage {
         self.events.as_ref().map_or(&[], |batch| &batch.pieces)
     }
 
-    /// The length of all pieces together, in bytes.
+    /// The total length of the pieces, in bytes.
     pub fn pieces_bytes(&self) -> usize {
         self.events.as_ref().map_or(0, |batch| batch.bytes)
     }
@@ -140,8 +138,7 @@ impl WatchMessage {
     /// The key of the first event, if there is one.
     pub fn first_key(&self) -> Option<&[u8]> {
         let mut rest = self.pieces().first()?.as_slice();
-        // What `put_event_head` writes consists of pairs of a tag and a number. The last tag is that of the
-        // `KeyValue`.
+        // `put_event_head` writes pairs of a tag and a varint. The last tag is the `KeyValue`'s.
         let mut number = || prost::encoding::decode_varint(&mut rest).ok();
         while (number()?, number()?).0 != 0x12 {}
         pb::first_bytes(if rest.is_empty() { self.pieces().get(1)?.as_slice() } else { rest }, 1)
@@ -153,12 +150,12 @@ impl WatchMessage {
     }
 }
 
-/// Encodes the messages of a stream one after the other in the same memory. Those of one revision share their
+/// Encodes a stream's messages into one reused buffer. Consecutive messages of a revision share the encoded
 /// header.
 pub struct Encoder {
     ids: HeaderIds,
     bytes: Vec<u8>,
-    /// The revision and the length of the header with which `bytes` begins.
+    /// The revision and length of the header at the start of `bytes`.
     header: Option<(Revision, usize)>,
 }
 
@@ -168,7 +165,7 @@ impl Encoder {
         Encoder { ids, bytes: Vec::new(), header: None }
     }
 
-    /// Everything before the events. The events of [`WatchMessage::pieces`] follow.
+    /// Encodes everything before the events. The caller appends [`WatchMessage::pieces`].
     pub fn head(&mut self, message: &WatchMessage) -> &[u8] {
         match self.header {
             Some((revision, length)) if revision == message.revision => self.bytes.truncate(length),
@@ -183,7 +180,7 @@ impl Encoder {
         &self.bytes
     }
 
-    /// The whole `WatchResponse`, with copies of the shared parts.
+    /// Encodes the whole `WatchResponse`, copying the shared pieces.
     pub fn whole(&mut self, message: &WatchMessage) -> &[u8] {
         self.head(message);
         self.bytes.reserve(message.pieces_bytes());
@@ -194,7 +191,7 @@ impl Encoder {
     }
 }
 
-/// Bytes that the usual message has at most before its events.
+/// The most bytes that precede the events in a typical message.
 const HEAD_BYTES: usize = 64;
 
 impl Piece {
@@ -231,7 +228,7 @@ pub(super) fn put_prev_head(out: &mut Vec<u8>, kv_bytes: usize) {
     pb::put_message_head(out, 3, kv_bytes);
 }
 
-/// The length of the field of a nested message, whose number is at most 15.
+/// The encoded length of a nested message field whose field number is at most 15.
 pub(super) fn field_bytes(content_bytes: usize) -> usize {
     pb::message_field_len(1, content_bytes)
 }

@@ -1,19 +1,19 @@
 //! The watch streams of a shard and their events.
 //!
 //! Owns: the shard's watchers, their index, and the ordered queue of each of its watch streams.
-//! Takes: requests of clients, published views, and the time. Gives: messages, one stream at a time.
-//! Always true: a watcher gets every matching event from its start on exactly once, in ascending order. All
-//! events of a revision come in one response, or in fragments if the client allows them. `created` comes
-//! first, and nothing comes after `canceled`. Neither a progress notification nor the header of a complete
-//! response covers a later event. A stream whose client does not read holds at most its bound and one
-//! revision. A compaction cancels only a watcher that is behind and has lost its pin (`history`). The hub ends
-//! a stream only when no permitted watch is left on it.
-//! Not here: connections and their flow control, who is permitted, and the log of revisions itself.
+//! Takes: client requests, published views, and the time. Gives: messages, one stream at a time.
+//! Always true: a watcher gets every matching event from its start revision on, exactly once and in ascending
+//! order. All events of a revision are sent in one response, or in fragments if the client allows them. `created`
+//! is first, and nothing follows `canceled`. Neither a progress notification nor the header of a complete response
+//! covers an event that is sent later. A stream whose client does not read queues at most its limit plus one
+//! revision. A compaction cancels only a watcher that is behind and has lost its pin (`history`). The hub ends a
+//! stream only when no permitted watch is left on it.
+//! Not here: connections and their flow control, authorization, and the revision log itself.
 //!
-//! The log of revisions is the queue between the sequencer and the shard. [`Hub::pump`] reads it up to the
-//! published view and gives each event to the streams. A watcher that gets events as they happen is *synced*,
-//! as in etcd. A watcher whose stream has no room, or that starts in the past, is *behind* (etcd:
-//! unsynced). Sweeps over older revisions serve it until it is synced again.
+//! The revision log is the queue between the sequencer and the shard. [`Hub::pump`] reads it up to the published
+//! view and delivers each event to the streams. A watcher that gets events as they happen is *synced*, as in etcd.
+//! A watcher whose stream is full, or that starts in the past, is *behind* (etcd: unsynced). Sweeps over older
+//! revisions serve it until it is synced again.
 
 mod denied;
 mod eager;
@@ -44,20 +44,20 @@ use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
 use etchd_stdx::types::Revision;
 
-/// A send takes 10 to 30 µs in the kernel, so this many keep a turn below a millisecond.
+/// A send takes 10 to 30 µs in the kernel, so this many sends keep a turn below a millisecond.
 const SENDS_PER_TURN: usize = 32;
-/// Revisions that a watcher may be behind to be served by the short sweep, so that it never waits for a
+/// The most revisions that a watcher may lag and still be served by the near sweep, where it never waits for a
 /// watcher that is far behind.
 const NEAR_REVISIONS: i64 = 2_000;
-/// A turn of this many records takes about as long as finding its start in a segment.
+/// Reading this many records takes about as long as seeking to the first of them in a segment.
 const TURN_RECORDS: usize = 1_024;
 
-/// A watch stream of a hub. The key of a closed stream finds nothing.
+/// Identifies a watch stream of a hub. Lookups fail once the stream is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamKey(pub(super) Key);
 
 impl StreamKey {
-    /// The key as one number, for tables of the caller.
+    /// The key as a single number, for the caller's tables.
     pub fn to_u64(self) -> u64 {
         self.0.to_u64()
     }
@@ -66,7 +66,7 @@ impl StreamKey {
 /// The content of a `WatchCreateRequest`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WatchCreate {
-    /// The first key. Empty stands for the least key, `\0`.
+    /// The first key. Empty means the smallest key, `\0`.
     pub key: Bytes,
     /// The end of the interval. Empty means a single key, and `\0` means all keys from `key` on.
     pub range_end: Bytes,
@@ -91,36 +91,36 @@ pub struct WatchCreate {
 pub struct HubConfig {
     /// The seed for private hashes and for the shape of the index.
     pub seed: u64,
-    /// The time between two periodic progress notifications, without the random part.
+    /// The interval between periodic progress notifications, before jitter.
     pub progress_interval: Duration,
-    /// True if a stream gets further notifications for a moment after a progress request
+    /// True if a stream gets extra notifications for a short time after a progress request
     /// (`--watch-progress-eager`).
     pub has_eager_progress: bool,
-    /// The number of connections that get events in one turn of a shard that has little else to do. The
-    /// events of a revision with more watchers than this give way to others.
+    /// The number of connections that get events in one turn of a mostly idle shard. The events of a revision with
+    /// more watchers than this have lower priority than others.
     pub sends_per_turn: usize,
-    /// The revisions before the newest one that the short sweep covers.
+    /// How many revisions before the newest one the near sweep covers.
     pub near_revisions: i64,
-    /// The least number of records in one turn of watchers that continue after their stream was full.
+    /// The minimum number of records per turn for watchers that resume after their stream was full.
     pub turn_records: usize,
-    /// The pause after a pass over the history, for each record that it has read.
+    /// The pause after a pass over the history, per record read.
     pub pause_per_record: Duration,
-    /// The size in bytes from which a response is cut, if the client allows it.
+    /// The size in bytes at which a response is fragmented, if the client allows it.
     pub fragment_bytes: usize,
-    /// The bytes of events that one turn may queue on a stream whose client has taken everything before.
-    /// Beyond this, watchers fall behind.
+    /// The bytes of events that one turn may queue on a stream whose client has kept up. Beyond this, watchers
+    /// fall behind.
     pub queue_bytes_max: usize,
-    /// The bytes of events that may be queued on a stream whose client does not read. Each of its watches
-    /// adds to this.
+    /// The bytes of events that may be queued on a stream whose client does not read. Each watch on the stream
+    /// raises this limit.
     pub stalled_queue_bytes: usize,
-    /// The messages that such a stream may queue whatever their size, while the queues of all streams have
-    /// much room.
+    /// The number of messages that a stalled stream may queue regardless of their size, while the shared budget of
+    /// all streams has ample space.
     pub stalled_messages: usize,
     /// The bytes of events that may be queued on all streams together.
     pub queues_bytes_max: usize,
-    /// The largest number of watches on one stream.
+    /// The maximum number of watches on one stream.
     pub watches_per_stream_max: usize,
-    /// The largest number of watches of the member.
+    /// The maximum number of watches on the member.
     pub watches_max: usize,
     /// The bug that a test injects.
     #[cfg(any(test, feature = "testing"))]
@@ -128,7 +128,7 @@ pub struct HubConfig {
 }
 
 impl HubConfig {
-    /// The bounds of `limits::watch`, with the values of the flags `--max-request-bytes` and
+    /// The limits of `limits::watch`, with the values of `--max-request-bytes` and
     /// `--watch-progress-notify-interval`. An interval below the minimum is raised to it.
     pub fn new(seed: u64, max_request_bytes: usize, progress_interval: Duration) -> HubConfig {
         let interval_min = Duration::from_millis(limits::watch::PROGRESS_INTERVAL_MILLIS_MIN);
@@ -171,7 +171,7 @@ pub enum WatchBug {
     Hasty,
     /// M63: the header of a catch-up response covers a revision that was not delivered yet.
     HeaderAhead,
-    /// M64: the stream stays open although a cancellation that etcd would not have made took its last watch.
+    /// M64: the stream stays open after losing its last watch to a cancellation that etcd would not have issued.
     SilentCancel,
     /// M73: such a cancellation ends the stream although it has other watches.
     EndsSiblings,

@@ -1,8 +1,8 @@
-//! A growing list whose values never move, because it consists of pages.
+//! A growable list stored in pages, so that its values never move.
 //!
 //! Owns: values by number, which are never removed. Takes and gives: values.
-//! Always true: growing costs one page, whatever the length. A vector would copy all its values, which takes
-//! milliseconds, and leave a gap in memory.
+//! Always true: growing allocates one page, whatever the length. A `Vec` would copy all its values, which takes
+//! milliseconds, and leave a hole in the heap.
 //! Not here: which slots are free.
 
 use std::ops::{Index, IndexMut};

@@ -1,13 +1,14 @@
 //! The pause between two passes over the history.
 //!
-//! Watchers that return one after another would otherwise get a pass each, and keep a core busy. etcd gathers
-//! them for 100 ms. Here the first one starts at once, and the pause grows with the pass before it.
+//! Without it, watchers that reconnect one after another would each get their own pass and keep a core busy. etcd
+//! batches them for 100 ms. Here the first starts at once, and the pause grows with the length of the previous
+//! pass.
 
 use std::time::Duration;
 
 use etchd_stdx::time::Monotonic;
 
-/// About four times as long as a pass needs for a record.
+/// About four times what a pass spends on one record.
 pub(super) const PER_RECORD: Duration = Duration::from_nanos(250);
 /// A shorter pause is not worth a timer.
 const MIN: Duration = Duration::from_millis(1);
@@ -16,7 +17,7 @@ const MAX: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pause {
     Over,
-    /// It has begun in a slice, which does not know the time.
+    /// Started during a slice, which has no clock, so the deadline is not set yet.
     Begun(Duration),
     Until(Monotonic),
 }

@@ -1,23 +1,23 @@
 //! The watchers and streams of a shard, and the flow that serves each watcher.
 //!
 //! Owns: watchers, streams, the index, and the order in which waiting watchers are served.
-//! Takes: changes of a watcher's place. Gives: counts, and streams that have become ready.
-//! Always true: the place of a watcher, its class in the index, the counts, and the counts of its stream
-//! agree. A waiting watcher is in `waiting` with its next revision, and a blocked one is in the list of its
-//! stream.
+//! Takes: changes to a watcher's state (`Place`). Gives: counts, and streams that have become ready.
+//! Always true: a watcher's state, its class in the index, the registry's counts and its stream's counts agree. A
+//! waiting watcher is in `waiting` under its next revision, and a blocked one is in its stream's list.
 //! Not here: records and events.
 //!
 //! ```text
 //!             create                      create (past start)
 //!               v                            v
-//!   +-------> Synced --no room--> Blocked --> Waiting --its revision comes--> a sweep ---+
-//!   |                              ^   (room again)                             |        |
-//!   |                              +---------------no room----------------------+        |
+//!   +-------> Synced --is full--> Blocked --> Waiting --its revision is due--> a sweep --+
+//!   |                              ^   (drained)                                |        |
+//!   |                              +---------------is full----------------------+        |
 //!   +--------------------------------the sweep has reached the head----------------------+
 //! ```
 //!
-//! The watchers of the sweep `Resumed` also return to `Waiting` at the end of their turn. A watcher in any place
-//! becomes `Held` when it loses its permission, and continues as `Waiting` or `Synced`.
+//! "Is full" and "drained" refer to the stream's queue. Watchers in the `Resumed` sweep also return to `Waiting`
+//! at the end of their turn. A watcher in any state becomes `Held` when it loses its permission, and resumes as
+//! `Waiting` or `Synced`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher;
@@ -33,7 +33,7 @@ use etchd_stdx::limits::watch::{MESSAGE_OVERHEAD_BYTES, STALLED_QUEUE_MESSAGES};
 use etchd_stdx::slab::Slab;
 use etchd_stdx::types::Revision;
 
-/// Where a watcher is in its life.
+/// The state of a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
     /// The watcher is synced: it gets events as they happen.
@@ -42,11 +42,11 @@ pub(super) enum Place {
     Near,
     /// In the sweep that started far behind.
     Far,
-    /// In the sweep for watchers that continue after their stream was full.
+    /// In the sweep for watchers that resume after their stream was full.
     Resumed,
-    /// Behind, with room in its stream. It waits until a sweep reaches its next revision.
+    /// Behind, with space in its stream. It waits until a sweep reaches its next revision.
     Waiting,
-    /// Behind, without room in its stream.
+    /// Behind, and its stream is full.
     Blocked,
     /// Behind, without permission for its keys.
     Held,
@@ -66,24 +66,22 @@ impl Place {
     }
 }
 
-/// A watcher. Its interval is in the index. It fits one cache line, because each event causes a cache miss
-/// for it.
+/// A watcher. Its interval is in the index. It fits one cache line, because each event takes a cache miss on it.
 #[derive(Debug)]
 #[repr(align(64))]
 pub(super) struct Watcher {
     pub stream: StreamKey,
     pub id: i64,
-    /// Events below this revision are not delivered. While the watcher is synced, this keeps the value from
-    /// the moment when it was synced.
+    /// Events below this revision are not delivered. Not updated while the watcher is synced.
     pub next_revision: Revision,
     /// The revision of the last event that it got, or 0.
     pub last_event: Revision,
     /// Its key in [`Registry::resumed`] while it waits. `None` if its stream has never been full.
     pub ticket: Option<NonZeroU64>,
-    /// True if, since it was last synced, it was held, was overtaken by a snapshot, or has fallen behind with
-    /// fewer unread responses than etcd buffers. Its client then has no reason to expect a cancellation.
+    /// True if, since it was last synced, it was held, was overtaken by a snapshot, or fell behind with fewer
+    /// unread responses than etcd buffers. Its client then has no reason to expect a cancellation.
     pub is_behind_early: bool,
-    /// The index of its entry in the present slice of its flow, or [`NONE`].
+    /// The index of its entry in the current slice of its flow, or [`NONE`].
     pub entry: u32,
     /// Its position in the list of its sweep, or among the blocked watchers of its stream.
     pub member: u32,
@@ -94,7 +92,8 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    /// True if it is synced and has begun, so that it may get a progress notification of the head's revision.
+    /// True if it is synced and its start revision has been reached, so it may get a progress notification for
+    /// `delivered`.
     fn is_synced_at(&self, delivered: Revision) -> bool {
         let first = self.next_revision - i64::from(!self.flags.has(Flags::FUTURE));
         self.place == Place::Synced && delivered >= first
@@ -111,7 +110,7 @@ impl Flags {
     pub(crate) const PREV_KV: Flags = Flags(4);
     pub(crate) const NOTIFY: Flags = Flags(8);
     pub(crate) const FRAGMENT: Flags = Flags(16);
-    /// The watcher is in `future` of its stream.
+    /// The watcher is in its stream's `future`.
     pub(crate) const FUTURE: Flags = Flags(32);
     /// The watcher got events since the last tick.
     pub(crate) const SENT: Flags = Flags(64);
@@ -128,8 +127,8 @@ impl Flags {
 /// Means that a watcher has no entry, or no position in a list.
 pub(super) const NONE: u32 = u32::MAX;
 
-/// Messages that may wait take at most one part in this many of a bound for queues. A stream's session then
-/// has room for all of them at once, and they are a small send.
+/// Deferrable messages take at most one part in this many of a queue limit. A stream's session then has space for
+/// all of them at once, and they fit in a small send.
 const WAITING_PARTS: usize = 4;
 
 /// The state that all flows share.
@@ -139,30 +138,29 @@ pub(super) struct Registry {
     pub watchers: Pages<Watcher>,
     free: Vec<u32>,
     pub streams: Slab<Stream>,
-    /// Watchers that are behind and have room, by their next revision.
+    /// Watchers that are behind and whose stream has space, ordered by next revision.
     pub waiting: BTreeSet<(Revision, u32)>,
-    /// Those of them whose stream has been full, in the order of their turns.
+    /// The waiting watchers whose stream has been full, in the order they will be served.
     resumed: BTreeMap<NonZeroU64, u32>,
-    /// Streams that have blocked watchers and room again.
+    /// Streams that have blocked watchers and have drained.
     pub released: VecDeque<StreamKey>,
     /// Streams that have had messages since they were last empty.
     pub ready: VecDeque<StreamKey>,
-    /// Streams whose progress request may be answered.
+    /// Streams whose progress request may now be satisfiable.
     pub progress_due: Vec<StreamKey>,
     /// The streams with blocked watchers, by their [`Stream::pin`].
     pub pins: BTreeSet<(Revision, StreamKey)>,
-    /// The first revision whose events certainly exist. Pins keep it below the compact revision.
+    /// The first revision whose events are guaranteed to exist. Pins keep it below the compact revision.
     pub history_start: Revision,
     pub synced_count: usize,
     pub behind_count: usize,
     pub events_sent: u64,
     pub events_pending: u64,
-    /// How often a watcher found no room and fell behind.
+    /// How often a watcher fell behind because its stream was full.
     pub became_unsynced: u64,
-    /// The size of everything that is queued on all streams, or that sweeps have gathered for them, in bytes.
+    /// The bytes queued on all streams, including those that sweeps have gathered for them.
     pub queued_bytes: usize,
-    /// The number of create requests that were refused because of a bound, since the caller last counted
-    /// them.
+    /// The number of create requests rejected by a limit since the caller last drained this count.
     pub rejected: u64,
     /// The number of watches of the other shards, as last reported.
     pub watches_elsewhere: usize,
@@ -232,7 +230,7 @@ impl Registry {
         stream.ids.find(hash, |&watcher| self.watchers[watcher].id == id).copied()
     }
 
-    /// Adds a watcher that is synced or waiting. The stream has to exist, and the id has to be free on it.
+    /// Adds a watcher that is synced or waiting. The stream must exist, and the id must be unused on it.
     pub(crate) fn add(&mut self, mut watcher: Watcher, interval: Interval<'_>) -> u32 {
         let (key, id, place, next_revision) =
             (watcher.stream, watcher.id, watcher.place, watcher.next_revision);
@@ -253,7 +251,7 @@ impl Registry {
         stream.ids.insert_unique(hasher.hash_one(id), number, |&other| hasher.hash_one(watchers[other].id));
         if flags.has(Flags::NOTIFY) {
             if stream.tick_at == 0 && stream.notified.len() > 2 * stream.notified_count + 16 {
-                // Removes the watchers that have gone since the last tick.
+                // Drop the watchers that were removed since the last tick.
                 let watchers = &self.watchers;
                 stream.notified.retain(|&(number, serial)| {
                     let watcher = &watchers[number];
@@ -310,7 +308,7 @@ impl Registry {
         self.mark_progress_due(key);
     }
 
-    /// Takes a watcher out of the waiting, blocked or held ones. The caller gives it another place.
+    /// Removes a watcher from the waiting, blocked or held set. The caller sets its new state.
     fn leave_lists(&mut self, number: u32) {
         let Watcher { stream: key, member, place, .. } = self.watchers[number];
         match (place, self.streams.get_mut(key.0)) {
@@ -328,7 +326,7 @@ impl Registry {
         }
     }
 
-    /// Makes a watcher one that no flow serves, and that continues at `revision`.
+    /// Takes a watcher out of service. It will resume at `revision`.
     fn suspend(&mut self, number: u32, place: Place, revision: Revision) {
         let watcher = &mut self.watchers[number];
         let was_synced = std::mem::replace(&mut watcher.place, place) == Place::Synced;
@@ -356,7 +354,7 @@ impl Registry {
         self.streams.get_mut(watcher.stream.0).expect("the caller found the stream").held += 1;
     }
 
-    /// Lets a held watcher continue. The head serves those that need nothing before `head_next`.
+    /// Resumes a held watcher. It becomes synced if it needs nothing before `head_next`.
     pub(crate) fn resume(&mut self, number: u32, head_next: Revision) {
         self.leave_lists(number);
         let Watcher { stream: key, next_revision, .. } = self.watchers[number];
@@ -379,7 +377,7 @@ impl Registry {
         self.pins.extend(pin.map(|pin| (pin, key)));
     }
 
-    /// Stops a watcher that found no room for the events of `revision`, until its stream has room. The
+    /// Blocks a watcher whose stream had no space for the events of `revision`, until the stream drains. The
     /// watcher has already left its sweep.
     pub(crate) fn block(&mut self, number: u32, revision: Revision) {
         self.suspend(number, Place::Blocked, revision);
@@ -388,8 +386,8 @@ impl Registry {
         watcher.member = stream.blocked.len() as u32;
         stream.blocked.push(number);
         watcher.is_behind_early |= stream.queued_messages() < STALLED_QUEUE_MESSAGES;
-        // If a revision takes several slices, the queue may have drained since the refusal. Then nothing else
-        // would let the watcher continue.
+        // If a revision takes several slices, the queue may have drained since it rejected the events. Then
+        // nothing else would unblock the watcher.
         let is_free = !stream.is_congested() && stream.blocked.len() == 1;
         let (key, pin) = (watcher.stream, stream.pin.unwrap_or(Revision::MAX).min(revision - 1));
         self.set_pin(key, Some(pin));
@@ -399,7 +397,7 @@ impl Registry {
         }
     }
 
-    /// Lets the last blocked watcher of a stream continue. True if there are more.
+    /// Unblocks the last blocked watcher of a stream. Returns true if there are more.
     pub(crate) fn release_one(&mut self, key: StreamKey) -> bool {
         let Some(stream) = self.streams.get_mut(key.0) else { return false };
         let Some(number) = stream.blocked.pop() else { return false };
@@ -415,7 +413,7 @@ impl Registry {
         more
     }
 
-    /// Lets a watcher that is behind wait for a sweep. It has all events below `next_revision`.
+    /// Queues a lagging watcher for a sweep. It has all events below `next_revision`.
     pub(crate) fn wait(&mut self, number: u32, next_revision: Revision) {
         let watcher = &mut self.watchers[number];
         watcher.next_revision = watcher.next_revision.max(next_revision);
@@ -477,8 +475,8 @@ impl Registry {
         self.push_among(key, message, 1);
     }
 
-    /// Queues a message that is one of `count` for the same events. One of many may wait for later ones, but
-    /// only while the queues are so short that no watcher falls behind because of that.
+    /// Queues one of `count` messages for the same events. In a large fan-out it may be deferred and sent with
+    /// later ones, but only while the queues are short enough that no watcher falls behind as a result.
     #[inline]
     pub(crate) fn push_among(&mut self, key: StreamKey, message: Queued, count: usize) {
         let Some(stream) = self.streams.get_mut(key.0) else { return };
@@ -494,7 +492,7 @@ impl Registry {
         }
     }
 
-    /// Queues a progress notification for a watcher, if it is synced, has begun, and its stream has room.
+    /// Queues a progress notification for a watcher if it is synced, has started, and its stream has space.
     pub(crate) fn notify(&mut self, number: u32, delivered: Revision) {
         let Watcher { stream: key, id, .. } = self.watchers[number];
         if self.watchers[number].is_synced_at(delivered)
@@ -505,7 +503,7 @@ impl Registry {
         }
     }
 
-    /// Lets the stream's blocked watchers continue if its queue has drained enough.
+    /// Unblocks the stream's watchers if its queue has drained enough.
     pub(crate) fn relieve(&mut self, key: StreamKey) {
         if let Some(stream) = self.streams.get_mut(key.0)
             && stream.relieve()
@@ -517,8 +515,9 @@ impl Registry {
 
     /// Cancels a watcher with a response that has a compact revision. The watcher has already left its sweep.
     ///
-    /// `response` learns whether etcd would not have cancelled it and it was the last one. The stream then ends
-    /// unless the client reacts. Other watches keep the stream open, because some clients never resume them.
+    /// `response` is passed true if this was the stream's last watch and etcd would not have cancelled it. The
+    /// stream then ends unless the client reacts. Other watches keep the stream open, because some clients never
+    /// resume them.
     pub(crate) fn cancel(&mut self, number: u32, response: impl FnOnce(bool) -> Queued) {
         let Watcher { stream: key, id, is_behind_early, .. } = self.watchers[number];
         self.remove(number);
@@ -531,7 +530,7 @@ impl Registry {
         }
     }
 
-    /// Marks the stream's progress request, if it has one, as possibly answerable.
+    /// Schedules the stream's pending progress request, if any, to be checked again.
     pub(crate) fn mark_progress_due(&mut self, key: StreamKey) {
         if let Some(stream) = self.streams.get_mut(key.0)
             && stream.progress.is_some()
@@ -543,7 +542,7 @@ impl Registry {
         }
     }
 
-    /// Answers the stream's progress request if everything up to `delivered` has been queued.
+    /// Responds to the stream's progress request if everything up to `delivered` has been queued.
     pub(crate) fn try_progress(&mut self, key: StreamKey, delivered: Revision) {
         let space = self.budget();
         let Some(stream) = self.streams.get_mut(key.0) else { return };
@@ -615,8 +614,8 @@ impl Registry {
 }
 
 impl Stream {
-    /// True if a watcher of the stream starts above `delivered`. Also forgets watchers for which this is no
-    /// longer the case.
+    /// True if a watcher of the stream starts above `delivered`. Also removes the watchers that no longer do from
+    /// `future`.
     pub(crate) fn starts_in_future(&mut self, delivered: Revision, watchers: &mut Pages<Watcher>) -> bool {
         while let Some(&(start, number)) = self.future.first() {
             if start > delivered {

@@ -1,4 +1,4 @@
-//! Tests of the hub against a simple model that knows the whole history, and tests of its single promises.
+//! Tests of the hub against a simple model that knows the whole history, and tests of individual guarantees.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use etchd_stdx::types::Term;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KvView, Store};
 
-/// The messages of the wire, decoded with another library, so that our encoder is checked too.
+/// The wire messages, decoded with another library so that our encoder is checked too.
 mod wire {
     #[derive(Clone, PartialEq, prost::Message)]
     pub(crate) struct Header {
@@ -199,14 +199,13 @@ struct Client {
     key: StreamKey,
     reads: bool,
     watches: BTreeMap<i64, Watch>,
-    /// Create requests without an answer yet: the id, the revision, the reason of a refusal, and the watch.
+    /// Pending create requests: the id, the revision, the reason for a rejection, and the watch.
     creates: VecDeque<(i64, i64, String, Option<Watch>)>,
-    /// Cancel requests without an answer yet.
+    /// Pending cancel requests.
     cancels: VecDeque<i64>,
     /// Watches that a compaction cancelled. Their ids stay in use until the client cancels them.
     lost: BTreeSet<i64>,
-    /// The revisions of progress requests. There are more of them than answers, because requests that wait
-    /// share one answer.
+    /// The revisions of progress requests. They outnumber the responses, because pending requests share one.
     progress: VecDeque<i64>,
     /// True after a progress notification that only the end of the stream justifies.
     expects_end: bool,
@@ -457,7 +456,7 @@ impl World {
         config.queue_bytes_max = [200, 1_000, 20_000, 1 << 20][prng.below(4) as usize];
         config.stalled_queue_bytes = [0, 500, 20_000][prng.below(3) as usize];
         config.queues_bytes_max = [1_000, 10_000, 1 << 20][prng.below(3) as usize];
-        // These messages take at most a quarter of all bytes, so that each stream keeps its bound.
+        // These messages take at most a quarter of the total budget, so each stream stays within its limit.
         config.stalled_messages = if config.queues_bytes_max <= 4 * config.queue_bytes_max { 8 } else { 0 };
         config.fragment_bytes = [150, 600, 9_000][prng.below(3) as usize];
         (config.near_revisions, config.turn_records) = [(2_000, 1_024), (5, 1)][seed as usize % 2];
@@ -590,8 +589,8 @@ impl World {
 
     fn note_behind(&mut self) {
         for client in self.clients.iter_mut().filter(|_| self.loses_pins) {
-            // A compaction may cancel only a watch that was behind between two slices. If its id is in use
-            // again, the id stands for the watch whose answer is still in the queue.
+            // A compaction may cancel only a watch that was behind between two slices. If the id has been reused,
+            // it refers to the watch whose create response is still queued.
             for id in self.hub.behind(client.key) {
                 let created = client.creates.iter_mut().filter(|create| create.0 == id);
                 let known = client.watches.get_mut(&id);
@@ -609,7 +608,7 @@ impl World {
         for client in &mut self.clients {
             let bytes = self.hub.queued_bytes(client.key);
             let responses = (client.creates.len() * 2 + client.cancels.len() + client.watches.len()) * 200;
-            // Each message counts for a minimum size, which makes tiny fragments more expensive.
+            // Each message is charged a minimum size, which makes tiny fragments more expensive.
             let events = self.queue_bytes_max.max(self.revision_bytes_max + 200);
             let envelopes = events / self.fragment_bytes.saturating_sub(40) * 2 * 64;
             check!(
@@ -624,7 +623,7 @@ impl World {
     fn poll(&mut self, at: usize, mut messages: u64) -> Result<bool, String> {
         let mut any = false;
         loop {
-            // A stream whose client has no more room counts as stalled.
+            // A stream whose client has no space left counts as stalled.
             let space = usize::from(messages > 0);
             let Some(message) = self.hub.poll_message(self.clients[at].key, space) else { break };
             self.clients[at].receive(&message, &self.log, self.fragment_bytes)?;
@@ -731,7 +730,7 @@ impl World {
     }
 }
 
-/// Makes random creates, filters, ranges, cancels, stalls, holds, compactions and progress requests, in slices of
+/// Runs random creates, filters, ranges, cancels, stalls, holds, compactions and progress requests, in slices of
 /// random length.
 #[test]
 fn every_watch_gets_what_the_history_says() {
@@ -765,7 +764,7 @@ fn the_checker_finds_every_injected_bug() {
     }
 }
 
-/// A store and a hub with one stream, for tests of single promises.
+/// A store and a hub with one stream, for tests of individual guarantees.
 struct Scene {
     log: Log,
     hub: Hub,
@@ -816,7 +815,7 @@ fn revision_of(response: &WatchResponse) -> i64 {
     response.header.as_ref().map_or(0, |header| header.revision)
 }
 
-/// Every kind of refusal has etcd's text and comes in the order of etcd's checks. The stream continues.
+/// Every rejection has etcd's text, and the checks run in etcd's order. The stream stays open.
 #[test]
 fn rejected_creates_get_responses_and_change_nothing() {
     let mut scene = Scene::new(|config| config.watches_per_stream_max = 1);
@@ -918,7 +917,7 @@ fn a_watch_in_flow_survives_every_compaction() {
     }
 }
 
-/// A progress request waits for watches that are behind. It gets no answer if the stream has no watch, or has
+/// A progress request waits for watches that are behind. It gets no response if the stream has no watch, or has
 /// one that starts in the future.
 #[test]
 fn progress_is_late_rather_than_early() {
@@ -989,8 +988,8 @@ fn periodic_progress_comes_to_idle_watches() {
     assert_eq!(scene.hub.next_timeout(), None);
 }
 
-/// A client that does not read makes the hub hold no more than its bound, and does not delay another one.
-/// When it reads again, it gets everything.
+/// A client that does not read stays within its queue limit and does not delay other clients. When it reads again,
+/// it gets everything.
 #[test]
 fn a_stalled_stream_is_bounded_and_harms_nobody() {
     let mut scene = Scene::new(|config| (config.queue_bytes_max, config.stalled_messages) = (10_000, 0));
@@ -1023,8 +1022,7 @@ fn a_stalled_stream_is_bounded_and_harms_nobody() {
     assert_eq!(scene.hub.counts().slow_watchers, 0);
 }
 
-/// A revision that is larger than the queue's bound is accepted when the queue is empty. Large values are not
-/// copied.
+/// A revision larger than the queue limit is accepted when the queue is empty. Large values are not copied.
 #[test]
 fn an_oversized_revision_still_arrives() {
     let mut scene = Scene::new(|config| config.queue_bytes_max = 1_000);
@@ -1107,8 +1105,7 @@ fn many_watches_of_one_key_share_an_event() {
     assert_eq!(distinct.len(), 2);
 }
 
-/// When a stream is closed, its watchers are removed, its key finds nothing any more, and its revision is
-/// unpinned.
+/// Closing a stream removes its watchers, invalidates its key and unpins its revision.
 #[test]
 fn a_closed_stream_leaves_nothing() {
     let mut scene = Scene::new(|_| {});
@@ -1128,8 +1125,7 @@ fn a_closed_stream_leaves_nothing() {
     assert!(!scene.hub.has_watchers() && scene.hub.pinned().is_none());
 }
 
-/// However many streams are opened and closed between two slices, no more watchers remain than two of them
-/// have.
+/// However many streams are opened and closed between two slices, at most two streams' worth of watchers remain.
 #[test]
 fn streams_that_come_and_go_take_out_those_before() {
     let mut scene = Scene::new(|_| {});
@@ -1166,7 +1162,7 @@ impl Crowd {
         Crowd { events: vec![0; streams.len()], scene, streams }
     }
 
-    /// Makes one put and delivers it to clients, each of which takes `room` messages.
+    /// Puts a key and delivers the event. The client at index `i` takes `space(i)` messages.
     fn put(&mut self, space: impl Fn(usize) -> usize) {
         self.scene.log.put("hot", &[b'v'; 256]);
         self.deliver(space);
@@ -1184,8 +1180,8 @@ impl Crowd {
     }
 }
 
-/// A thousand streams that are not read hold no more than their bound, and after that a put costs nothing for
-/// them. When they are read again, each gets everything that it missed, once and in order.
+/// A thousand stalled streams stay within their limit, after which they add no cost to a put. When they are read
+/// again, each gets everything that it missed, once and in order.
 #[test]
 fn a_thousand_stalled_streams_keep_their_bound_and_miss_nothing() {
     const STREAMS: usize = 1_000;
@@ -1221,8 +1217,7 @@ fn a_thousand_stalled_streams_keep_their_bound_and_miss_nothing() {
     assert!(crowd.events.iter().all(|events| *events == 1), "synced again");
 }
 
-/// The common bound of all streams limits those that are not read. It does not make the watches of a client
-/// that reads fall behind.
+/// The shared budget limits stalled streams. It does not make the watches of a reading client fall behind.
 #[test]
 fn the_budget_of_all_streams_binds_the_stalled_ones() {
     const BUDGET: usize = 200_000;
@@ -1280,8 +1275,7 @@ fn a_slow_reader_turns_behind_seldom() {
     assert_eq!(scene.hub.counts().became_unsynced, 0);
 }
 
-/// etcd keeps 128 responses for a client that pauses, however long they are, so a compaction takes none of
-/// them away.
+/// etcd buffers 128 responses of any size for a paused client, so a compaction must not drop any of them.
 #[test]
 fn a_stalled_stream_keeps_as_many_responses_as_in_etcd() {
     for (puts, bytes, kept) in [(100, 100_000, 100), (128, 10_000, 128), (140, 10_000, 128)] {
@@ -1299,7 +1293,7 @@ fn a_stalled_stream_keeps_as_many_responses_as_in_etcd() {
     }
 }
 
-/// Streams that have stalled on long responses leave others the bytes that each may always queue.
+/// Streams that stall on large responses leave enough budget for every other stream's guaranteed bytes.
 #[test]
 fn long_responses_take_only_half_of_the_budget() {
     const BUDGET: usize = 4 << 20;
@@ -1340,7 +1334,7 @@ fn a_stalled_stream_behind_a_compaction_is_cancelled() {
     assert!(crowd.scene.all().is_empty());
 }
 
-/// The bound for a member counts the watches of all its streams and of its other shards. A cancel makes room.
+/// The member's limit counts the watches of all its streams and shards. A cancel frees a slot.
 #[test]
 fn the_watches_of_a_member_are_bounded() {
     let mut scene = Scene::new(|config| config.watches_max = 3);
@@ -1416,7 +1410,7 @@ fn only_the_stream_that_gets_a_previous_version_waits_for_the_disk() {
 }
 
 impl Scene {
-    /// Requests progress at the time 0, and takes the answer.
+    /// Requests progress at time 0 and consumes the response.
     fn request_progress(&mut self) {
         self.hub.request_progress(self.stream, &self.log.store.view(), Monotonic(0));
         assert_eq!(self.all().last().map(|response| response.watch_id), Some(-1));
@@ -1534,7 +1528,7 @@ impl Scene {
         self.hub.check_permission(self.stream, id, &self.log.store.view(), |_, _, _| may_read);
     }
 
-    /// True if the stream ends when its client has had time to react to a cancellation.
+    /// True if the stream ends after its client's grace period to react to a cancellation.
     fn ends_later(&mut self) -> bool {
         for seconds in [0, CANCEL_GRACE_SECONDS] {
             assert_eq!(self.outline(), []);

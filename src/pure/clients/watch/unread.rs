@@ -1,8 +1,7 @@
-//! Reads the previous versions in queued events from the disk, so that only the streams that get them wait
-//! for that.
+//! Reads the previous versions in queued events from disk, so that only the streams that need them wait.
 //!
 //! Owns: the streams whose first message has such records. They take turns, with one fetch at a time.
-//! Always true: the first messages of a stream stay in its queue while it is here.
+//! Always true: a stream's first messages stay in its queue while the stream is listed here.
 
 use std::collections::VecDeque;
 
@@ -18,26 +17,26 @@ use etchd_stdx::work::{Step, Work};
 #[derive(Default)]
 pub(super) struct Unread {
     streams: VecDeque<StreamKey>,
-    /// The number of pieces of the first stream that were required.
+    /// The number of the first stream's pieces that have been passed to `require`.
     required: usize,
     /// No stream gets a slice while records are fetched.
     pub wait: Wait,
 }
 
 impl Unread {
-    /// Adds a stream, unless it is here.
+    /// Adds a stream, unless it is already listed.
     pub(crate) fn add(&mut self, key: StreamKey, stream: &mut Stream) {
         if !std::mem::replace(&mut stream.is_being_read, true) {
             self.streams.push_back(key);
         }
     }
 
-    /// True if no stream is here.
+    /// True if no stream is waiting.
     pub(crate) fn is_empty(&self) -> bool {
         self.streams.is_empty()
     }
 
-    /// Reads for a slice. A stream becomes ready when its first message was read.
+    /// Reads for one slice. A stream becomes ready once its first message has been read.
     pub(crate) fn run(&mut self, registry: &mut Registry, work: &mut Work) -> Step<()> {
         while let Some(&key) = self.streams.front() {
             if work.is_spent() {
@@ -71,8 +70,8 @@ impl Unread {
     }
 }
 
-/// Requires as many of the next pieces as are fetched at a time, and returns their number. Every second piece
-/// is a record.
+/// Requests the next pieces, up to the size of one fetch, and returns their number. Every second piece is a
+/// record.
 fn require(stream: &Stream, work: &mut Work) -> usize {
     let mut bytes = 0;
     let pieces = stream.unread_pieces().take(2 * RECORDS_MAX).take_while(|piece| {

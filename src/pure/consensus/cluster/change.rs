@@ -1,15 +1,15 @@
-//! Applies log entries that change the members.
+//! Applies membership changes from the log.
 //!
 //! Owns: the rules for these changes.
-//! Always true: a change that etcd finds invalid when it is applied changes nothing, on any member. Ids of
-//! removed members are never used again, and the last voter is never removed.
+//! Always true: a change that etcd rejects at apply time has no effect on any member. Ids of removed members are
+//! never reused, and the last voter is never removed.
 //! Not here: who may propose a change (`node`), and Raft's part of it.
 
 use super::Member;
 use super::context::{self, Context};
 use crate::raft::{ConfChange, ConfChangeKind};
 
-/// Why a change of the members has no effect.
+/// Why a membership change has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembershipError {
     /// No member has this id, or the member was removed.
@@ -18,13 +18,13 @@ pub enum MembershipError {
     Exists,
     /// Another member has one of the URLs.
     UrlTaken,
-    /// The member that is to be promoted has a vote already.
+    /// The member to promote is already a voter.
     NotLearner,
-    /// The cluster has as many learners as it may have.
+    /// The cluster has reached its limit on learners.
     TooManyLearners,
     /// No voter would be left.
     NoVoterLeft,
-    /// The entry is not in etcd's format. An etcd would stop at it.
+    /// The entry is not in etcd's format. etcd would stop on it.
     Unreadable,
 }
 

@@ -1,5 +1,4 @@
-//! Members as JSON, in the form in which etcd writes them into its database and into the log entries that
-//! change them.
+//! Members as JSON, in the format that etcd uses in its database and in membership change entries.
 
 use serde_json::Value as Json;
 
@@ -10,7 +9,7 @@ use super::Member;
 pub struct Context {
     /// The member after the change.
     pub member: Member,
-    /// True if a learner gets a vote. Then only the id of `member` has a meaning.
+    /// True if a learner is promoted. Then only the id of `member` is meaningful.
     pub is_promotion: bool,
 }
 
@@ -42,14 +41,14 @@ pub fn decode(id: u64, context: &[u8]) -> Option<Context> {
     Some(Context { member: decode_member(id, &[&context])?, is_promotion })
 }
 
-/// Reads the answer of a member to `/members`; `None` if it is malformed.
+/// Decodes a member's response to `/members`; `None` if it is malformed.
 pub fn decode_list(body: &[u8]) -> Option<Vec<Member>> {
     let Json::Array(members) = serde_json::from_slice(body).ok()? else { return None };
     members.iter().map(|member| decode_member(member.get("id")?.as_u64()?, &[member])).collect()
 }
 
-/// Reads a member whose fields are in one or several JSON objects; `None` if a field has a wrong type or the
-/// id is another one.
+/// Decodes a member whose fields are spread over one or more JSON objects; `None` if a field has the wrong type or
+/// the id differs.
 pub fn decode_member(id: u64, parts: &[&Json]) -> Option<Member> {
     let mut member = Member { id, ..Member::default() };
     for part in parts {

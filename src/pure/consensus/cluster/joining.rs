@@ -4,10 +4,10 @@ use std::fmt;
 
 use super::major_minor;
 
-/// The oldest compatible version. Older members stop at the first log entry with which a newer member
-/// publishes itself.
+/// The oldest compatible version. Older members stop on the first log entry in which a newer member publishes its
+/// attributes.
 const VERSION_MIN: (u64, u64) = (3, 5);
-/// The cluster's version in etcd as long as not all members have told their versions.
+/// etcd's cluster version until all members have reported theirs.
 const UNDECIDED: (u64, u64) = (3, 0);
 
 /// Why the server may not join.
@@ -17,10 +17,10 @@ pub enum Incompatible {
     Older(String),
     /// The cluster has this newer version, and may write entries that this server does not know.
     Newer(String),
-    /// The cluster is being downgraded. An etcd that is older than the cluster by one minor version is
-    /// accepted then, but stops when it hears the cluster's version.
+    /// The cluster is being downgraded. An etcd that is one minor version older than the cluster is then allowed
+    /// to join, but stops when it learns the cluster version.
     Downgrading,
-    /// No member has told its version.
+    /// No member has reported its version.
     Unknown,
 }
 
@@ -53,12 +53,12 @@ impl Incompatible {
     }
 }
 
-/// The versions that a member has told. Missing ones are empty.
+/// The versions that a member has reported. Missing ones are empty.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Versions<'a> {
     /// The version of the member itself.
     pub server: &'a str,
-    /// The version of the cluster, or a text which says that it is not decided.
+    /// The cluster version, or a text saying that it is undecided.
     pub cluster: &'a str,
 }
 
@@ -67,7 +67,7 @@ pub fn is_too_old(cluster: &str) -> bool {
     major_minor(cluster).is_some_and(|cluster| cluster < VERSION_MIN && cluster != UNDECIDED)
 }
 
-/// Checks the answers of those members that have given one.
+/// Checks the versions of the members that responded.
 ///
 /// # Errors
 /// The reason why a server of version `own` may not join them.

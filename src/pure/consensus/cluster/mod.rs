@@ -20,8 +20,8 @@ use aws_lc_rs::digest::{Context, Digest, SHA1_FOR_LEGACY_USE_ONLY};
 
 use crate::raft::{ConfState, MemberId};
 
-/// The version of etcd whose behaviour, commands and data formats this server has. Clients see it as the
-/// server's version.
+/// The etcd version whose behaviour, commands and data formats this server implements. Clients see it as the
+/// server version.
 pub const ETCD_VERSION: &str = "3.7.4";
 /// The version that a new cluster decides on, `major.minor.0`.
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
@@ -29,7 +29,7 @@ pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 /// One member of the cluster, as the response to MemberList shows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// The id, which [`member_id`] derives for the first members.
+    /// The id. [`member_id`] derives it for the initial members.
     pub id: u64,
     /// `--name`; empty until the member has published it.
     pub name: String,
@@ -37,7 +37,7 @@ pub struct Member {
     pub peer_urls: Vec<String>,
     /// `--advertise-client-urls`; empty until the member has published them.
     pub client_urls: Vec<String>,
-    /// True for a member without a vote.
+    /// True for a non-voting member.
     pub is_learner: bool,
 }
 
@@ -50,17 +50,16 @@ pub fn conf_state(members: &[Member]) -> ConfState {
     ConfState { voters: ids(false), learners: ids(true) }
 }
 
-/// True if two lists have the same members with the same votes and peer URLs. Names and client URLs are left
-/// out, because etcd 3.7 drops those that a member of 3.5 has published.
+/// True if two lists have the same members with the same roles and peer URLs. Names and client URLs are ignored,
+/// because etcd 3.7 drops those that a 3.5 member has published.
 pub fn are_same_members(one: &[Member], other: &[Member]) -> bool {
     let is_same =
         |a: &Member, b: &Member| (a.id, a.is_learner, &a.peer_urls) == (b.id, b.is_learner, &b.peer_urls);
     one.len() == other.len() && one.iter().all(|a| other.iter().any(|b| is_same(a, b)))
 }
 
-/// Derives the id of a first member of a cluster: the first 8 bytes, read as a big-endian
-/// number, of the SHA-1 of its concatenated peer URLs in sorted order, followed by the cluster
-/// token (`--initial-cluster-token`).
+/// Derives the id of an initial member: the first 8 bytes, big-endian, of the SHA-1 of its sorted and concatenated
+/// peer URLs followed by the cluster token (`--initial-cluster-token`).
 pub fn member_id(peer_urls: &[String], cluster_token: &str) -> u64 {
     let mut sorted: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     sorted.sort_unstable();
@@ -72,8 +71,8 @@ pub fn member_id(peer_urls: &[String], cluster_token: &str) -> u64 {
     first_eight(&hash.finish())
 }
 
-/// Derives the id of a cluster: the first 8 bytes, read as a big-endian number, of the SHA-1 of its first
-/// members' ids. These are hashed in ascending order, with 8 bytes each in big-endian order.
+/// Derives the id of a cluster: the first 8 bytes, big-endian, of the SHA-1 of its initial members' ids. These are
+/// hashed in ascending order, as 8 big-endian bytes each.
 pub fn cluster_id(member_ids: &[u64]) -> u64 {
     let mut sorted = member_ids.to_vec();
     sorted.sort_unstable();
@@ -84,13 +83,13 @@ pub fn cluster_id(member_ids: &[u64]) -> u64 {
     first_eight(&hash.finish())
 }
 
-/// The answer to a request for `/version` of a client or a member. It has this member's version, and that of
-/// the cluster once it is decided.
+/// The response to `/version`, for clients and peers: this member's version, and the cluster version once it is
+/// decided.
 pub fn versions(member: &str, cluster: Option<&str>) -> String {
     format!(
         "{{\"etcdserver\":\"{member}\",\"etcdcluster\":\"{}\",\"storage\":\"{}\"}}",
         cluster.unwrap_or("not_decided"),
-        // The storage version follows that of the cluster at once.
+        // The storage version follows the cluster version immediately.
         cluster.unwrap_or("unknown"),
     )
 }
@@ -101,7 +100,7 @@ pub fn major_minor(version: &str) -> Option<(u64, u64)> {
     Some((numbers.next()??, numbers.next()??))
 }
 
-/// The text of a cluster's version, whose third number is always 0.
+/// Formats a cluster version, whose patch number is always 0.
 pub fn version_text((major, minor): (u64, u64)) -> String {
     format!("{major}.{minor}.0")
 }
@@ -114,7 +113,7 @@ fn first_eight(digest: &Digest) -> u64 {
 mod tests {
     use super::*;
 
-    /// The ids are those of a real cluster of three members, made with etcd 3.5.1 and the token `tok-demo`.
+    /// The ids come from a real three-member cluster, created with etcd 3.5.1 and the token `tok-demo`.
     #[test]
     fn ids_equal_those_of_a_real_cluster() {
         let ids: Vec<u64> = (42381..=42383)

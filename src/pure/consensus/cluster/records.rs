@@ -1,13 +1,12 @@
-//! Finds the first members by the SRV records of a name server (`--discovery-srv`), with etcd's rules.
+//! Discovers the initial members from DNS SRV records (`--discovery-srv`), with etcd's rules.
 
 use super::urls::{Scheme, Url};
 use etchd_protocol::wire::dns::Service;
 
-/// The services whose records name members, in the order in which etcd asks for them. The results
-/// are combined.
+/// The services whose records list members, in the order in which etcd queries them. The results are combined.
 pub const SERVICES: [(Scheme, &str); 2] = [(Scheme::Https, "etcd-server-ssl"), (Scheme::Http, "etcd-server")];
 
-/// The members that the records of one service name.
+/// The members listed in one service's records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
     /// The members in the form of `--initial-cluster`. This member has its own name. The others are numbered,
@@ -23,11 +22,11 @@ pub fn record_name(service: &str, suffix: &str, domain: &str) -> String {
     format!("_{service}{dash}{suffix}._tcp.{domain}")
 }
 
-/// Reads the members from the records. This member's record is the one with the address of one of its own
-/// URLs. `address_of` gives the address of a host and a port as text.
+/// Derives the members from the records. A record is this member's if it resolves to the same address as one of
+/// its own URLs. `address_of` resolves a host and port to an address string.
 ///
 /// # Errors
-/// One of this member's own URLs has no address.
+/// One of this member's own URLs does not resolve.
 pub fn members(
     name: &str,
     own_urls: &[Url],

@@ -1,10 +1,10 @@
-//! Finds the first members by etcd's discovery service (the third version of its protocol). The service is a
-//! cluster of etcd in which each new member registers itself. Below `/_etcd/registry/TOKEN`, the key
-//! `_config/size` has the number of members, and `members/ID` has one member each.
+//! Discovers the initial members through etcd's v3 discovery service, an etcd cluster in which each new member
+//! registers itself. Under `/_etcd/registry/TOKEN`, the key `_config/size` holds the number of members, and each
+//! `members/ID` holds one member.
 
 use etchd_protocol::wire::protobuf::{DecodeError, Reader, Value, put_bytes_field};
 
-/// The requests of a new member to the service.
+/// Builds a new member's requests to the discovery service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registry {
     directory: String,
@@ -26,7 +26,7 @@ pub enum RegistrationState {
     Full,
     /// So far, this many members have registered.
     Waiting(usize),
-    /// Two members have this name, and would be taken for one.
+    /// Two members have this name, and would be treated as one.
     Ambiguous(String),
     /// All members have registered. The text has the form of `--initial-cluster`.
     Complete(String),
@@ -44,7 +44,7 @@ pub enum SizeError {
 impl Registry {
     /// The requests of the member with this id.
     pub fn new(token: &str, member_id: u64) -> Registry {
-        // etcd joins the parts like the parts of a path.
+        // etcd joins the parts as a path, which resolves `.` and `..`.
         let mut parts = vec!["_etcd", "registry"];
         for part in token.split('/') {
             match part {
@@ -57,7 +57,7 @@ impl Registry {
         Registry { own_key: format!("{directory}/members/{member_id:x}"), directory }
     }
 
-    /// The key that has the size of the cluster.
+    /// The key that holds the cluster size.
     pub fn size_key(&self) -> String {
         format!("{}/_config/size", self.directory)
     }
@@ -83,7 +83,7 @@ impl Registry {
         request
     }
 
-    /// Decides who belongs to a cluster of this size: the members that registered first.
+    /// Decides which members form a cluster of this size: those that registered first.
     pub fn registration_state(&self, mut entries: Vec<Entry>, size: usize) -> RegistrationState {
         entries.retain(|entry| entry.value.contains(&b'='));
         entries.sort_by_key(|entry| entry.create_revision);

@@ -1,6 +1,6 @@
 //! Requests that older etcd releases apply and etchd rejects, so that members diverge without an alarm.
 //!
-//! `docs/older-etcd-versions.md` has the same changes with their sources.
+//! `docs/older-etcd-versions.md` lists the same changes with their sources.
 
 use super::major_minor;
 use etchd_stdx::text::visible;
@@ -8,7 +8,7 @@ use etchd_stdx::text::visible;
 /// The minor versions of etcd 3 with which etchd forms a cluster.
 const MINORS: [u64; 3] = [5, 6, 7];
 
-/// A change in the history of etcd.
+/// A behaviour change between etcd releases.
 pub struct Change {
     /// The first patch release that has it, for 3.5, 3.6 and 3.7.
     pub since: [u64; 3],
@@ -18,7 +18,7 @@ pub struct Change {
     pub text: &'static str,
 }
 
-/// Without these changes, etcd applies a request that etchd refuses.
+/// Without these changes, etcd applies a request that etchd rejects.
 const RULES: [Change; 5] = [
     Change { since: [8, 0, 0], needs_users: true, text: "grants permissions for empty ranges" },
     Change { since: [28, 9, 0], needs_users: true, text: "skips permission checks in a nested transaction" },
@@ -40,7 +40,7 @@ const RULES: [Change; 5] = [
 ];
 
 impl Change {
-    /// True if this etcd version lacks the change, and that matters with or without authentication.
+    /// True if this etcd version lacks the change, and the change matters given whether authentication is on.
     pub fn is_missing_in(&self, version: &str, has_users: bool) -> bool {
         release(version).is_some_and(|(minor, patch)| patch < self.since[minor]) && self.matters(has_users)
     }
@@ -50,7 +50,8 @@ impl Change {
     }
 }
 
-/// The position of a version in [`MINORS`], and its patch number. A version without one may be any patch.
+/// The index of a version in [`MINORS`], and its patch number. A missing patch number could be any, so it counts
+/// as 0.
 fn release(version: &str) -> Option<(usize, u64)> {
     let minor = MINORS.iter().position(|minor| major_minor(version) == Some((3, *minor)))?;
     Some((minor, version.split(['.', '-', '+']).nth(2).and_then(|patch| patch.parse().ok()).unwrap_or(0)))
@@ -65,7 +66,7 @@ pub fn fitting(has_users: bool) -> String {
     format!("{}, {} or {}", first(0), first(1), first(2))
 }
 
-/// Says which requests one of these etcd versions would apply although etchd rejects them, if there are any.
+/// Describes the requests, if any, that one of these etcd versions would apply although etchd rejects them.
 pub fn other_rules(versions: &[&str], has_users: bool) -> Option<String> {
     let lacks = |rule: &Change| versions.iter().find(|version| rule.is_missing_in(version, has_users));
     let version = RULES.iter().find_map(lacks)?;

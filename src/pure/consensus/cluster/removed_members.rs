@@ -1,7 +1,6 @@
 //! The members that were removed from the cluster.
 
-/// Replicated state beside the list of members. It is part of checkpoints and snapshots, and is taken over
-/// by imports.
+/// Replicated state next to the member list. Checkpoints and snapshots include it, and imports preserve it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemovedMembers {
     /// Ids of removed members, which must not be used again.

@@ -1,4 +1,4 @@
-//! Judges the members that are left after a cluster has lost its quorum for good.
+//! Compares the surviving members of a cluster that has permanently lost quorum.
 
 use super::Member;
 use etchd_stdx::types::{LogIndex, Revision, Term};
@@ -14,43 +14,41 @@ pub struct Survivor {
     pub last: (Term, LogIndex),
     /// Its revision after that entry.
     pub revision: Revision,
-    /// The last entry that it knows to be committed, and its revision after that one.
+    /// The last entry that it knows to be committed, and its revision after that entry.
     pub committed: (LogIndex, Revision),
-    /// The members as it knows them.
+    /// Its member list.
     pub members: Vec<Member>,
 }
 
-/// What the survivors can do.
+/// The result of comparing the survivors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// The place of the one with the newest data.
+    /// The index of the survivor with the newest data.
     pub newest: usize,
     /// The members of the cluster that are not among the survivors.
     pub missing: Vec<Member>,
-    /// True if the newest data has every write that a client was told of. Otherwise the missing members may
-    /// have had more.
+    /// True if the newest data has every acknowledged write. Otherwise the missing members may have had more.
     pub is_complete: bool,
 }
 
-/// Why the survivors can't be judged.
+/// Why the survivors cannot be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InvalidSurvivors {
-    /// There is none.
+    /// There are no survivors.
     Nobody,
     /// These two belong to different clusters.
     Apart(usize, usize),
-    /// These two are the same member. One may have been read with the log of the other.
+    /// These two are the same member. One may have been read with the other's WAL.
     Twice(usize, usize),
-    /// These two have different histories, although their ids are those of one cluster. A restore keeps the
-    /// ids, and begins the terms and the entries again.
+    /// These two have different histories, although they have the same cluster id. A restore keeps the ids, but
+    /// restarts terms and log indexes.
     Histories(usize, usize),
 }
 
-/// Finds the newest data. Raft elects by the same rule: the highest term of the last entry counts first, then
-/// its index.
+/// Finds the newest data by Raft's election rule: the term of the last entry first, then its index.
 ///
 /// # Errors
-/// The survivors are not different members of one cluster with one history.
+/// The survivors are not distinct members of one cluster with one history.
 pub fn evaluate(survivors: &[Survivor]) -> Result<Verdict, InvalidSurvivors> {
     let first = survivors.first().ok_or(InvalidSurvivors::Nobody)?;
     if let Some(other) = survivors.iter().position(|survivor| survivor.cluster != first.cluster) {
@@ -78,14 +76,14 @@ pub fn evaluate(survivors: &[Survivor]) -> Result<Verdict, InvalidSurvivors> {
 /// True if every acknowledged write has reached one of the members for which `is_here` holds.
 pub fn has_all_writes(members: &[Member], is_here: impl Fn(&Member) -> bool) -> bool {
     let voters = || members.iter().filter(|member| !member.is_learner);
-    // A write is acknowledged when a majority has it. So the others must be too few for one.
+    // A write is acknowledged once a quorum has it, so the missing voters must not form one.
     voters().filter(|member| !is_here(member)).count() <= voters().count() / 2
 }
 
-/// True if the newest log may have all that the other member knows to be committed, as it must in one
-/// history. The entries after that prove nothing, because a later leader may have dropped them.
+/// True if the newest log can contain everything that `other` knows to be committed, as it must if they share a
+/// history. Uncommitted entries prove nothing, because a later leader may have truncated them.
 fn may_precede(other: &Survivor, newest: &Survivor) -> bool {
-    // An entry raises the revision by one, or leaves it.
+    // An entry raises the revision by at most one.
     let leads_to = |from: (LogIndex, Revision), to: (LogIndex, Revision)| {
         from.0 <= to.0 && from.1 <= to.1 && to.1.abs_diff(from.1) <= to.0.0 - from.0.0
     };
@@ -131,8 +129,7 @@ mod tests {
             newest(before(), at(2, 7, (90, 1_000_040), (90, 1_000_040))),
             Err(InvalidSurvivors::Histories(0, 1))
         );
-        // A former leader has writes that were never committed, and the newest member has not heard of the
-        // last commit.
+        // An old leader has uncommitted writes, and the newest member has not learned of the last commit.
         assert_eq!(newest(at(2, 5, (70, 45), (50, 25)), before()), Ok(1));
         assert_eq!(newest(at(2, 5, (58, 30), (58, 30)), at(1, 6, (60, 31), (50, 25))), Ok(1));
     }
@@ -155,7 +152,7 @@ mod tests {
         );
     }
 
-    /// With these numbers of survivors among so many voters, a majority can't have been among the others.
+    /// With `enough` survivors among `voters`, the missing voters cannot have formed a quorum.
     #[test]
     fn what_is_missing_decides_what_may_be_lost() {
         for (voters, enough) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 3), (7, 4)] {
@@ -163,7 +160,7 @@ mod tests {
                 let survivors: Vec<Survivor> = (1..=count).map(|id| survivor(id, (1, id), voters)).collect();
                 let verdict = evaluate(&survivors).expect("they belong together");
                 assert_eq!(verdict.is_complete, count >= enough, "{count} of {voters}");
-                // The learner is missing, too, but has no say.
+                // The learner is missing too, but does not count towards quorum.
                 assert_eq!(verdict.missing.len() as u64, voters + 1 - count);
             }
         }

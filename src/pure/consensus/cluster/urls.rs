@@ -4,7 +4,7 @@
 use core::net::{IpAddr, Ipv6Addr};
 use std::fmt;
 
-/// Why a text is not a valid URL, in etcd's words.
+/// Why a string is not a valid URL, with etcd's error text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UrlError(pub String);
 
@@ -79,9 +79,8 @@ impl Url {
         format!("{}{}", self.authority, self.path)
     }
 
-    /// The URL in the one spelling by which it is compared: an address in its shortest form, a name in lower
-    /// case, and the port without leading zeros. Ids of members and clusters are made from [`Url::as_str`]
-    /// instead, as in etcd.
+    /// The canonical form for comparisons: an IP address in its shortest form, a host name in lower case, and the
+    /// port without leading zeros. Member and cluster ids are derived from [`Url::as_str`] instead, as in etcd.
     pub fn normalized(&self) -> Url {
         if self.scheme.is_unix() {
             return self.clone();
@@ -159,7 +158,7 @@ pub fn parse_listed(text: &str) -> Option<Url> {
     (is_user_valid && is_host_valid && are_escapes_valid).then_some(url)
 }
 
-/// True if two texts are spellings of one URL.
+/// True if two strings are spellings of the same URL.
 pub fn are_same(left: &str, right: &str) -> bool {
     left == right
         || parse(left)
@@ -171,7 +170,7 @@ pub fn is_secure(url: &str) -> bool {
     parse(url).is_ok_and(|url| url.scheme.is_secure())
 }
 
-/// Host and port of a URL that was checked before.
+/// The host and port of an already validated URL.
 pub fn authority(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, authority)| authority)
 }
@@ -182,7 +181,7 @@ struct Parts<'a> {
     path: &'a str,
 }
 
-/// Splits a URL into its parts. The error is the one that Go gives.
+/// Splits a URL into its parts. Errors have Go's text.
 fn split(text: &str) -> Result<Parts<'_>, String> {
     if text.bytes().any(|byte| byte < b' ' || byte == 0x7f) {
         return Err("net/url: invalid control character in URL".to_owned());

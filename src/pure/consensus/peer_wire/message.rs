@@ -21,12 +21,12 @@ pub struct Envelope {
     pub snapshot_data: Bytes,
 }
 
-/// Takes encoded bytes.
+/// A destination for encoded bytes.
 pub trait Sink {
     /// The buffer to which the next bytes are appended.
     fn buffer(&mut self) -> &mut Vec<u8>;
 
-    /// Appends the payload of an entry or a part of a snapshot, which need not be copied.
+    /// Appends an entry's payload or a part of a snapshot. Implementations may avoid the copy.
     fn payload(&mut self, payload: &Bytes) {
         self.buffer().extend_from_slice(payload);
     }
@@ -66,8 +66,8 @@ pub fn encode_message(message: &Message, snapshot_data: &[u8], sink: &mut impl S
     put_bytes_field(out, 12, &message.context);
 }
 
-/// Decodes a message. Its payloads share `bytes`. `None` means that other members must not send this kind of
-/// message. It has to be ignored, as in etcd.
+/// Decodes a message. Its payloads share `bytes`. Returns `None` for a message type that peers must not send,
+/// which is to be ignored, as in etcd.
 ///
 /// # Errors
 /// The message is malformed, or its entries could not follow each other in a log.

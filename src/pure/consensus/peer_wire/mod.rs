@@ -1,10 +1,9 @@
-//! The formats in which etcd's members communicate (package rafthttp): messages, the two kinds of streams,
-//! and the head of a snapshot.
+//! etcd's peer wire formats (package rafthttp): messages, the two stream types, and the snapshot header.
 //!
-//! Owns: for each stream the incomplete frame, and the position on which its encoding depends.
-//! Always true: everything that an etcd from 3.4 on sends can be read. Hostile bytes give errors, and
-//! no memory is allocated for data that is only announced. Payloads of decoded messages share the
-//! received bytes.
+//! Owns: each stream's partial frame, and the log position on which its encoding depends.
+//! Always true: everything that etcd 3.4 or later sends can be decoded. Hostile input produces errors, and a
+//! declared length alone does not allocate that much memory. Payloads of decoded messages share the received
+//! bytes.
 //! Not here: which connection is used for what, HTTP (`peers`), and the effect of a message (`raft`).
 //!
 //! Versions of etcd up to 3.6 write every field of a message, and later ones only those that are set. We
@@ -25,7 +24,7 @@ use std::fmt;
 
 use etchd_protocol::wire::protobuf::DecodeError;
 
-/// Why the bytes of a peer are refused. The rest of their stream cannot be used.
+/// Why a peer's bytes are rejected. The rest of their stream is unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Error {
     /// The bytes are not valid protobuf.

@@ -1,5 +1,4 @@
-//! Encodes and decodes sequences of messages: the two kinds of streams, and the head of a
-//! snapshot's transfer.
+//! Encodes and decodes message sequences: the two stream types, and the header of a snapshot transfer.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -15,23 +14,22 @@ use etchd_stdx::types::{LogIndex, Term};
 /// The two streams from one member to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Channel {
-    /// The appends of a leader, in the format msgappv2 of etcd. It leaves out what followers know from the
-    /// message before.
+    /// A leader's appends, in etcd's msgappv2 format. It omits what the follower knows from the previous message.
     Append,
-    /// All other messages, and also appends while the other stream is missing.
+    /// All other messages, and also appends while the append stream is down.
     Message,
 }
 
-/// The type of a heartbeat's frame on [`Channel::Append`]. The other types of frames on that stream follow.
+/// The frame type of a heartbeat on [`Channel::Append`]. The other frame types follow.
 const HEARTBEAT: u8 = 0;
 const ENTRIES: u8 = 1;
 const MESSAGE: u8 = 2;
 
-/// The heartbeat of [`Channel::Message`]: a Raft heartbeat without a sender and a receiver. It says that the
-/// link is alive, and is not passed on to Raft.
+/// The heartbeat of [`Channel::Message`]: a Raft heartbeat without sender or receiver. It shows that the link is
+/// alive, and is not passed to Raft.
 const LINK_HEARTBEAT: [u8; 10] = [0, 0, 0, 0, 0, 0, 0, 2, 8, 8];
 
-/// The last entry that the receiver of [`Channel::Append`] has, as both sides know it.
+/// The last entry sent on a [`Channel::Append`] stream, which both ends track.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Position {
     term: Term,
@@ -83,7 +81,7 @@ impl Encoder {
         self.position.index = Position::after(append).index;
     }
 
-    /// Appends a heartbeat, which says that the link is alive.
+    /// Appends a link heartbeat.
     pub fn encode_heartbeat(&self, out: &mut Vec<u8>) {
         match self.channel {
             Channel::Append => out.push(HEARTBEAT),
@@ -96,12 +94,12 @@ impl Encoder {
 #[derive(Debug)]
 pub struct Decoder {
     channel: Channel,
-    /// The member at the other end and this member, because a frame of entries does not name them.
+    /// The sender and receiver, which an entries frame omits.
     from: MemberId,
     to: MemberId,
     position: Position,
     input: Input,
-    /// A frame of entries that is incomplete.
+    /// A partially decoded entries frame.
     entries: Option<Entries>,
 }
 
@@ -124,8 +122,8 @@ impl Decoder {
         self.input.push(bytes);
     }
 
-    /// Decodes the next message; `None` if more bytes are needed. Heartbeats of the link are skipped, and so
-    /// are messages that other members must not send.
+    /// Decodes the next message; `None` if more bytes are needed. Skips link heartbeats, and message types that
+    /// peers must not send.
     ///
     /// # Errors
     /// The rest of the stream cannot be used.
@@ -153,7 +151,7 @@ impl Decoder {
         }
     }
 
-    /// The type of the next frame. [`Channel::Message`] has only one type of frames, and does not name it.
+    /// The type of the next frame. [`Channel::Message`] has a single frame type, and so no type byte.
     fn frame_kind(&self) -> Result<Option<u8>, Error> {
         match (self.channel, self.input.bytes.first()) {
             (_, None) => Ok(None),
@@ -192,7 +190,7 @@ impl Decoder {
         Ok(Entries { append, left, bytes: 0 })
     }
 
-    /// Continues with a frame of entries. Gives its message when the frame is complete.
+    /// Continues decoding an entries frame. Returns its message once the frame is complete.
     fn decode_entries(&mut self) -> Result<Option<Message>, Error> {
         let entries = self.entries.as_mut().expect("called within such a frame");
         while entries.left > 0 {
@@ -214,21 +212,20 @@ impl Decoder {
     }
 }
 
-/// Appends the head of a snapshot's transfer. The unchanged database follows up to the end of the body.
+/// Appends the header of a snapshot transfer. The raw database follows, up to the end of the body.
 pub fn encode_snapshot_head(message: &Message, snapshot_data: &[u8], out: &mut impl Sink) {
     put_framed(message, snapshot_data, out);
 }
 
-/// Reads the head of a snapshot's transfer.
+/// Decodes the header of a snapshot transfer.
 #[derive(Debug, Default)]
 pub struct SnapshotHead {
     input: Input,
 }
 
 impl SnapshotHead {
-    /// Adds received bytes of the body. When the head is complete, gives its message and the bytes of the
-    /// database that were received after it. `None` in the place of the message means that other members must
-    /// not send this kind of message.
+    /// Adds received body bytes. Once the header is complete, returns its message and the database bytes received
+    /// after it. The message is `None` if peers must not send its type.
     ///
     /// # Errors
     /// The transfer cannot be used.
@@ -247,13 +244,13 @@ fn put_framed(message: &Message, snapshot_data: &[u8], out: &mut impl Sink) {
 /// Received bytes that were not decoded yet.
 #[derive(Debug, Default)]
 struct Input {
-    /// All of them except for the content of `begun`, whose length stays here.
+    /// Everything except the content of `begun`. That frame's length prefix stays here.
     bytes: BytesMut,
     begun: Option<Box<BegunFrame>>,
 }
 
-/// A frame that arrives in parts. It gets memory of its own size, because the log keeps its entries: a
-/// buffer that grew with the parts would be moved several times, and could be half empty in the end.
+/// A frame that arrives in parts. It gets an allocation of its own size, because the Raft log retains its entries.
+/// A growing buffer would be reallocated several times, and could end up half empty.
 #[derive(Debug)]
 struct BegunFrame {
     content: Vec<u8>,
@@ -270,8 +267,8 @@ impl Input {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Takes a frame: the length at `offset`, and then that many bytes. `None` if it is incomplete. Nothing
-    /// else may be taken then before this frame.
+    /// Takes a frame whose length prefix is at `offset`. Returns `None` if it is incomplete, and the next call
+    /// must then be for the same frame.
     fn take_framed(&mut self, offset: usize) -> Result<Option<Bytes>, Error> {
         let Some(length) = u64_at(&self.bytes, offset) else { return Ok(None) };
         let length = usize::try_from(length).ok().filter(|n| *n <= FRAME_BYTES_MAX).ok_or(Error::TooLarge)?;
@@ -284,7 +281,7 @@ impl Input {
             return Ok(Some(frame.content.into()));
         }
         if self.bytes.len() < head_bytes + length {
-            // A mere announcement must not take much memory.
+            // A declared length alone must not allocate much memory.
             let mut content = Vec::with_capacity(length.min(WRITE_BYTES_MAX));
             content.extend_from_slice(&self.bytes[head_bytes..]);
             self.bytes.truncate(head_bytes);

@@ -31,7 +31,7 @@ fn a_heartbeat_of_etcd_is_read() {
     assert_eq!(envelope, Envelope { message: heartbeat, snapshot_data: Bytes::new() });
 }
 
-/// The heartbeats of the link in both forms: that of etcd up to 3.6, and that of later versions.
+/// Link heartbeats in both forms: that of etcd up to 3.6, and that of later versions.
 #[test]
 fn heartbeats_of_the_link_are_left_out() {
     let old = "000000000000001e 08081000180020002800300040004a0a12080a0228001000180050005800";
@@ -103,14 +103,14 @@ fn appends_are_whole_once_and_then_only_entries() {
     }
 }
 
-/// An entry that a client can cause may be larger than the 64 MiB that etcd allows for a snapshot's head.
+/// A client can cause an entry larger than the 64 MiB that etcd allows for a snapshot header.
 #[test]
 fn a_very_large_entry_travels() {
     let mut large = append(2, 5, 1, 5);
     large.entries[0].payload = Bytes::from(vec![9; 160 << 20]);
     for channel in [Channel::Append, Channel::Message] {
         let (mut encoder, mut wire) = (Encoder::new(channel), Vec::new());
-        // The second time as entries alone, on the channel that knows them.
+        // On the append channel, the second message is an entries frame.
         let mut next = large.clone();
         (next.index, next.entries[0].index) = (LogIndex(6), LogIndex(7));
         encoder.encode(&large, &mut wire);
@@ -121,8 +121,8 @@ fn a_very_large_entry_travels() {
     }
 }
 
-/// An append is sent whole if it follows in the receiver's log but the term of the entry before it is another
-/// one. Otherwise the receiver would take it for an append of the old term.
+/// An append is sent in full if it continues the receiver's log but the preceding entry has a different term.
+/// Otherwise the receiver would decode it as an append of the old term.
 #[test]
 fn a_new_term_is_never_left_out() {
     let mut encoder = Encoder::new(Channel::Append);
@@ -162,7 +162,7 @@ fn what_would_hurt_is_rejected() {
     let mut newer = append(2, 5, 3, 5);
     newer.entries[2].term = Term(3);
     assert_eq!(rejection(Channel::Append, &framed(&newer)), Error::Gap);
-    // These entries follow nothing, because the position is (0, 0) at first.
+    // These entries leave a gap, because the initial position is (0, 0).
     let alone = bytes("01 0000000000000001 0000000000000004 10021805 0000000000000000");
     assert_eq!(rejection(Channel::Append, &alone), Error::Gap);
 
@@ -262,7 +262,7 @@ fn what_is_encoded_is_decoded() {
     assert_eq!(decode_hard_state(&wire), Ok(state));
 }
 
-/// Any bytes, however they are split, give messages or an error.
+/// Arbitrary bytes, however they are split, produce messages or an error.
 #[test]
 fn noise_never_panics() {
     let mut prng = Prng::new(13);

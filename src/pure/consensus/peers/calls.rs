@@ -1,4 +1,4 @@
-//! A connection on which this member sends requests: what they are for, and the reading of their responses.
+//! Connections on which this member sends requests: their purpose, and response parsing.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use etchd_protocol::wire::http1::{self, Body, Rejected, take_response};
 use etchd_stdx::limits::peers::FRAME_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 
-/// The purpose of a request, which decides the part that gets the response.
+/// The purpose of a request, which selects the component that gets the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     Post,
@@ -21,7 +21,7 @@ pub(super) enum Purpose {
     Query(Kind),
 }
 
-/// A request in progress, or the pause between two requests.
+/// A request in flight, or the idle time between two requests.
 #[derive(Debug)]
 pub(super) struct Call {
     pub(super) to: MemberId,
@@ -29,9 +29,9 @@ pub(super) struct Call {
     pub(super) input: Vec<u8>,
     response: Option<(http1::Response, Body)>,
     body: Vec<u8>,
-    /// When the request could be sent.
+    /// When the connection became ready to send the request.
     pub(super) began_at: Monotonic,
-    /// When the request is given up.
+    /// When the request times out.
     pub(super) until: Monotonic,
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::SILENCE_SECONDS;
 
-/// Seconds that another member has to answer a request, besides two election timeouts. After that the request
-/// is given up. Some requests wait there for a linearizable read, which takes up to 5 s besides those.
+/// Seconds that a peer has to respond to a request, on top of two election timeouts. Some requests wait on the
+/// peer for a linearizable read, which takes up to 5 s on top of those timeouts.
 const CALL_SECONDS: u64 = 8;
 
 /// Settings that do not change while a member runs.
@@ -16,33 +16,33 @@ pub struct Config {
     pub member: MemberId,
     /// The id of its cluster.
     pub cluster: u64,
-    /// The version of etcd that this member announces, as in `3.7.0`. It is a promise, because leaders raise
-    /// the cluster's version by it.
+    /// The etcd version that this member announces, such as `3.7.0`. It must be fully supported, because leaders
+    /// raise the cluster version based on it.
     pub version: String,
     /// The URLs at which others reach this member, `--initial-advertise-peer-urls`.
     pub urls: Vec<String>,
-    /// `--election-timeout`. The opening of a connection may take one second more.
+    /// `--election-timeout`. The connect timeout is one second longer.
     pub election_timeout: Duration,
     /// When a connection to another member is considered dead.
     pub timeouts: Timeouts,
-    /// `--avoid-leading`, which the others are told.
+    /// `--avoid-leading`, which is announced to peers.
     pub avoids_leading: bool,
 }
 
 impl Config {
-    /// Returns how long another member may take to answer a request.
+    /// Returns how long a peer may take to respond to a request.
     pub(super) fn call_timeout(&self) -> Duration {
         Duration::from_secs(CALL_SECONDS) + 2 * self.election_timeout
     }
 }
 
-/// The times after which a connection to another member is considered dead. None is shorter than the default,
-/// because members send a heartbeat at fixed intervals.
+/// The timeouts after which a peer connection is considered dead. Neither is shorter than the default, because
+/// members send heartbeats at a fixed interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
-    /// The longest silence of the other member (`--raft-read-timeout`).
+    /// The longest time without input from the peer (`--raft-read-timeout`).
     pub read: Duration,
-    /// The longest time for which the other member takes nothing (`--raft-write-timeout`).
+    /// The longest time that a write to the peer may stall (`--raft-write-timeout`).
     pub write: Duration,
 }
 
@@ -53,5 +53,5 @@ impl Default for Timeouts {
     }
 }
 
-/// This release of etchd, which a member names on its streams.
+/// This etchd release, which a member announces on its streams.
 pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");

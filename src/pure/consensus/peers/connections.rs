@@ -19,10 +19,10 @@ pub(super) struct StreamId {
     pub(super) channel: Channel,
 }
 
-/// The purpose of a connection, which decides the part that gets its events.
+/// The purpose of a connection, which selects the component that gets its events.
 #[derive(Debug)]
 pub(super) enum Role {
-    /// Another member or somebody else sends requests here.
+    /// An accepted connection on which a peer or any other client sends requests.
     Serving,
     /// A stream on which this member sends messages to another one.
     Sending(StreamId),
@@ -32,12 +32,12 @@ pub(super) enum Role {
     Calling(Call),
 }
 
-/// What becomes of a connection after a part has handled its input.
+/// What to do with a connection after a component has handled its input.
 #[must_use]
 pub(super) enum Next {
     Keep,
     Close,
-    /// It becomes the stream that the other side has asked for.
+    /// Turn it into the stream that the peer requested.
     Send(StreamId),
 }
 
@@ -45,10 +45,10 @@ pub(super) enum Next {
 pub(super) struct Connection {
     pub(super) output: Output,
     pub(super) role: Role,
-    /// The URL that the connection leads to. It is empty if the other side opened the connection.
+    /// The URL that was dialed. Empty for an accepted connection.
     pub(super) url: String,
     pub(super) is_open: bool,
-    /// True while the expected response is missing. If the connection ends then, its URL may be the cause.
+    /// True until the expected response arrives. If the connection ends before that, its URL may be at fault.
     pub(super) is_outstanding: bool,
     pub(super) heard_at: Monotonic,
 }
@@ -68,8 +68,8 @@ impl Connection {
         call
     }
 
-    /// Returns when the connection needs attention. `served` is the deadline of a request that is read on it.
-    /// No deadline ends before `earliest`.
+    /// Returns the connection's next deadline. `served` is the deadline of a request being read on it. Nothing
+    /// times out before `earliest`.
     pub(super) fn due_at(
         &self,
         config: &Config,
@@ -79,7 +79,7 @@ impl Connection {
         let limit = match &self.role {
             // etcd has the same limit.
             _ if !self.is_open => Some(config.election_timeout + Duration::from_secs(1)),
-            // The other side may take its time to receive a snapshot.
+            // The peer may be slow to receive a snapshot.
             Role::Calling(_) => None,
             Role::Serving | Role::Sending(_) | Role::Receiving(_) => Some(config.timeouts.write),
         };
@@ -105,7 +105,8 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    /// Adds a connection. Unless it is served, it still has to be opened, and its output waits for that.
+    /// Adds a connection. Unless it was accepted, it still has to be dialed, and its output waits until it is
+    /// open.
     pub(super) fn insert(&mut self, now: Monotonic, role: Role, url: String) -> ConnectionId {
         self.last_id += 1;
         let id = ConnectionId(self.last_id);
@@ -118,7 +119,7 @@ impl Connections {
         id
     }
 
-    /// Returns a connection in order to write to it or to change it, unless it has ended.
+    /// Returns a connection for modification and marks it as touched. `None` if it has ended.
     pub(super) fn try_touch(&mut self, id: ConnectionId) -> Option<&mut Connection> {
         let state = self.all.get_mut(&id)?;
         self.touched.insert(id);

@@ -1,4 +1,4 @@
-//! The state that all parts use: the settings, the members, the connections, and the effects.
+//! The state that all components share: the settings, the members, the connections, and the effects.
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,7 @@ pub(super) struct Core {
     pub(super) members: Members,
     pub(super) connections: Connections,
     pub(super) effects: VecDeque<Effect>,
-    /// The time before which nothing is due.
+    /// Nothing is due before this time.
     pub(super) next_timeout: Monotonic,
 }
 
@@ -45,8 +45,8 @@ impl Core {
         request.write(&self.config, &state.url, state.output.buffer());
     }
 
-    /// Passes a message to Raft. Returns false if the message does not belong there. Snapshots arrive in
-    /// another way, with their database.
+    /// Passes a message to Raft. Returns false if it is dropped instead. Snapshots take a separate path, together
+    /// with their database.
     pub(super) fn deliver(&mut self, message: Message) -> bool {
         let is_taken = self.members.is_welcome(&message) && message.kind != MessageKind::Snapshot;
         if is_taken {

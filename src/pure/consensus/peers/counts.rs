@@ -1,18 +1,18 @@
-//! Counters for each other member, which the metrics show.
+//! Per-peer counters for the metrics.
 
 use std::time::Duration;
 
 use etchd_stdx::histogram::Histogram;
 
-/// The counters of one member since this process began. They are kept when the member leaves. All except
-/// `in_flight` only grow.
+/// One peer's counters since this process started. They are kept when the peer is removed. All except `in_flight`
+/// are monotonic.
 #[derive(Clone, Debug)]
 pub struct Counts {
     /// Bytes sent to the member on connections for messages, snapshots and probes, with their HTTP framing
     /// but without TLS.
     pub sent_bytes: u64,
-    /// Bytes received from the member, counted in the same way. Of its posts to this member, only the
-    /// messages count.
+    /// Bytes received from the member, counted in the same way. For its POSTs to this member, only the messages
+    /// count.
     pub received_bytes: u64,
     /// Messages and snapshots to the member that did not arrive.
     pub send_failures: u64,
@@ -29,11 +29,11 @@ pub struct Counts {
 /// Counters of the snapshots in one direction.
 #[derive(Clone, Debug)]
 pub struct Transfers {
-    /// Snapshots that have begun and not ended yet.
+    /// Transfers in progress.
     pub in_flight: u64,
     /// Snapshots that arrived.
     pub done: u64,
-    /// Snapshots that were given up by either side.
+    /// Transfers that either side aborted.
     pub failed: u64,
     /// Durations of the snapshots that arrived, in seconds.
     pub seconds: Histogram,

@@ -9,18 +9,18 @@ use super::queries::PeerQuery;
 use super::responses::Reply;
 use crate::raft::{MemberId, Message};
 
-/// Identifies a connection. An id is never used for another one.
+/// Identifies a connection. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
-/// Identifies a question to another member. An id is never used for another one.
+/// Identifies a query to a peer. Ids are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueryId(pub(super) u64);
 
-/// Identifies a request of another member that waits for the node's answer.
+/// Identifies a peer's request that is waiting for the node's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerRequest {
-    /// The connection on which the request came.
+    /// The connection on which the request arrived.
     pub connection: ConnectionId,
     /// The number of earlier requests on that connection.
     pub number: u64,
@@ -29,7 +29,7 @@ pub struct PeerRequest {
 /// Why there is no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallFailed {
-    /// Nobody listens at that address.
+    /// The connection was refused.
     Rejected,
     /// No complete response arrived in time.
     Lost,
@@ -38,7 +38,7 @@ pub enum CallFailed {
 /// Why a connection could not be opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DialFailed {
-    /// The other machine reports that nobody listens.
+    /// Connection refused: nothing listens at that address.
     Rejected,
     /// Any other reason: a timeout, a reset, no route, or a certificate.
     Other,
@@ -57,8 +57,8 @@ pub enum Effect {
         /// The scheme, host and port to connect to.
         url: String,
     },
-    /// Write these bytes, and call [`super::Peers::handle_written`] when all of them are written. There is no
-    /// other write for this connection until then.
+    /// Write these bytes, then call [`super::Peers::handle_written`]. No other write is issued for this connection
+    /// until then.
     Write {
         /// The connection to write to.
         connection: ConnectionId,
@@ -68,7 +68,7 @@ pub enum Effect {
     /// Close this connection, even if something is in progress on it. No further event on it has to be
     /// reported.
     Close(ConnectionId),
-    /// Let this connection break when bytes that were written to it stay unacknowledged for this long.
+    /// Fail this connection if written bytes stay unacknowledged for this long.
     LimitUnacknowledged(ConnectionId, Duration),
     /// Stop reading from this connection until [`Effect::Resume`].
     Pause(ConnectionId),
@@ -78,38 +78,38 @@ pub enum Effect {
     Deliver(Message),
     /// Report to Raft that something for this member was lost.
     Unreachable(MemberId),
-    /// All streams to and from this member have ended, and nobody listens at any of its URLs. Its process is
-    /// gone, so there is no need to wait for a timeout.
+    /// All streams to and from this member have ended, and nothing listens at any of its URLs. Its process has
+    /// exited, so there is no need to wait for a timeout.
     Gone(MemberId),
-    /// A peer that the log does not name has asked for a stream, with this member's id and cluster id.
+    /// A peer that is not in the log's member list has requested a stream, using this member's id and cluster id.
     UnknownPeer(MemberId),
-    /// The other members say that this member was removed from the cluster. It has to stop.
+    /// A peer reports that this member was removed from the cluster. It must stop.
     Removed,
-    /// Another member asks the node a question. Answer it with [`super::Peers::answer`].
+    /// A peer has sent a query for the node. Respond with [`super::Peers::respond`].
     Requested {
-        /// The request that waits for the answer.
+        /// The request to respond to.
         request: PeerRequest,
-        /// The question that the node has to answer.
+        /// The peer's query.
         query: PeerQuery,
     },
-    /// The result of a [`super::Peers::ask`].
+    /// The result of a [`super::Peers::send_request`].
     Responded {
-        /// The id that [`super::Peers::ask`] returned.
+        /// The id that [`super::Peers::send_request`] returned.
         query: QueryId,
         /// The response, whatever its status.
         reply: Result<Reply, CallFailed>,
     },
-    /// A member has answered a probe. Pass the result to [`super::Peers::compare_clock`], with this member's
+    /// A peer has responded to a probe. Pass the result to [`super::Peers::compare_clock`], with this member's
     /// time.
     Probed(Probe),
-    /// Something has happened in the transfer of a snapshot.
+    /// An event in a snapshot transfer.
     Snapshot(SnapshotEvent),
 }
 
-/// What the driver has to do for the transfer of a snapshot.
+/// What the driver must do for a snapshot transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotEvent {
-    /// There is room for the next part of the snapshot that is being sent to this member. Pass it to
+    /// The connection can take the next part of the snapshot for this member. Pass it to
     /// [`super::Peers::send_snapshot_part`].
     Wanted(MemberId),
     /// Report to Raft whether a snapshot has arrived at its receiver.

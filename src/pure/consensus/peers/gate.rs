@@ -12,7 +12,7 @@ use crate::raft::MemberId;
 use etchd_protocol::wire::http1::Request;
 use etchd_stdx::limits::peers::{FRAME_BYTES_MAX, QUERY_BYTES_MAX};
 
-/// The purpose of a request, as far as its head shows it.
+/// The purpose of a request, as far as its request line and headers show it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     /// A single message for Raft.
@@ -21,9 +21,9 @@ pub(super) enum Route {
     Stream(StreamId),
     /// A snapshot that another member sends.
     Snapshot,
-    /// A question that is complete without a body.
+    /// A query without a body.
     Query(PeerQuery),
-    /// A question that the body contains.
+    /// A query whose arguments are in the body.
     QueryBody(QueryKind),
 }
 
@@ -37,7 +37,7 @@ impl Route {
     }
 }
 
-/// Accepts a request, or returns the response that refuses it.
+/// Routes a request, or returns the response that rejects it.
 pub(super) fn admit(core: &mut Core, request: &Request) -> Result<Route, Response> {
     let path = request.path.as_str();
     match path {
@@ -65,8 +65,8 @@ pub(super) fn admit(core: &mut Core, request: &Request) -> Result<Route, Respons
     }
 }
 
-/// Checks what a member has to present before its messages are accepted. Its URLs are noted, so that it
-/// can be answered before the local log names it.
+/// Checks the headers that a peer must send before its messages are accepted. Records its URLs, so that it can be
+/// replied to before the local log lists it as a member.
 fn admit_member(core: &mut Core, request: &Request) -> Result<(), Response> {
     let version = |name| match text(request, name) {
         "" => Some((2, 0)),
@@ -96,8 +96,7 @@ fn admit_member(core: &mut Core, request: &Request) -> Result<(), Response> {
     Ok(())
 }
 
-/// Accepts a request for a stream. `rest` is the part of the path that begins with the kind of the
-/// stream.
+/// Accepts a request for a stream. `rest` is the path from the stream type on.
 fn admit_stream(core: &mut Core, rest: &str, request: &Request) -> Result<Route, Response> {
     only("GET", request)?;
     admit_member(core, request).map_err(|response| response.versioned(&core.config))?;
@@ -141,7 +140,7 @@ fn only(method: &'static str, request: &Request) -> Result<(), Response> {
     Err(Response::error(405, "Method Not Allowed").with("Allow", method.into()))
 }
 
-/// Does the check of [`only`]. For these paths, etcd does not say which method it would allow.
+/// Like [`only`], but without an `Allow` header, which etcd omits for these paths.
 fn lease(request: &Request, requests: QueryKind) -> Result<Route, Response> {
     if request.method == "POST" {
         Ok(Route::QueryBody(requests))
@@ -159,7 +158,7 @@ fn promotion(id: &str, request: &Request) -> Result<Route, Response> {
     Err(Response::error(404, &format!("member {id} not found in cluster")))
 }
 
-/// Returns the text of a header field, or an empty text if the field is missing.
+/// Returns the value of a header, or an empty string if it is missing.
 fn text<'a>(request: &'a Request, name: &str) -> &'a str {
     request.field(name).and_then(|value| std::str::from_utf8(value).ok()).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Requests and responses as this member writes them, and the header fields by which members know each other.
+//! Outgoing HTTP requests and responses, and the headers by which members identify each other.
 
 use std::io::Write;
 
@@ -29,19 +29,19 @@ impl HttpRequest {
         self
     }
 
-    /// Appends the request, with the header fields in which members describe themselves.
+    /// Appends the request, with the headers that identify this member.
     pub(super) fn write(&self, config: &Config, url: &str, out: &mut Vec<u8>) {
         self.write_head(config, url, out);
         write!(out, "Content-Length: {}\r\n\r\n", self.body.len()).expect("memory takes all");
         out.extend_from_slice(&self.body);
     }
 
-    /// Appends the head up to the field that says how the body is framed.
+    /// Appends the request line and headers, except the header that frames the body.
     pub(super) fn write_head(&self, config: &Config, url: &str, out: &mut Vec<u8>) {
         let HttpRequest { method, path, fields, body } = self;
         out.reserve(512 + body.len());
         write!(out, "{method} {path} HTTP/1.1\r\nHost: {}\r\n", authority(url)).expect("memory takes all");
-        // Nobody looks at these fields in questions about leases, of which there are thousands a second.
+        // No server reads these headers in lease requests, of which there can be thousands per second.
         if !path.starts_with("/leases") {
             write!(
                 out,
@@ -77,7 +77,7 @@ impl Response {
         Response { status, fields: vec![], body: vec![] }
     }
 
-    /// Makes an error in Go's form: the text and a newline.
+    /// Builds an error response as Go does: the text and a newline.
     pub(super) fn error(status: u16, text: &str) -> Response {
         let content_type = ("Content-Type", "text/plain; charset=utf-8".into());
         let fields = vec![content_type, ("X-Content-Type-Options", "nosniff".into())];
@@ -109,7 +109,7 @@ impl Response {
         out.extend_from_slice(&self.body);
     }
 
-    /// Appends the head of a response whose body has no end.
+    /// Appends the status line and headers of a response with an endless body.
     pub(super) fn write_stream_head(&self, out: &mut Vec<u8>) {
         self.write_head(out);
         out.extend_from_slice(b"Transfer-Encoding: chunked\r\n\r\n");

@@ -1,4 +1,4 @@
-//! What is known of the other members: their URLs, whether they are there, their counters, and their news.
+//! Per-peer state: URLs, connection status, counters and events.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,7 +9,8 @@ use crate::raft::{MemberId, Message};
 use etchd_stdx::limits::peers::URLS_MAX;
 use etchd_stdx::time::Monotonic;
 
-/// Members that are known only by their requests. Further ones are not answered until the log names them.
+/// The most peers that are tracked only because they sent requests. Further ones get no messages until the log
+/// lists them.
 const REMOTES_MAX: usize = 64;
 
 /// A member and its URLs, as in `http://10.0.0.1:2380`.
@@ -21,24 +22,24 @@ pub struct Contact {
     pub urls: Vec<String>,
 }
 
-/// What a member says about itself at the beginning of its streams. A member of etcd says nothing.
+/// What a peer announces in the response headers of its streams. etcd announces nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerCapabilities {
-    /// What the member's calls of Lock and Campaign can bear.
+    /// How the peer's Lock and Campaign calls behave.
     pub lock_rules: LockRules,
     /// True if the member has `--avoid-leading`.
     pub avoids_leading: bool,
-    /// True while a stream lasts that began without etchd's headers.
+    /// True while a stream without etchd's headers is open.
     pub is_etcd: bool,
     /// True if it runs the same release of etchd as this member.
     pub is_same_release: bool,
 }
 
-/// What the calls of Lock and Campaign do at a member, on which the clean-up of other calls relies. Each
-/// value includes those before it. Decision 0020 has the rules.
+/// The behaviour of Lock and Campaign calls on a member, on which the cleanup of other calls relies. Each value
+/// includes those before it. Decision 0020 has the rules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LockRules {
-    /// They behave as those of etcd.
+    /// The calls behave as in etcd.
     #[default]
     OfEtcd,
     /// A repeated call marks its key, and a waiting call recreates its key if another call's cleanup deletes it.
@@ -49,22 +50,22 @@ pub enum LockRules {
 #[derive(Debug, Default)]
 pub(super) struct Peer {
     pub(super) urls: Urls,
-    /// False while the member is known only by its requests, or from those who described the cluster.
+    /// False while the member is known only from its requests, or from the member list that peers reported.
     is_in_log: bool,
-    /// Since when there has been a stream from the member. Without one, messages to it may be lost for long.
+    /// Since when a stream from the member has been open. Without one, messages to it may be lost for a long time.
     pub(super) connected_since: Option<Monotonic>,
     /// The number of streams to the member.
     pub(super) streams_to: usize,
     /// True if there has been a stream to or from the member since it was last reported as gone.
     pub(super) was_reached: bool,
-    /// What the member's last stream has said about it.
+    /// What the member announced on its latest stream.
     pub(super) traits: PeerCapabilities,
-    /// The last news that was reported about the member.
+    /// The last event that was reported about the member.
     pub(super) reported: Option<PeerEvent>,
 }
 
 impl Peer {
-    /// Returns true if the member's process has ended, once for each time that it has run.
+    /// Returns true if the member's process has exited, once per run of that process.
     pub(super) fn take_gone(&mut self) -> bool {
         let has_stream = self.connected_since.is_some() || self.streams_to > 0;
         let is_rejected = self.urls.all.iter().all(|url| self.urls.rejected.contains(url));
@@ -77,7 +78,7 @@ impl Peer {
 pub(super) struct Urls {
     all: Vec<String>,
     picked: usize,
-    /// The URLs at which nobody listened at the last attempt.
+    /// The URLs whose last attempt ended in connection refused.
     rejected: BTreeSet<String>,
 }
 
@@ -91,7 +92,7 @@ impl Urls {
         &self.all[self.picked]
     }
 
-    /// Switches to the next URL, unless that has already been done since.
+    /// Records a failure of `url`, and switches to the next URL if it is still the current one.
     pub(super) fn handle_failure(&mut self, url: &str, why: DialFailed) {
         if self.pick() == url {
             self.picked = (self.picked + 1) % self.all.len();
@@ -102,24 +103,24 @@ impl Urls {
         };
     }
 
-    /// Notes that somebody listens at this URL.
+    /// Records that this URL accepted a connection.
     pub(super) fn handle_listener(&mut self, url: &str) {
         self.rejected.remove(url);
     }
 }
 
-/// The other members.
+/// All peers.
 #[derive(Debug, Default)]
 pub(super) struct Members {
     own: MemberId,
     pub(super) known: BTreeMap<MemberId, Peer>,
     removed: BTreeSet<MemberId>,
-    /// The counters of all members that are known or were known earlier.
+    /// The counters of all current and past peers.
     pub(super) counts: BTreeMap<MemberId, Counts>,
-    /// True if the members or their streams have changed since the driver has asked.
+    /// True if the members or their streams have changed since the driver last checked.
     pub(super) has_changed: bool,
     pub(super) events: VecDeque<PeerEvent>,
-    /// The members of other clusters that were reported. Beyond a limit, no further ones are.
+    /// The members of other clusters that have been reported. Beyond a limit, no more are reported.
     strangers: BTreeSet<PeerEvent>,
 }
 
@@ -128,7 +129,7 @@ impl Members {
         Members { own, ..Members::default() }
     }
 
-    /// Forgets the members that have left according to these lists of the log, and returns them.
+    /// Drops the peers that have left according to the log's member lists, and returns them.
     pub(super) fn retain(&mut self, members: &[Contact], removed: &[MemberId]) -> Vec<MemberId> {
         self.has_changed = true;
         self.removed = removed.iter().copied().collect();
@@ -145,7 +146,7 @@ impl Members {
         left
     }
 
-    /// Adds or updates a member that the log names. Returns true if the log did not name it before.
+    /// Adds or updates a member listed in the log. Returns true if it was not listed before.
     pub(super) fn add_from_log(&mut self, member: &Contact) -> bool {
         let peer = self.add(member);
         if peer.urls.all != member.urls {
@@ -174,7 +175,7 @@ impl Members {
         self.removed.contains(&id)
     }
 
-    /// Returns false for a message from a removed member, or to another one that had this one's address.
+    /// Returns false for a message from a removed member, or for another member that used to have this address.
     pub(super) fn is_welcome(&self, message: &Message) -> bool {
         message.to == self.own && !self.is_removed(message.from)
     }
@@ -186,7 +187,7 @@ impl Members {
         }
     }
 
-    /// Notes whether any stream from a member is open, after one was opened or closed.
+    /// Records whether any stream from a member is open, after one was opened or closed.
     pub(super) fn note_streams(&mut self, now: Monotonic, id: MemberId, is_heard: bool) {
         let Some(peer) = self.known.get_mut(&id) else { return };
         self.has_changed = true;
@@ -200,7 +201,7 @@ impl Members {
         }
     }
 
-    /// Notes the new state of a member.
+    /// Reports an event about a member, unless it repeats the last one.
     pub(super) fn note_event(&mut self, member: MemberId, events: PeerEvent) {
         if let Some(peer) = self.known.get_mut(&member)
             && peer.reported.replace(events.clone()).as_ref() != Some(&events)
@@ -209,7 +210,7 @@ impl Members {
         }
     }
 
-    /// Notes that a member of another cluster was refused.
+    /// Reports that a member of another cluster was rejected.
     pub(super) fn note_stranger(&mut self, member: MemberId, cluster: u64) {
         let events = PeerEvent::Stranger { member, cluster };
         if self.strangers.len() < REMOTES_MAX && self.strangers.insert(events.clone()) {

@@ -1,20 +1,18 @@
 //! The links between this member and the others: etcd's peer protocol (rafthttp), without sockets.
 //!
-//! Owns: the known members and their URLs, the connections with the purpose of each, and the data that waits
-//! to be sent.
-//! Takes: messages of Raft, the members, events on connections, answers of the node, and the time.
-//! Gives: effects ([`Effect`]): connections to open, bytes to write, messages, and questions to the node.
-//! Always true: the data that may wait is bounded; data beyond that is dropped, and the loss is reported.
-//! Nothing that belongs to a connection is handled after the connection's end. A message for another member,
-//! or from a removed one, never reaches Raft.
+//! Owns: the known members and their URLs, the connections and their roles, and the queued output.
+//! Takes: Raft messages, the member list, connection events, the node's responses, and the time.
+//! Gives: effects ([`Effect`]): connections to open, bytes to write, messages, and queries for the node.
+//! Always true: queued output is bounded; data beyond the limit is dropped, and the loss is reported. No event of
+//! a connection is handled after the connection has ended. A message for another member, or from a removed one,
+//! never reaches Raft.
 //! Not here: sockets and TLS, the meaning of a message (`raft`), the formats (`peer_wire`, `wire::http1`),
 //! and the content of a snapshot (`etcd`).
 //!
 //! # Who connects to whom
 //!
-//! The receiver of messages opens the connection. Each member sends every other member two requests, one for
-//! each [`Channel`](crate::peer_wire::Channel). The responses have no end, and the other member sends
-//! its messages in them:
+//! The receiver of messages opens the connection. Each member sends every peer two requests, one for each
+//! [`Channel`](crate::peer_wire::Channel). The responses never end, and the peer streams its messages in them:
 //!
 //! ```text
 //! A                                                          B
@@ -22,26 +20,26 @@
 //! |<- GET /raft/stream/msgapp/B, GET /raft/stream/message/B --|   A's messages to B leave on these
 //! |-- POST /raft -------------------------------------------->|   one message, while B has not connected yet
 //! |-- POST /raft/snapshot ----------------------------------->|   a snapshot, on a connection of its own
-//! |-- POST /leases, GET /version ... ------------------------>|   questions, on a few shared connections
+//! |-- POST /leases, GET /version ... ------------------------>|   queries, on a few shared connections
 //! ```
 //!
-//! A stream that is silent for 5 s counts as dead, so it carries heartbeats, which Raft never sees. A member
-//! that has lost a stream connects again at once, but not twice within 100 ms. If a URL fails, it tries the
-//! next one. Each purpose has a fixed number of connections to each member, and an attempt counts among them
-//! until it has failed or was closed. So a silent member takes nothing from the others.
-//! A refused connection alone is no sign of a death, because a firewall or a proxy may refuse one direction.
+//! A stream that is silent for 5 s counts as dead, so it carries heartbeats, which Raft never sees. A member that
+//! loses a stream reconnects immediately, but at most once per 100 ms. If a URL fails, it tries the next one. Each
+//! purpose has a fixed number of connections per peer, and a connection attempt counts towards it until it fails
+//! or is closed. So an unresponsive peer takes no resources from the others. Connection refused alone does not
+//! prove that a peer is dead, because a firewall or proxy may block one direction.
 //!
 //! # How to drive it
 //!
-//! Report what happens (`handle_*`, [`Peers::send`], [`Peers::answer`] ...). Then carry out the effects that
-//! [`Peers::poll_effect`] returns, in their order, until it returns `None`. Call [`Peers::handle_timeout`] at
+//! Report what happens (`handle_*`, [`Peers::send`], [`Peers::respond`] ...). Then carry out the effects that
+//! [`Peers::poll_effect`] returns, in order, until it returns `None`. Call [`Peers::handle_timeout`] at
 //! [`Peers::next_timeout`].
 //!
-//! # The parts
+//! # Components
 //!
-//! [`Peers`] passes each event to the part that it concerns. A part has its own state, gets the `Core` that
-//! all of them share, and calls no other part. Only [`Peers`] ends connections: a part returns `Next::Close`,
-//! and is then told of the end like of any other. No file uses one that uses it back.
+//! [`Peers`] dispatches each event to the component concerned. A component has its own state, gets the shared
+//! `Core`, and calls no other component. Only [`Peers`] ends connections: a component returns `Next::Close`, and
+//! is then notified as for any other close. The files have no dependency cycles.
 
 mod calls;
 mod config;
@@ -97,17 +95,17 @@ pub use responses::{LeaseLeft, PeerResponse, Reply};
 #[derive(Debug)]
 pub struct Peers {
     core: Core,
-    /// Sends Raft's messages, on streams or as posts.
+    /// Sends Raft messages, on streams or as POSTs.
     sender: Sender,
-    /// Asks for the streams of other members, and reads them.
+    /// Requests and reads the peers' streams.
     receiver: Receiver,
-    /// Sends the node's questions.
+    /// Sends the node's queries.
     requester: PeerQueryClient,
     /// Measures round trips, and compares clocks.
     prober: Prober,
-    /// Sends snapshots. One that arrives belongs to its served connection.
+    /// Sends snapshots. The state of an incoming snapshot is in `served`.
     snapshots: SnapshotSender,
-    /// Serves the posts, questions and snapshots of others, on each connection that they have opened.
+    /// Serves the POSTs, queries and snapshots on each accepted connection.
     served: BTreeMap<ConnectionId, Serving>,
     pauses: PauseDetector,
 }
@@ -118,7 +116,7 @@ pub struct Peers {
 pub struct Queues {
     /// Bytes that wait to be written to a connection.
     pub output_bytes: usize,
-    /// Number of posts to a member that wait for a connection.
+    /// Number of POSTs to a member that wait for a connection.
     pub posts: usize,
     /// Bytes of an arriving snapshot that are not written to disk yet.
     pub snapshot_bytes: usize,
@@ -149,9 +147,8 @@ impl Peers {
         }
     }
 
-    /// Sets the current members of the cluster and all members that it has ever removed. `members` may
-    /// include this member. Connections to new members are opened, and those to members that are gone are
-    /// closed.
+    /// Sets the current members of the cluster and all members that it has ever removed. `members` may include
+    /// this member. Opens connections to new members, and closes those to members that have left.
     pub fn set_members(&mut self, now: Monotonic, members: &[Contact], removed: &[MemberId]) {
         for id in self.core.members.retain(members, removed) {
             self.sender.forget(id);
@@ -169,14 +166,14 @@ impl Peers {
         self.core.wake(now);
     }
 
-    /// Adds a member that the log does not name yet, and that is answered at the URLs that it gives. Members
-    /// that are already known do not change.
+    /// Adds a peer that the log does not list yet, so that it can be replied to at the given URLs. Known peers are
+    /// not changed.
     pub fn add_remote(&mut self, remote: &Contact) {
         self.core.members.add_remote(remote);
     }
 
-    /// Adds a member that this one was told of while it joins. This member asks it for streams before the log
-    /// names it. So joining also works if the other members can't connect to this one.
+    /// Adds a peer that was reported to this member while it joins. Its streams are requested before the log lists
+    /// it, so joining works even if the peers cannot connect to this member.
     pub fn add_reported(&mut self, reported: &Contact) {
         self.add_remote(reported);
         if self.core.members.known.contains_key(&reported.id) {
@@ -200,7 +197,7 @@ impl Peers {
         self.core.members.counts.get(&id).is_some_and(|counts| counts.received_bytes > 0)
     }
 
-    /// Returns what another member has said about itself.
+    /// Returns the capabilities that a peer has announced.
     pub fn traits(&self, id: MemberId) -> PeerCapabilities {
         // Without a stream, etchd may have replaced that etcd by now.
         let current = |peer: &members::Peer| PeerCapabilities {
@@ -216,20 +213,20 @@ impl Peers {
         self.core.members.counts.iter().map(|(id, counts)| (*id, counts, self.connected_since(*id).is_some()))
     }
 
-    /// Returns the next change to report.
+    /// Returns the next event to report.
     #[inline]
     pub fn poll_peer_event(&mut self) -> Option<PeerEvent> {
         self.core.members.events.pop_front()
     }
 
-    /// Compares a member's clock with this one's, which shows `own` since 1970. As in etcd, only the member
-    /// that is ahead reports a difference.
+    /// Compares a peer's clock with `own`, this member's Unix time. As in etcd, only the member that is ahead
+    /// reports a difference.
     pub fn compare_clock(&mut self, now: Monotonic, probe: Probe, own: Duration) {
         self.prober.compare_clock(&mut self.core, now, probe, own);
     }
 
-    /// Sends the messages that Raft has made in one step. Messages that can't be sent are dropped, and the
-    /// loss is reported. Snapshots are sent with [`Peers::send_snapshot`].
+    /// Sends the messages of one Raft step. Messages that cannot be sent are dropped, and the loss is reported.
+    /// Snapshots are sent with [`Peers::send_snapshot`].
     pub fn send(&mut self, now: Monotonic, mut messages: Vec<Message>) {
         keep_last_responses(&mut messages);
         for message in messages {
@@ -237,41 +234,40 @@ impl Peers {
         }
     }
 
-    /// Returns the bytes of proposals that may be forwarded to a member now. Further ones have to wait until
-    /// more has been written, because they would be dropped in the end.
+    /// Returns how many bytes of proposals may be forwarded to a member now. The rest must wait until more has
+    /// been written, or they would eventually be dropped.
     pub fn forwarding_budget(&self, to: MemberId) -> usize {
         self.sender.forwarding_budget(&self.core, to)
     }
 
-    /// Asks a member a question. Exactly one [`Effect::Answered`] follows.
+    /// Sends a query to a peer. Exactly one [`Effect::Responded`] follows.
     pub fn send_request(&mut self, now: Monotonic, to: MemberId, query: PeerQuery) -> QueryId {
         self.requester.send_request(&mut self.core, now, to, query)
     }
 
-    /// Gives up the questions that only a leader answers, because the leader has changed. The former one may
-    /// be silent, and its connections would then hold them for seconds.
+    /// Cancels the leader-only queries after a leader change. The old leader may be unresponsive, and its
+    /// connections would then hold them for seconds.
     pub fn withdraw_queries(&mut self, now: Monotonic) {
         self.close(now, self.requester.connections_to_leaders());
     }
 
-    /// Answers an [`Effect::Asked`]. The response leaves after those to earlier requests of the connection.
-    /// Does nothing if the connection is gone.
+    /// Responds to an [`Effect::Requested`]. Responses on a connection are sent in request order. Does nothing if
+    /// the connection has ended.
     pub fn respond(&mut self, now: Monotonic, request: PeerRequest, response: &PeerResponse) {
         let Some(serving) = self.served.get_mut(&request.connection) else { return };
         let next = serving.respond(&mut self.core, now, request.number, response);
         self.proceed(now, request.connection, next);
     }
 
-    /// Begins to send a snapshot: the message, which names the state of the database, and the members as JSON
-    /// (empty for a cluster of version 3.8 or later). The parts of the database follow when
-    /// [`SnapshotEvent::Wanted`] asks for them. Returns false if the member is not known, or if a snapshot
-    /// is already being sent to it.
+    /// Starts sending a snapshot: the message, which identifies the state of the database, and the members as JSON
+    /// (empty for a cluster of version 3.8 or later). The database follows in parts, each on
+    /// [`SnapshotEvent::Wanted`]. Returns false if the member is unknown, or if a snapshot is already being sent
+    /// to it.
     pub fn send_snapshot(&mut self, now: Monotonic, message: &Message, data: &[u8]) -> bool {
         self.snapshots.begin(&mut self.core, now, message, data)
     }
 
-    /// Sends the next part of the database, for which [`SnapshotEvent::Wanted`] has asked. An empty part
-    /// ends the snapshot.
+    /// Sends the next part of the database, after a [`SnapshotEvent::Wanted`]. An empty part ends the snapshot.
     pub fn send_snapshot_part(&mut self, to: MemberId, part: &Bytes) {
         self.snapshots.send_part(&mut self.core, to, part);
     }
@@ -289,7 +285,7 @@ impl Peers {
         }
     }
 
-    /// Confirms a snapshot, or refuses it with a text. It may be refused before all of it has arrived. Does
+    /// Acknowledges a snapshot, or rejects it with an error text, possibly before all of it has arrived. Does
     /// nothing if the transfer has already ended.
     pub fn respond_to_snapshot(
         &mut self,
@@ -301,7 +297,7 @@ impl Peers {
         serving.respond_to_snapshot(&mut self.core, now, result);
     }
 
-    /// Handles a connection that somebody opened to this member.
+    /// Handles an accepted connection.
     pub fn handle_accepted(&mut self, now: Monotonic) -> ConnectionId {
         let connection = self.core.connections.insert(now, Role::Serving, String::new());
         self.served.insert(connection, Serving::new(connection));
@@ -313,7 +309,7 @@ impl Peers {
         connection
     }
 
-    /// Handles a connection that was asked for and is now open.
+    /// Handles a successful dial.
     pub fn handle_connected(&mut self, now: Monotonic, connection: ConnectionId) {
         let Some(state) = self.core.connections.try_touch(connection) else { return };
         state.is_open = true;
@@ -323,14 +319,14 @@ impl Peers {
             peer.urls.handle_listener(&state.url);
         }
         let Role::Calling(call) = &mut state.role else { return };
-        // Opening a connection takes round trips of its own, with TLS several.
+        // Exclude the round trips of the handshake, of which TLS has several.
         call.began_at = now;
         if let Call { to, purpose: Purpose::Query(kind), .. } = *call {
             self.requester.begin(&mut self.core, now, connection, PoolId { to, kind });
         }
     }
 
-    /// Handles a connection that was asked for and could not be opened.
+    /// Handles a failed dial.
     pub fn handle_dial_failed(&mut self, now: Monotonic, connection: ConnectionId, why: DialFailed) {
         self.end(now, connection, why);
     }
@@ -358,7 +354,7 @@ impl Peers {
             }
             Role::Receiving(stream) => self.receiver.receive(core, now, stream, bytes),
             Role::Calling(_) => self.receive_replies(now, connection, bytes),
-            // The receiver of a stream has nothing to say.
+            // The receiver of a stream sends no data.
             Role::Sending(_) => Next::Keep,
         };
         self.proceed(now, connection, next);
@@ -406,7 +402,7 @@ impl Peers {
         self.prober.handle_timeout(&mut self.core, now);
     }
 
-    /// Returns the lengths of the queues. The checker of bounded memory uses them.
+    /// Returns the queue lengths, for the bounded-memory checker.
     #[cfg(any(test, feature = "testing"))]
     pub fn queues(&self) -> Queues {
         let connections = || self.core.connections.all.values();
@@ -425,13 +421,13 @@ impl Peers {
         }
     }
 
-    /// Lowers the bound of the streams, so that a test reaches it with little data.
+    /// Lowers the streams' queue limit, so that a test reaches it with little data.
     #[cfg(any(test, feature = "testing"))]
     pub fn set_stream_bytes_max(&mut self, bytes: usize) {
         self.sender.stream_bytes_max = bytes;
     }
 
-    /// Passes each complete response to the part that has sent the request.
+    /// Passes each complete response to the component that sent the request.
     fn receive_replies(&mut self, now: Monotonic, connection: ConnectionId, bytes: &[u8]) -> Next {
         let core = &mut self.core;
         core.connections.touch(connection).call().input.extend_from_slice(bytes);
@@ -452,7 +448,7 @@ impl Peers {
         }
     }
 
-    /// Does with a connection what its part has decided.
+    /// Carries out a component's decision about a connection.
     fn proceed(&mut self, now: Monotonic, connection: ConnectionId, next: Next) {
         match next {
             Next::Keep => {}
@@ -474,7 +470,7 @@ impl Peers {
         }
     }
 
-    /// Removes a connection, unless that was done before, and tells its part.
+    /// Removes a connection, if it still exists, and notifies its component.
     fn end(&mut self, now: Monotonic, connection: ConnectionId, why: DialFailed) {
         let core = &mut self.core;
         let Some(state) = core.connections.all.remove(&connection) else { return };
@@ -503,7 +499,7 @@ impl Peers {
         }
     }
 
-    /// Writes what waits after something has happened on a connection, and notes when to check it again.
+    /// Flushes a connection's output after an event on it, and schedules its next deadline.
     fn settle(&mut self, now: Monotonic, connection: ConnectionId) {
         let Core { connections, members, effects, .. } = &mut self.core;
         let Some(state) = connections.all.get_mut(&connection) else { return };

@@ -10,19 +10,19 @@ use etchd_stdx::limits::peers::WRITE_BYTES_MAX;
 use etchd_stdx::limits::shard::SEND_PIECES_MAX;
 use etchd_stdx::time::Monotonic;
 
-/// Bytes of an entry's payload from which on it is sent from where it is, instead of being copied.
+/// Entry payloads of at least this many bytes are sent without copying.
 const SHARED_BYTES_MIN: usize = 4 << 10;
 
-/// The bytes that still have to be written. The driver has one write at a time.
+/// The bytes that remain to be written. The driver has one write in flight at a time.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     /// The pieces from which the next writes are cut.
     pieces: VecDeque<Bytes>,
-    /// The bytes that follow them, except for long payloads.
+    /// The bytes that follow `pieces`, except for large payloads.
     copied: Vec<u8>,
-    /// Those payloads, each with the offset in `copied` at which it belongs.
+    /// The large payloads, each with the offset in `copied` at which it belongs.
     shared: Vec<(usize, Bytes)>,
-    /// The bytes of `pieces` and `shared`.
+    /// The total length of `pieces` and `shared`.
     uncopied_bytes: usize,
     /// Since when the driver has been writing or connecting.
     pub(super) busy_since: Option<Monotonic>,
@@ -45,7 +45,7 @@ impl Sink for Output {
 }
 
 impl Output {
-    /// Makes an output that is ready for its first write.
+    /// Creates an output that is ready for its first write.
     pub(super) fn open(now: Monotonic) -> Output {
         Output { written_at: now, ..Output::default() }
     }
@@ -65,7 +65,7 @@ impl Output {
         let size = self.waiting_bytes() - before;
         write!(&mut self.copied[size_at..][..8], "{size:08x}").expect("frames are far shorter than 4 GiB");
         self.copied.extend_from_slice(b"\r\n");
-        // A buffer that grew on would be moved again and again, and would take long to free.
+        // A buffer that kept growing would be reallocated repeatedly, and would be slow to free.
         if self.copied.len() >= WRITE_BYTES_MAX {
             self.cut_pieces();
         }

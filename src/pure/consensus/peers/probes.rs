@@ -1,4 +1,4 @@
-//! Probes, which measure the round trip to each member of the log and compare its clock.
+//! Probes, which measure the round trip time to each peer listed in the log and compare its clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::raft::MemberId;
 use etchd_stdx::limits::peers::PROBE_SECONDS;
 use etchd_stdx::time::Monotonic;
 
-/// Milliseconds by which the clock of another member may be behind before the log warns, as in etcd.
+/// Milliseconds by which a peer's clock may be behind before a warning is logged, as in etcd.
 const CLOCK_DRIFT_MILLISECONDS_MAX: u64 = 1_000;
 /// Seconds between two such warnings about a member, as in etcd.
 const CLOCK_WARNING_SECONDS: u64 = 30;
@@ -61,7 +61,7 @@ impl Prober {
 
     pub(super) fn compare_clock(&mut self, core: &mut Core, now: Monotonic, probe: Probe, own: Duration) {
         let behind = own.saturating_sub(probe.clock);
-        // The answer may have been under way for nearly the whole round trip.
+        // The response may have been in flight for nearly the whole round trip.
         if behind > probe.round_trip + Duration::from_millis(CLOCK_DRIFT_MILLISECONDS_MAX)
             && core.members.known.contains_key(&probe.member)
             && self.warn_at.get(&probe.member).is_none_or(|at| *at <= now)

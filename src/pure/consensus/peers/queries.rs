@@ -1,4 +1,4 @@
-//! Questions that members ask each other besides sending messages, and their form in HTTP.
+//! Queries between members, outside of Raft, and their HTTP encoding.
 
 use serde_json::Value as Json;
 
@@ -10,25 +10,25 @@ use etchd_protocol::wire::protobuf::{
 };
 use etchd_stdx::types::{LeaseId, Revision};
 
-/// A question to the node or to another member.
+/// A query from or to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerQuery {
-    /// Asks for the time. Members compare their clocks.
+    /// Requests the time, to compare clocks.
     Clock,
-    /// Asks for the members of the cluster.
+    /// Requests the member list.
     Members,
-    /// Asks for the versions of the member and of the cluster.
+    /// Requests the server and cluster versions.
     Versions,
-    /// Asks whether the cluster is being downgraded to an older version. The answer is linearizable.
+    /// Queries whether the cluster is being downgraded. The response is linearizable.
     IsDowngradeEnabled,
-    /// Asks to promote a learner to a voter.
+    /// Requests the promotion of a learner to a voter.
     Promote {
-        /// The learner that shall become a voter.
+        /// The learner to promote.
         member: MemberId,
-        /// The token of the user who asks, or an empty text.
+        /// The requesting user's token, or empty.
         token: String,
     },
-    /// Asks for the hash of the key space.
+    /// Requests the hash of the key space.
     HashKv {
         /// The revision to hash, or 0 for the current one.
         revision: Revision,
@@ -45,7 +45,7 @@ pub enum PeerQuery {
     },
 }
 
-/// The questions that may share a connection.
+/// A class of queries that may share a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Renewal,
@@ -54,24 +54,23 @@ pub(super) enum Kind {
     LeaseKeys,
     Promotion,
     Hash,
-    /// What every member knows at once, such as its version.
+    /// Queries that any member can serve immediately, such as its version.
     Fact,
 }
 
 impl Kind {
-    /// True if the next question may be sent and read before this one is answered. Its answer is short and
-    /// quick.
+    /// True if the next query may be sent and read before this one's response, which is small and fast.
     pub(super) fn is_pipelined(self) -> bool {
         matches!(self, Kind::Renewal | Kind::TimeToLive)
     }
 
-    /// True if only the leader can answer.
+    /// True if only the leader can serve it.
     pub(super) fn is_for_leader(self) -> bool {
         !matches!(self, Kind::Hash | Kind::Fact)
     }
 }
 
-/// The kind of a question whose body has not arrived yet.
+/// The kind of a query whose body has not arrived yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum QueryKind {
     HashKv,
@@ -80,10 +79,10 @@ pub(super) enum QueryKind {
 }
 
 impl QueryKind {
-    /// Reads the question from its body.
+    /// Decodes the query from its body.
     ///
     /// # Errors
-    /// The response with which etcd refuses a body that can't be read.
+    /// The response with which etcd rejects a malformed body.
     pub(super) fn read(self, body: &[u8]) -> Result<PeerQuery, Response> {
         let query = match self {
             QueryKind::HashKv => hash_kv(body),
@@ -145,7 +144,7 @@ impl PeerQuery {
         }
     }
 
-    /// Returns whether the answer names the cluster.
+    /// True if the response includes the cluster id.
     pub(super) fn concerns_cluster(&self) -> bool {
         match self {
             PeerQuery::Clock | PeerQuery::Versions => false,
@@ -155,7 +154,7 @@ impl PeerQuery {
         }
     }
 
-    /// Makes the HTTP request that asks the question.
+    /// Builds the HTTP request for this query.
     pub(super) fn http_request(&self) -> HttpRequest {
         let get = |path| HttpRequest::new("GET", path, vec![]);
         let post = |path: &str, body| HttpRequest::new("POST", path, body);
@@ -166,8 +165,8 @@ impl PeerQuery {
             PeerQuery::IsDowngradeEnabled => get("/downgrade/enabled"),
             PeerQuery::Promote { member, token } => {
                 let mut http_request = post(&format!("/members/promote/{}", member.0), vec![]);
-                // The token comes from a client. One with characters that could end the line is not a token
-                // and is left out.
+                // The token comes from a client. One with characters that could end the header line is invalid,
+                // and is omitted.
                 let is_token = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
                 http_request.fields.extend(is_token.then(|| ("Authorization", token.clone())));
                 http_request

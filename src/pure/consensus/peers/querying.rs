@@ -1,7 +1,7 @@
-//! The node's questions to other members, which share a few connections.
+//! The node's queries to peers, which share a few connections.
 //!
-//! Each kind of question has connections of its own, so that a slow answer, such as a hash, holds up no
-//! keepalive. Questions with short answers are pipelined (RFC 9112, section 9.3.2).
+//! Each kind of query has its own connections, so that a slow response, such as a hash, never delays a keepalive.
+//! Queries with small responses are pipelined (RFC 9112, section 9.3.2).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,11 +17,11 @@ use etchd_stdx::limits::peers::{
 };
 use etchd_stdx::time::Monotonic;
 
-/// Unanswered questions on each of the connections from which on another one is opened. A leader of etcd
-/// answers those of one connection one after the other.
+/// Another connection is opened once every connection has this many queries in flight. An etcd leader serves the
+/// queries of one connection sequentially.
 const PIPELINED_BUSY: usize = 8;
 
-/// Sends the node's questions, and reports exactly one result for each.
+/// Sends the node's queries, and reports exactly one result for each.
 #[derive(Debug, Default)]
 pub(super) struct PeerQueryClient {
     pub(super) pools: BTreeMap<PoolId, Pool>,
@@ -34,10 +34,10 @@ pub(super) struct PoolId {
     pub(super) kind: Kind,
 }
 
-/// The connections for one kind of question to one member. A pool exists as long as it has a connection.
+/// The connections for one kind of query to one peer. A pool exists as long as it has a connection.
 #[derive(Debug, Default)]
 pub(super) struct Pool {
-    /// The open connections, each with its unanswered questions in their order.
+    /// The open connections, each with its in-flight queries in order.
     open: BTreeMap<ConnectionId, VecDeque<QueryId>>,
     opening: Option<ConnectionId>,
     /// No further connection is opened before this time.
@@ -45,7 +45,7 @@ pub(super) struct Pool {
     waiting: VecDeque<Waiting>,
 }
 
-/// A question for which no connection has room.
+/// A query for which no connection has capacity.
 #[derive(Debug)]
 struct Waiting {
     id: QueryId,
@@ -74,13 +74,13 @@ impl PeerQueryClient {
         id
     }
 
-    /// Returns the connections for questions that only a leader answers.
+    /// Returns the connections for leader-only queries.
     pub(super) fn connections_to_leaders(&self) -> Vec<ConnectionId> {
         let pools = self.pools.iter().filter(|(key, _)| key.kind.is_for_leader());
         pools.flat_map(|(_, pool)| pool.open.keys().copied().chain(pool.opening)).collect()
     }
 
-    /// Handles a connection for questions that is open now.
+    /// Handles a query connection that has just opened.
     pub(super) fn begin(&mut self, core: &mut Core, now: Monotonic, connection: ConnectionId, key: PoolId) {
         let pool = self.pools.get_mut(&key).expect("it has a connection");
         pool.opening = None;
@@ -109,7 +109,7 @@ impl PeerQueryClient {
         Next::Keep
     }
 
-    /// Handles the end of a connection for questions. The waiting questions fail together with the last one.
+    /// Handles the end of a query connection. If it was the pool's last, the waiting queries fail too.
     pub(super) fn end(&mut self, core: &mut Core, connection: ConnectionId, key: PoolId, why: DialFailed) {
         let pool = self.pools.get_mut(&key).expect("it has a connection");
         pool.opening.take_if(|opening| *opening == connection);
@@ -123,7 +123,7 @@ impl PeerQueryClient {
 }
 
 impl Pool {
-    /// Puts the waiting questions on the connections with the fewest, and opens another one if all are busy.
+    /// Sends the waiting queries on the least loaded connections, and opens another one if all are busy.
     fn send(&mut self, core: &mut Core, now: Monotonic, PoolId { to, kind }: PoolId) {
         let busy = if kind.is_pipelined() { PIPELINED_BUSY } else { 1 };
         let most = if kind.is_pipelined() { PIPELINED_MAX } else { 1 };
@@ -153,11 +153,11 @@ impl Pool {
     }
 }
 
-/// Sets when a connection is given up. `awaited` is the kind of its unanswered questions, if it has any.
+/// Sets a connection's timeout. `awaited` is the kind of its in-flight queries, if it has any.
 fn expect_response(core: &mut Core, now: Monotonic, connection: ConnectionId, awaited: Option<Kind>) {
     let timeout = match awaited {
         None => Duration::from_secs(CALL_IDLE_SECONDS),
-        // A keepalive then has time left for another connection.
+        // Short enough that a keepalive can still be retried on another connection.
         Some(kind) if kind.is_pipelined() => core.config.timeouts.read.max(core.config.election_timeout),
         Some(_) => core.config.call_timeout(),
     };

@@ -1,4 +1,4 @@
-//! The streams from other members: when this member asks for them, and the messages that arrive on them.
+//! Inbound streams: when this member requests them, and the messages that arrive on them.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::Duration;
@@ -16,12 +16,12 @@ use etchd_protocol::wire::http1::{Body, Response, take_response};
 use etchd_stdx::limits::peers::REDIAL_MILLISECONDS;
 use etchd_stdx::time::Monotonic;
 
-/// Keeps two streams from each member open, except from one that is known only by its requests.
+/// Keeps two streams open from each peer, except from peers known only by their requests.
 #[derive(Debug, Default)]
 pub(super) struct Receiver {
-    /// The streams that this member wants, each with the time before which it is not asked for.
+    /// The streams that should be open, each with the earliest time of its next dial.
     wanted: BTreeMap<StreamId, Monotonic>,
-    /// Those of them that have a connection.
+    /// The wanted streams that have a connection.
     streams: BTreeMap<StreamId, Inbound>,
 }
 
@@ -29,13 +29,13 @@ pub(super) struct Receiver {
 struct Inbound {
     connection: ConnectionId,
     input: Vec<u8>,
-    /// `None` until the other side has agreed to the stream.
+    /// `None` until the peer has accepted the stream.
     body: Option<Body>,
     decoder: Decoder,
 }
 
 impl Receiver {
-    /// Asks for a member's streams from this time on, unless that was done before.
+    /// Starts requesting a peer's streams at `at`, unless they are already wanted.
     pub(super) fn want(&mut self, at: Monotonic, member: MemberId) {
         for channel in [Channel::Append, Channel::Message] {
             self.wanted.entry(StreamId { member, channel }).or_insert(at);
@@ -46,7 +46,7 @@ impl Receiver {
         self.wanted.retain(|id, _| id.member != member);
     }
 
-    /// Asks for the missing streams that are due.
+    /// Dials the missing streams that are due.
     pub(super) fn handle_timeout(&mut self, core: &mut Core, now: Monotonic) {
         for (id, dial_at) in &mut self.wanted {
             match self.streams.entry(*id) {
@@ -60,7 +60,7 @@ impl Receiver {
         }
     }
 
-    /// Handles the end of a stream from a member. The next one will be asked for.
+    /// Handles the end of a stream from a peer, and schedules a redial.
     pub(super) fn end(&mut self, core: &mut Core, now: Monotonic, id: StreamId) {
         self.streams.remove(&id);
         let Some(dial_at) = self.wanted.get(&id) else { return };

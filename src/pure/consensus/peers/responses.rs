@@ -1,4 +1,4 @@
-//! The answers to requests of other members, with the same bytes as etcd's.
+//! Responses to peer queries, byte for byte as in etcd.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use etchd_stdx::time::timestamp;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_store::mvcc::HistoryHash;
 
-/// The node's answer to a [`super::PeerQuery`].
+/// The node's response to a [`super::PeerQuery`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerResponse {
-    /// The time since 1970.
+    /// The Unix time.
     Clock(Duration),
-    /// The members. This is also the answer to a promotion.
+    /// The members. This is also the response to a promotion.
     Members(Vec<Member>),
     /// The cluster's version, as in `3.7.0`, or `None` until it is decided.
     ClusterVersion(Option<String>),
@@ -29,14 +29,14 @@ pub enum PeerResponse {
     HashKv {
         /// The current revision.
         present: Revision,
-        /// The hash at the revision that was asked for.
+        /// The hash at the requested revision.
         hash: HistoryHash,
     },
     /// The lease was renewed.
     LeaseRenewed {
         /// The id of the lease.
         lease: LeaseId,
-        /// The TTL that the lease has again.
+        /// The TTL after the renewal.
         ttl_seconds: i64,
     },
     /// The remaining time of a lease.
@@ -47,7 +47,7 @@ pub enum PeerResponse {
         ttl_seconds: i64,
         /// The TTL with which the lease was granted.
         granted_ttl_seconds: i64,
-        /// The keys that are attached to the lease, if they were asked for.
+        /// The keys attached to the lease, if requested.
         keys: Vec<Bytes>,
     },
     /// The request can't be fulfilled.
@@ -57,12 +57,12 @@ pub enum PeerResponse {
         /// The error text, without a newline.
         text: String,
     },
-    /// A promotion failed for a reason that etcd does not tell.
+    /// A promotion failed for a reason that etcd does not disclose.
     InternalError,
 }
 
 impl PeerResponse {
-    /// Makes the HTTP response. `version` is this member's.
+    /// Builds the HTTP response. `version` is this member's.
     pub(super) fn to_response(&self, version: &str) -> Response {
         match self {
             PeerResponse::Clock(time) => {
@@ -120,21 +120,21 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Returns the member's version from its answer to [`super::PeerQuery::Versions`].
+    /// Returns the peer's version from its response to [`super::PeerQuery::Versions`].
     pub fn server_version(&self) -> Option<String> {
         let versions: serde_json::Value = serde_json::from_slice(&self.body).ok()?;
         versions.get("etcdserver")?.as_str().map(str::to_owned)
     }
 
-    /// Returns the members from an answer to [`super::PeerQuery::Members`], or `None` if it has none of this
-    /// cluster.
+    /// Returns the members from a response to [`super::PeerQuery::Members`], or `None` if it has no member list of
+    /// this cluster.
     pub fn members(&self, cluster: u64) -> Option<Vec<Member>> {
         let is_ours = self.status == 200 && self.cluster == Some(cluster);
         if is_ours { context::decode_list(&self.body) } else { None }
     }
 
-    /// Returns the member's revision and the hash from its answer to [`super::PeerQuery::HashKv`] of
-    /// `revision`, or `None` if the answer has no hash.
+    /// Returns the peer's revision and the hash from its response to [`super::PeerQuery::HashKv`] for `revision`,
+    /// or `None` if the response has no hash.
     pub fn hash_kv(&self, revision: Revision) -> Option<(Revision, HistoryHash)> {
         if self.status != 200 {
             return None;
@@ -148,12 +148,12 @@ impl Reply {
         Some((present, HistoryHash { revision, compact_revision, hash }))
     }
 
-    /// Returns the TTL in seconds that a renewed lease has, or `None` if the answer can't be read.
+    /// Returns a renewed lease's TTL in seconds, or `None` if the response is malformed.
     pub fn renewed_seconds(&self) -> Option<i64> {
         read_lease(&self.body).map(|lease| lease.ttl_seconds)
     }
 
-    /// Returns what the leader knows about a lease, or `None` if the answer can't be read.
+    /// Returns the state of a lease on the leader, or `None` if the response is malformed.
     pub fn lease(&self) -> Option<LeaseLeft> {
         let mut reader = Reader::new(&self.body);
         while let Some(field) = reader.next().ok()? {
@@ -165,14 +165,14 @@ impl Reply {
     }
 }
 
-/// What the leader knows about a lease.
+/// The state of a lease on the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseLeft {
     /// The remaining time in seconds.
     pub ttl_seconds: i64,
     /// The time in seconds for which the lease was granted.
     pub granted_ttl_seconds: i64,
-    /// The keys attached to it, if they were asked for.
+    /// The keys attached to it, if requested.
     pub keys: Vec<Bytes>,
 }
 
@@ -221,7 +221,7 @@ fn time_to_live(numbers: [(u32, i64); 3], keys: &[Bytes]) -> Vec<u8> {
     out
 }
 
-/// Reads the time since 1970 from the answer to a probe. etcd writes it in its local time zone.
+/// Reads the Unix time from a probe response. etcd writes it in its local time zone.
 pub(super) fn read_clock(body: &[u8]) -> Option<Duration> {
     let response: serde_json::Value = serde_json::from_slice(body).ok()?;
     let time: Timestamp = response.get("Now")?.as_str()?.parse().ok()?;
