@@ -1,4 +1,4 @@
-//! Outgoing messages: which of them are sent, and in which way.
+//! Outgoing messages: which are sent, and over which connection.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,29 +14,29 @@ use crate::raft::{MemberId, Message, MessageKind};
 use etchd_stdx::limits::peers::{CALL_IDLE_SECONDS, FORWARDING_PARTS, POSTS_AT_ONCE, POSTS_WAITING_MAX};
 use etchd_stdx::time::Monotonic;
 
-/// A stream to another member, which has asked for it.
+/// An outbound stream that a peer has requested.
 #[derive(Debug)]
 struct Outbound {
     connection: ConnectionId,
     encoder: Encoder,
 }
 
-/// Messages to a member that has not asked for streams.
+/// Messages to a peer that has not requested streams. Each is sent as a POST.
 #[derive(Debug, Default)]
 struct Posts {
     waiting: VecDeque<Message>,
     /// Number of connections that were opened for these messages.
     open: usize,
-    /// Those of the connections that have nothing to do.
+    /// The open connections without a POST in flight.
     idle: Vec<ConnectionId>,
 }
 
-/// Sends Raft's messages on the streams that their receivers have asked for, and otherwise as posts.
+/// Sends Raft messages on the streams that their receivers have requested, and otherwise as POSTs.
 #[derive(Debug, Default)]
 pub(super) struct Sender {
     streams: BTreeMap<StreamId, Outbound>,
     posts: BTreeMap<MemberId, Posts>,
-    /// A stream on which more bytes wait takes no message.
+    /// A stream with more queued bytes than this drops new messages.
     pub(super) stream_bytes_max: usize,
     /// The number of messages that were dropped because their stream was full.
     pub(super) dropped: u64,
@@ -89,15 +89,15 @@ impl Sender {
         core.connections.touch(*connection).output.put_chunk(|out| encoder.encode_heartbeat(out.buffer()));
     }
 
-    /// Starts a stream that a member has asked for. It replaces an older one of the same kind.
+    /// Starts a stream that a peer has requested. It replaces an older one of the same kind.
     pub(super) fn begin_stream(&mut self, core: &mut Core, connection: ConnectionId, stream: StreamId) {
         let mut head = Response::empty(200).named(&core.config).versioned(&core.config);
         head = head.with("X-Etchd-Marks-Locks", "2".into()).with("X-Etchd-Release", RELEASE.into());
         if core.config.avoids_leading {
             head = head.with("X-Etchd-Avoids-Leading", "1".into());
         }
-        // etcd never gives up a silent stream. After a partition, its messages would wait until TCP repeats a
-        // packet, which may take as long as the partition did. Without the stream they are posted.
+        // etcd never times out a silent stream. After a partition, messages would wait for TCP to retransmit,
+        // which may take as long as the partition lasted. Once the stream is closed, they are sent as POSTs.
         let timeout = core.config.timeouts.write.max(core.config.election_timeout);
         core.effects.push_back(Effect::LimitUnacknowledged(connection, timeout));
         let state = core.connections.touch(connection);
@@ -140,21 +140,21 @@ impl Sender {
         }
     }
 
-    /// Handles the response to a post. If the message has arrived, its connection takes the next one.
+    /// Handles the response to a POST. If the message was delivered, the connection is reused for the next one.
     pub(super) fn handle_reply(&mut self, core: &mut Core, now: Monotonic, done: &Completed) -> Next {
         let state = core.connections.touch(done.connection);
-        // Any other status in response to a message counts as a failure. This includes 403, which makes
-        // etcd's senders believe that they were removed. It also comes from a member that has taken over
-        // another one's URL; the streams report a removal reliably.
+        // Any other status counts as a failure. That includes 403, which etcd's senders take to mean that they
+        // were removed. But a member that has taken over another's URL also returns it, and the streams report a
+        // removal reliably.
         state.is_outstanding = done.reply.status != 204;
         if state.is_outstanding || !done.keeps_connection {
             return Next::Close;
         }
         state.call().until = now + Duration::from_secs(CALL_IDLE_SECONDS);
-        // Nothing else was asked, so that further bytes could only pass for the next response.
+        // No other request is in flight, so leftover bytes would be mistaken for the next response.
         state.call().input.clear();
         let Some(posts) = self.posts.get_mut(&done.to) else { return Next::Close };
-        // Nothing was asked. A connection that was listed as idle twice would be used after its end.
+        // An unsolicited response. A connection listed as idle twice would be used after it has ended.
         if posts.idle.contains(&done.connection) {
             return Next::Close;
         }
@@ -165,8 +165,8 @@ impl Sender {
         Next::Keep
     }
 
-    /// Handles the end of a connection for posts. If a post was on it, that one is lost, and the waiting ones
-    /// are out of date by now.
+    /// Handles the end of a POST connection. If a POST was in flight, it is lost, and the queued ones are stale by
+    /// now.
     pub(super) fn end_post(&mut self, core: &mut Core, connection: ConnectionId, to: MemberId) {
         let Some(posts) = self.posts.get_mut(&to) else { return };
         posts.open -= 1;
@@ -180,7 +180,7 @@ impl Sender {
     }
 }
 
-/// Keeps only the last of several answers to the appends of one leader, because it includes the others.
+/// Keeps only the last append response to each leader, because it supersedes the others.
 pub(super) fn keep_last_responses(messages: &mut Vec<Message>) {
     let mut responded = BTreeSet::new();
     messages.reverse();
@@ -188,7 +188,7 @@ pub(super) fn keep_last_responses(messages: &mut Vec<Message>) {
     messages.reverse();
 }
 
-/// Posts a message on a connection that is new, or whose last post was answered.
+/// Posts a message on a new or idle connection.
 fn post_on(core: &mut Core, now: Monotonic, connection: ConnectionId, message: &Message) {
     let state = core.connections.touch(connection);
     state.is_outstanding = true;

@@ -1,4 +1,4 @@
-//! A connection that somebody else has opened: its requests, and their responses in the same order.
+//! An accepted connection: its requests, and their responses in the same order.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,11 +19,9 @@ use etchd_protocol::wire::http1::{Body, Rejected, take_request};
 use etchd_stdx::limits::peers::{LINGER_SECONDS, PIPELINED_MAX};
 use etchd_stdx::time::Monotonic;
 
-/// Bytes of requests that wait on a connection until earlier ones are answered. More of them close the
-/// connection.
+/// The most request bytes that may be buffered behind pending requests. Exceeding it closes the connection.
 const PIPELINED_BYTES_MAX: usize = 4 << 20;
-/// Seconds for which another member may leave its connection without a request. After that the connection
-/// is closed.
+/// Seconds without a request after which an accepted connection is closed.
 const IDLE_SECONDS: u64 = 30;
 
 /// The server's side of a connection.
@@ -44,9 +42,9 @@ pub(super) struct Serving {
 struct Pending {
     response: Option<Response>,
     keeps_connection: bool,
-    /// True if the response has to name the cluster.
+    /// True if the response must include the cluster id.
     is_named: bool,
-    /// True if the next request may be handled before this one is answered.
+    /// True if the next request may be handled before this one has a response.
     is_pipelined: bool,
 }
 
@@ -59,7 +57,7 @@ struct Pending {
 /// ```
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// Waits for the head of a request.
+    /// Waits for a request line and headers.
     Head,
     /// Waits for the body of a request.
     Body(Begun),
@@ -85,7 +83,7 @@ pub(super) struct Begun {
     bytes: Vec<u8>,
 }
 
-/// The result of a step through the input: `None` if another step follows, or the last response as an error.
+/// The result of one parsing step: `None` if another step follows. An error is the connection's final response.
 type Step = Result<Option<Next>, Response>;
 
 impl Serving {
@@ -93,7 +91,7 @@ impl Serving {
         Serving { connection, input: Vec::new(), phase: Phase::Head, pending: VecDeque::new(), written: 0 }
     }
 
-    /// Returns true if the other side may send a request but has not begun one.
+    /// Returns true if no request is being read or awaits a response.
     pub(super) fn is_idle(&self) -> bool {
         matches!(self.phase, Phase::Head) && self.pending.is_empty()
     }
@@ -121,7 +119,7 @@ impl Serving {
         self.serve(core, now)
     }
 
-    /// Handles the input until more bytes or an answer are needed.
+    /// Handles input until more bytes or a response from the node are needed.
     fn serve(&mut self, core: &mut Core, now: Monotonic) -> Next {
         loop {
             let step = match &mut self.phase {
@@ -155,9 +153,9 @@ impl Serving {
         let Some((request, body)) = head.map_err(rejection)? else { return Ok(Some(Next::Keep)) };
         let keeps_connection = request.keeps_connection();
         match admit(core, &request) {
-            // There is no need to wait for the body of a refused request.
+            // There is no need to wait for the body of a rejected request.
             Err(response) => self.send_response(core, now, response, keeps_connection && body == Body::NONE),
-            // They take the whole connection.
+            // Streams and snapshots need the connection to themselves.
             Ok(Route::Stream(_) | Route::Snapshot) if !self.is_idle() => {
                 return Err(rejection(Rejected(400)));
             }
@@ -234,7 +232,7 @@ impl Serving {
         self.write_responses(core, now);
     }
 
-    /// Sends the responses whose turn it is.
+    /// Writes the responses that are ready, in request order.
     fn write_responses(&mut self, core: &mut Core, now: Monotonic) {
         let out = core.connections.touch(self.connection).output.buffer();
         while let Some(Pending { response: Some(response), keeps_connection, .. }) = self.pending.front() {
@@ -248,8 +246,8 @@ impl Serving {
     }
 }
 
-/// Handles a message that was posted. The response tells the sender whether Raft has the message. If the
-/// message can't be processed, the connection is closed, as in etcd.
+/// Handles a posted message. The response shows whether Raft received it. If the message cannot be processed, the
+/// connection is closed, as in etcd.
 fn take_message(core: &mut Core, body: &Bytes) -> Result<Response, Response> {
     let Ok(envelope) = decode_message(body) else {
         return Ok(Response::error(400, "error unmarshalling raft message").named(&core.config));

@@ -17,19 +17,19 @@ use etchd_protocol::wire::http1::Body;
 use etchd_stdx::limits::peers::{SNAPSHOT_BYTES_AHEAD, SNAPSHOT_STALLED_SECONDS};
 use etchd_stdx::time::Monotonic;
 
-/// Bytes of another member's error text that the log shows.
+/// The most bytes of a peer's error text that are logged.
 const REASON_BYTES_MAX: usize = 256;
 
-/// A transfer that makes no progress for this long is given up.
+/// A transfer that makes no progress for this long is aborted.
 pub(super) const STALLED: Duration = Duration::from_secs(SNAPSHOT_STALLED_SECONDS);
 
 /// Sends snapshots, at most one to each member at a time.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotSender {
     in_flight: BTreeMap<MemberId, ConnectionId>,
-    /// The receivers for which the node has not been asked for the next part yet.
+    /// The receivers whose next part has not been requested from the node yet.
     ready: BTreeSet<MemberId>,
-    /// Why the last snapshot to a member has failed, if it has.
+    /// Why the last snapshot to a member failed, if it did.
     failures: BTreeMap<MemberId, String>,
 }
 
@@ -60,7 +60,7 @@ impl SnapshotSender {
         true
     }
 
-    /// Asks for the next part when nothing waits to be written. It does so once for each part.
+    /// Requests the next part from the node, once per part. Called when the connection's output is empty.
     pub(super) fn want_part(&mut self, to: MemberId) -> Option<Effect> {
         self.ready.remove(&to).then_some(Effect::Snapshot(SnapshotEvent::Wanted(to)))
     }
@@ -125,17 +125,17 @@ pub(super) struct Incoming {
     /// Bytes that the node was given and has not written to disk yet.
     pub(super) unkept_bytes: usize,
     is_paused: bool,
-    /// Since when the transfer is counted. That of an unknown sender is not.
+    /// When the transfer started, for the metrics. `None` for an unknown sender, which is not counted.
     counted_since: Option<Monotonic>,
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// The message in front of the database is not complete.
+    /// The message that precedes the database is incomplete.
     Head(SnapshotHead),
-    /// The node knows of this member's snapshot, and gets its parts.
+    /// The node has been notified of this sender's snapshot, and gets its parts.
     Parts(MemberId),
-    /// Everything has arrived from this member, and the node stores it.
+    /// The whole snapshot has arrived, and the node is storing it.
     Storing(MemberId),
 }
 
@@ -149,12 +149,12 @@ impl Incoming {
         matches!(self.stage, Stage::Storing(_))
     }
 
-    /// Returns when the transfer is given up. There is no limit while it waits for this member's own disk.
+    /// Returns when the transfer times out. There is no timeout while it waits for this member's own disk.
     pub(super) fn due_at(&self, heard_at: Monotonic) -> Option<Monotonic> {
         if self.is_paused || self.is_complete() { None } else { Some(heard_at + STALLED) }
     }
 
-    /// Passes on what has arrived, or returns the response that refuses it.
+    /// Passes the received bytes to the node, or returns the response that rejects the snapshot.
     pub(super) fn receive(
         &mut self,
         core: &mut Core,
@@ -187,7 +187,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// Takes a part of the body. The effects pass on what the node needs of it.
+    /// Consumes a part of the body, and emits the resulting effects for the node.
     fn take(&mut self, core: &mut Core, mut bytes: Bytes) -> Result<(), Response> {
         let connection = self.connection;
         if let Stage::Head(head) = &mut self.stage {
@@ -225,7 +225,7 @@ impl Incoming {
         }
     }
 
-    /// Ends the transfer, which may not be complete. `is_taken` says that the node has confirmed it.
+    /// Ends the transfer, which may be incomplete. `is_taken` is true if the node has accepted the snapshot.
     pub(super) fn end(&self, core: &mut Core, now: Monotonic, is_taken: bool) {
         let (Stage::Parts(from) | Stage::Storing(from)) = self.stage else { return };
         if !self.is_complete() {

@@ -46,7 +46,7 @@ fn dials(network: &Network, member: usize) -> u64 {
     network.members[member].core.connections.last_id
 }
 
-/// Returns the connections of the streams to a member, that for appends first.
+/// Returns the connections of the streams to a member, the append stream first.
 fn streams(peers: &Peers, to: usize) -> Vec<ConnectionId> {
     let connection = |channel| peers.sender.connection(connections::StreamId { member: id(to), channel });
     [Channel::Append, Channel::Message].into_iter().filter_map(connection).collect()
@@ -72,7 +72,7 @@ fn messages_travel_on_the_streams_that_their_receiver_has_requested() {
     assert!(network.reported[0].is_empty());
 }
 
-/// A member that the log does not name yet can only be answered by posts.
+/// A peer that the log does not list yet can only be reached by POSTs.
 #[test]
 fn a_peer_without_streams_gets_posts() {
     let mut network = Network::new(2, 2);
@@ -87,10 +87,10 @@ fn a_peer_without_streams_gets_posts() {
     network.members[0].send(network.now, sent.clone());
     network.run(MOMENT);
     let mut delivered = network.delivered(1);
-    // Four posts are under way at a time, so they may overtake each other.
+    // Four POSTs are in flight at a time, so they may be reordered.
     delivered.sort_by_key(|message| message.commit);
     assert_eq!(delivered, sent);
-    // When the log names the member, streams are opened, and the posts end.
+    // Once the log lists the peer, streams are opened and the POSTs stop.
     network.members[0].set_members(network.now, &[contact(1)], &[]);
     network.run(Duration::from_millis(4_500));
     assert!(network.members[0].core.members.is_in_log(id(1)));
@@ -107,14 +107,14 @@ fn a_peer_without_streams_gets_posts() {
     );
 }
 
-/// The log that names the other members arrives on streams that only those members provide.
+/// The log that lists the peers arrives on streams that only those peers serve.
 #[test]
 fn a_joining_member_requests_streams_even_if_nobody_reaches_it() {
     let mut network = Network::new(3, 5);
     network.run(MOMENT);
     network.stop(1);
     network.stop(2);
-    // Nobody listens at the URL at which the other member looks for this one.
+    // Nothing listens at the URL that the other member has for this one.
     network.members[0].set_members(network.now, &[Contact { id: id(1), urls: vec![url(2)] }], &[]);
     network.start(1, &[]);
     network.members[1].add_reported(&contact(0));
@@ -182,8 +182,7 @@ fn the_time_to_connect_is_no_part_of_a_round_trip() {
     assert_eq!((counts.round_trip_seconds.count(), counts.round_trip_seconds.sum()), (1, 0.002));
 }
 
-/// A network failure that nobody reports: after 5 s the streams are given up, and soon after the failure ends
-/// they are open again.
+/// After a silent partition, the streams time out in 5 s, and reopen soon after it heals.
 #[test]
 fn dead_streams_are_given_up() {
     let mut network = Network::new(2, 4);
@@ -210,7 +209,7 @@ fn a_process_that_is_gone_is_known_at_once() {
         assert!(network.was_reported(survivor, &Effect::Gone(id(1))));
         assert!(!network.was_reported(survivor, &Effect::Gone(id(2 - survivor))));
     }
-    // Each of the two streams is asked for every 100 ms.
+    // Each of the two streams is redialed every 100 ms.
     let before = dials(&network, 0);
     network.run(Duration::from_secs(1));
     assert!((18..=24).contains(&(dials(&network, 0) - before)));
@@ -250,7 +249,7 @@ fn a_stream_reports_the_traits_of_its_sender_and_limits_unacknowledged_bytes() {
     assert_eq!(network.limits, [Duration::from_secs(5); 12], "each member has two streams to each other one");
 }
 
-/// A member with several URLs counts as gone when nobody listens at any of them. Until then the next one is
+/// A member with several URLs counts as gone only when nothing listens at any of them. Until then the next one is
 /// tried.
 #[test]
 fn another_url_is_tried() {
@@ -320,8 +319,7 @@ fn a_removed_member_is_notified_so_and_not_heard() {
     assert_eq!(network.delivered(1), []);
 }
 
-/// Of several answers to appends, only the last one to each leader counts. There may be two leaders for a
-/// moment.
+/// Only the last append response to each leader is sent. There may briefly be two leaders.
 #[test]
 fn superseded_responses_are_not_sent() {
     let mut network = Network::new(3, 8);
@@ -368,7 +366,7 @@ fn a_snapshot_goes_part_by_part() {
     assert!(network.members[0].send_snapshot(network.now, &snapshot(1), b"{}"));
     assert!(!network.members[0].send_snapshot(network.now, &snapshot(1), b"{}"), "one at a time");
     network.run(Duration::from_secs(20));
-    // The receiver's disk is stuck. The rest of the snapshot waits at its source, and neither side gives up.
+    // The receiver's disk is stuck. The rest of the snapshot waits at the sender, and neither side times out.
     assert!(network.snapshots.len() < SNAPSHOT_BYTES_AHEAD + WRITE_BYTES_MAX);
     assert!(network.database.len() > SNAPSHOT_BYTES_AHEAD);
     network.is_disk_stuck = false;
@@ -393,7 +391,7 @@ fn a_snapshot_goes_part_by_part() {
     assert_eq!((message, &data[..]), (&snapshot(1), &b"{}"[..]));
 }
 
-/// Makes two members in the middle of a snapshot. The receiver's disk is stuck.
+/// Creates two members in the middle of a snapshot transfer. The receiver's disk is stuck.
 fn half_a_snapshot(seed: u64) -> Network {
     let mut network = Network::new(2, seed);
     network.run(MOMENT);
@@ -488,8 +486,7 @@ fn proposals_wait_while_the_stream_to_the_leader_is_busy() {
     assert!(space > 0 && network.members[0].forwarding_budget(id(1)) == space);
 }
 
-/// A member has taken over the address of another one, and a third member still looks for the other one
-/// there.
+/// A member has taken over another's address, and a third member still dials the old owner there.
 #[test]
 fn what_is_for_another_member_is_not_taken() {
     let mut network = Network::new(3, 12);

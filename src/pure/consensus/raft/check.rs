@@ -1,23 +1,23 @@
-//! Checks the messages of peers before the engine sees them. The engine would stop the process on some
-//! impossible messages, and would believe others.
+//! Validates peer messages before the engine sees them. The engine would panic on some impossible messages, and
+//! would trust others.
 
 use super::conf::{ConfChange, ConfState};
 use super::message::{Message, MessageKind};
 use super::types::{EntryKind, MemberId};
 use etchd_stdx::types::{LogIndex, Term};
 
-/// Terms and indexes from this number on are refused, because counting up from them could overflow.
+/// Terms and indexes from this value on are rejected, because incrementing them could overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
-/// Why a message was refused. Nothing was changed; for the cluster it is as if the message had been lost.
+/// Why a message was rejected. No state changed; to the cluster it looks like a lost message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MessageRejected {
-    /// The message is for another member, or its sender is not the one that it names.
+    /// The message is for another member, or its `from` field is not its actual sender.
     Misaddressed,
     /// A response from a member that this one does not know.
     UnknownSender,
-    /// No working member sends such a message: the peer is damaged, or what it remembers of this member is.
-    /// The text says why.
+    /// No correct member sends such a message: the peer is corrupt, or its record of this member is. The text says
+    /// why.
     Impossible(&'static str),
     /// The message says that this member has acknowledged more than its log holds, so its log was lost. The
     /// member has to be removed and added again.
@@ -26,18 +26,17 @@ pub enum MessageRejected {
     NoLeader,
     /// A limit is reached. The sender will try again.
     Full,
-    /// An earlier change of members has not been applied yet.
+    /// An earlier membership change has not been applied yet.
     ConfChangePending,
-    /// This member can't stand for election: its disk is behind, it has a membership change to apply, or it
-    /// has no vote.
+    /// This member cannot campaign: its disk is behind, it has a membership change to apply, or it is not a voter.
     NotReady,
     /// The sender leads or campaigns, although this member is the only voter of its own membership.
     SoleVoter,
-    /// This member is being repaired, and a response could break a promise of its former log.
+    /// This member is under repair, and a response could break a promise made with its old log.
     Repairing,
 }
 
-/// What this member knows about itself.
+/// This member's own state, against which a message is checked.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Own<'a> {
     pub(super) term: Term,
@@ -129,7 +128,7 @@ fn check_append(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> 
 
 fn check_heartbeat(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> {
     one_leader(message, own)?;
-    // A heartbeat of an older term gets an answer, but its commit index is not believed.
+    // A heartbeat of an older term gets a response, but its commit index is ignored.
     if own.term <= message.term && own.last < message.commit {
         return Err(MessageRejected::LogLost);
     }

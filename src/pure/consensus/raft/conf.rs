@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::types::{Entry, EntryKind, MemberId};
 
-/// The raftpb.ConfState of a configuration that is not joint (etcd makes no joint ones). The ids ascend.
+/// The raftpb.ConfState of a non-joint configuration (etcd never uses joint ones). The ids are sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfState {
     /// Members with a vote.
@@ -35,7 +35,7 @@ impl ConfState {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(clippy::enum_variant_names, reason = "the names are those of etcd")]
 pub enum ConfChangeKind {
-    /// Adds a voter, or gives a learner its vote.
+    /// Adds a voter, or promotes a learner.
     #[default]
     AddNode = 0,
     /// Removes a member.
@@ -85,9 +85,9 @@ impl ConfChange {
         Bytes::from(out)
     }
 
-    /// Reads what any etcd writes: absent fields are 0, and the last occurrence of a repeated field counts.
-    /// Returns `None` if the bytes are malformed, if the type is unknown, or if there are fields that a
-    /// ConfChange does not have.
+    /// Decodes the encoding of any etcd version: absent fields are 0, and the last occurrence of a field wins.
+    /// Returns `None` if the bytes are malformed, the type is unknown, or there are fields that a ConfChange does
+    /// not have.
     pub fn decode(bytes: &Bytes) -> Option<ConfChange> {
         let mut change = ConfChange::default();
         let mut at = 0;

@@ -1,5 +1,5 @@
-//! Conversions between our types and the engine's, which are its protobuf messages. Payloads are shared; they
-//! are never copied or parsed. The engine only looks into proposals, and those never reach it.
+//! Conversions between our types and the engine's protobuf messages. Payloads are shared, never copied or parsed.
+//! The engine only inspects proposals, and those never reach it.
 
 use ::raft::eraftpb::{
     self, ConfChangeSingle, ConfChangeType, ConfChangeV2, EntryType, MessageType, SnapshotMetadata,
@@ -129,15 +129,15 @@ pub(super) fn message(message: Message) -> eraftpb::Message {
     out
 }
 
-/// A member that refuses a vote also reports the last entry that it knows to be committed, by index and term.
-/// Without this, the last voter of two would wait forever if the other one was removed while it led and its
-/// last message was lost. In etcd these fields are 0, and etcd ignores them.
+/// A member that rejects a vote also reports the index and term of the last entry that it knows to be committed.
+/// Otherwise the remaining voter of two would wait forever if the other was removed while leading and its last
+/// message was lost. etcd sends 0 in these fields, and ignores them.
 fn is_vote_response(kind: MessageKind) -> bool {
     matches!(kind, MessageKind::VoteResponse | MessageKind::PreVoteResponse)
 }
 
-/// Converts a message to a peer into the form in which etcd would send it. Fields that only the engine has
-/// are left out, and so is its commit index where etcd sends none.
+/// Converts an outgoing message to the form that etcd would send. Omits fields that only the engine has, and the
+/// commit index where etcd sends none.
 pub(super) fn message_back(mut message: eraftpb::Message) -> Message {
     let kind = MessageKind::from_u64(message.msg_type as u64).expect("the engine sends what may travel");
     let is_vote_response = is_vote_response(kind);

@@ -37,20 +37,18 @@ pub struct Raft {
     pub(super) reads: Reads,
     pub(super) stranded: DeferredProposals,
     pub(super) flow: Flow,
-    /// Bytes of proposals that the stream to the leader still takes.
+    /// Bytes of proposals that the stream to the leader can still take.
     pub(super) forwarding_budget: usize,
-    /// The term, leader and role that were reported last.
+    /// The term, leader and role that were last reported.
     standing: LeadershipState,
     /// While this member leads: index of the entry that began its term.
     pub(super) term_start: LogIndex,
-    /// The commit index at the last change of members. A member that was removed then may have applied that
-    /// much.
+    /// The commit index at the last membership change. A member that was removed then may have applied up to it.
     shared_to: LogIndex,
-    /// The term and vote that the disk was given last, and the last entry that it was given.
+    /// The term and vote last submitted to the disk, and the index of the last entry submitted.
     pub(super) promised: (u64, u64),
     pub(super) given: LogIndex,
-    /// What the next order to the disk begins with: a snapshot, or the first index whose entry on disk is
-    /// overridden.
+    /// The start of the next write: a snapshot, or the first index whose entry on disk is overwritten.
     pub(super) snapshot: Option<SnapshotMeta>,
     pub(super) overrides: Option<LogIndex>,
     /// Index of the accepted snapshot whose state the driver has not installed yet.
@@ -61,20 +59,19 @@ pub struct Raft {
     pub(super) early_to: LogIndex,
     /// While this member leads: payload bytes that it accepted and that are not committed yet.
     pub(super) uncommitted_bytes: usize,
-    /// Entries up to this index were already subtracted as committed.
+    /// Entries up to this index have already been subtracted from `uncommitted_bytes`.
     counted: LogIndex,
-    /// Effects that are handed out after those for the disk.
+    /// Effects that are emitted after those for the disk.
     pub(super) events: VecDeque<Effect>,
     pub(super) effects: VecDeque<Effect>,
     /// Bytes of applied entries that stay in memory for other members.
     pub(super) log_bytes_kept: usize,
-    /// Bytes that the memory has room for. If they are more, the last [`Config::catch_up_entries`] may take
-    /// them.
+    /// The memory budget for applied entries, in bytes. Only the last [`Config::catch_up_entries`] may use the
+    /// part above `log_bytes_kept`.
     pub(super) catch_up_budget: usize,
-    /// The bytes of the whole log for which the memory has room.
+    /// The memory budget for the whole log, in bytes.
     pub(super) log_budget: usize,
-    /// The members that were active before the leader's last check of the quorum. The engine forgets them at
-    /// that check.
+    /// The members that were active before the leader's last quorum check, which resets the engine's own flags.
     pub(super) were_active: Vec<u64>,
     #[cfg(any(test, feature = "testing"))]
     pub(super) injected_bugs: RaftBugs,
@@ -86,13 +83,13 @@ pub struct Raft {
 pub struct RaftBugs {
     /// M2: an entry counts as committed as soon as it is on the leader's disk.
     pub commits_alone: bool,
-    /// M5: an entry that a majority has counts as committed, whichever term it is from.
+    /// M5: an entry on a majority counts as committed, whatever its term.
     pub counts_former_terms: bool,
     /// M22: a leader continues to lead although its disk is stuck.
     pub ignores_late_disk: bool,
     /// M49: a disk counts as stuck after half an election timeout.
     pub is_impatient: bool,
-    /// M51: the only voter reads without ReadIndex beside a learner.
+    /// M51: a sole voter reads without ReadIndex although there is a learner.
     pub overlooks_learners: bool,
     /// M60: a sole voter elects itself without listening for a leader.
     pub skips_listening: bool,
@@ -104,7 +101,7 @@ pub struct RaftBugs {
     pub ignores_floor: bool,
     /// M82: a member that has lost its term takes the highest one of a majority.
     pub trusts_majority_term: bool,
-    /// M83: it responds to a leader before it knows that term.
+    /// M83: such a member responds to a leader before it knows that term.
     pub responds_without_term: bool,
 }
 
@@ -115,25 +112,25 @@ pub struct Config {
     pub id: MemberId,
     /// Ticks without a leader before a campaign: `--election-timeout` / `--heartbeat-interval`, at least 2.
     pub election_ticks: u32,
-    /// Whether a candidate asks the others before it raises the term, `--pre-vote`.
+    /// `--pre-vote`: a candidate polls the voters before it increments the term.
     pub pre_vote: bool,
-    /// `--avoid-leading`: the member stands for election after the others.
+    /// `--avoid-leading`: the member campaigns later than the others.
     pub avoids_leading: bool,
-    /// The member may be wrong about who votes, and stands for no election before [`Raft::trust_members`].
+    /// The member's list of voters may be wrong, so it does not campaign before [`Raft::trust_members`].
     pub doubts_members: bool,
-    /// `--force-new-cluster`: as the only voter, the member elects itself at once and follows nobody.
+    /// `--force-new-cluster`: as the sole voter, the member elects itself at once and ignores other leaders.
     pub forces_sole_vote: bool,
-    /// Ticks by which a sole voter's wait for forgotten peers is shorter, because it has listened before it
-    /// started.
+    /// Ticks that the member already spent listening before it started. They shorten a sole voter's wait for
+    /// forgotten peers.
     pub listened_ticks: u32,
-    /// Set while the member gets its data back from its peers.
+    /// Set while the member recovers its data from its peers.
     pub repair: Option<Repair>,
-    /// Uncommitted payload bytes above which a leader refuses proposals. It always accepts one if nothing is
+    /// Uncommitted payload bytes above which a leader rejects proposals. It always accepts one if nothing is
     /// uncommitted.
     pub uncommitted_bytes_max: usize,
     /// Entries that are kept for members that are behind, `--snapshot-catchup-entries`.
     pub catch_up_entries: u64,
-    /// Seed of the random part of the election timeout.
+    /// The seed for randomizing the election timeout.
     pub seed: u64,
 }
 
@@ -156,7 +153,7 @@ impl Config {
     }
 }
 
-/// What a member knows when it starts. All of it is on disk.
+/// A member's durable state at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Start {
     /// Voters and learners as of `applied`.
@@ -176,9 +173,9 @@ pub struct Start {
 pub enum Role {
     /// The member follows a leader or waits for one.
     Follower,
-    /// The member asks the others whether they would vote for it.
+    /// The member runs a pre-vote.
     PreCandidate,
-    /// The member asks for votes.
+    /// The member requests votes.
     Candidate,
     /// The member decides the order of entries.
     Leader,
@@ -197,7 +194,7 @@ pub enum StartRejected {
     /// `before <= applied <= commit <= last` does not hold, the entries have a gap, or an entry has a later
     /// term than the hard state.
     Log,
-    /// There are members, but none of them has a vote.
+    /// There are members, but none is a voter.
     NoVoter,
 }
 
@@ -205,7 +202,7 @@ impl Start {
     /// Checks whether a member can start with this state.
     ///
     /// # Errors
-    /// What is impossible about it.
+    /// The inconsistency that was found.
     pub fn check(&self) -> Result<(), StartRejected> {
         let Start { conf_state, hard_state, before, entries, applied } = self;
         let mut last = *before;
@@ -226,7 +223,7 @@ impl Start {
     }
 }
 
-/// The change of members would leave no voter.
+/// The membership change would leave no voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoVoterLeft;
 
@@ -235,13 +232,13 @@ pub struct NoVoterLeft;
 pub enum TransferRejected {
     /// This member does not lead. The leader is the given one, if it is known.
     NotLeader(Option<MemberId>),
-    /// The target has no vote.
+    /// The target is not a voter.
     NoSuchVoter,
 }
 
 impl Raft {
-    /// Starts a member of a new cluster. `members` are all of its members, each with the context of its
-    /// entry. As in etcd, each member's entry is committed from the beginning, in the order of the ids.
+    /// Starts a member of a new cluster. `members` lists all members, each with the context of its membership
+    /// entry. As in etcd, these entries start out committed, in id order.
     pub fn bootstrap(config: Config, mut members: Vec<(MemberId, Bytes)>) -> Raft {
         members.sort_unstable_by_key(|(id, _)| *id);
         let voters = members.iter().map(|(id, _)| *id).collect();
@@ -328,7 +325,7 @@ impl Raft {
         return is_injected(&RaftBugs::default());
     }
 
-    /// Returns the committed entries after that index, as far as they are in memory.
+    /// Returns the committed entries after `after` that are still in memory.
     #[cfg(any(test, feature = "testing"))]
     pub fn committed_since(&self, after: LogIndex) -> impl Iterator<Item = &Entry> {
         let log = &self.engine.raft_log.store;
@@ -344,7 +341,7 @@ impl Raft {
         self.catch_up_budget = bytes;
     }
 
-    /// Sends a member this many bytes before it has to answer, in messages of at most `message_bytes`.
+    /// Limits the unacknowledged bytes per member to `bytes`, in messages of at most `message_bytes`.
     #[cfg(any(test, feature = "testing"))]
     pub fn set_window(&mut self, bytes: usize, message_bytes: usize) {
         self.flow.bytes_max = bytes;
@@ -354,7 +351,7 @@ impl Raft {
     /// Handles a message that came from `sender`.
     ///
     /// # Errors
-    /// The message was refused. The process that sent it may be told so.
+    /// The message was rejected. This may be reported to the sender.
     pub fn handle_message(&mut self, sender: MemberId, message: Message) -> Result<(), MessageRejected> {
         check::check_envelope(&message, sender, self.config.id)?;
         self.screen_for_repair(&message)?;
@@ -375,7 +372,8 @@ impl Raft {
                 return Err(MessageRejected::NotReady);
             }
             MessageKind::AppendResponse if self.take_late_response(&message) => return Ok(()),
-            // If nothing can be applied, only further entries lead to a commit, and so to room.
+            // Backpressure, unless nothing can be applied: then only more entries can lead to a commit and free
+            // space.
             MessageKind::Append
                 if !message.entries.is_empty() && self.is_log_full() && self.applied() < self.committed() =>
             {
@@ -390,14 +388,14 @@ impl Raft {
         Ok(())
     }
 
-    /// Passes a message to the engine. Everything that the engine could refuse was checked before.
+    /// Passes a message to the engine. Everything that the engine could reject has already been checked.
     pub(super) fn step(&mut self, message: eraftpb::Message) {
         let kind = message.msg_type;
         self.engine.step(message).unwrap_or_else(|error| panic!("{kind:?} was refused: {error}"));
     }
 
-    /// Changes the members as an applied entry says; `None` means that the change had no effect. Call it
-    /// before [`Raft::handle_applied`] for that entry.
+    /// Applies the membership change of an entry; `None` means that the change had no effect. Call it before
+    /// [`Raft::handle_applied`] for that entry.
     ///
     /// # Errors
     /// The change would leave no voter. Nothing was changed.
@@ -417,8 +415,8 @@ impl Raft {
             let gone = self.leader().filter(was_removed);
             self.engine.raft_log.store.set_conf(conf);
             match gone {
-                // The engine would continue as a leader that is not a member, and would stop the process at
-                // its next entry. The other members still have to learn that the change is committed.
+                // The engine would remain leader without being a member, and panic on its next entry. The other
+                // members still have to learn that the change is committed.
                 Some(leader) if leader == self.config.id => {
                     self.engine.bcast_append();
                     let term = self.engine.term;
@@ -432,11 +430,11 @@ impl Raft {
         Ok(self.conf_state())
     }
 
-    /// Transfers leadership to another voter. Nothing happens if that one leads already. Proposals are
-    /// refused until the transfer is done or an election timeout has passed.
+    /// Transfers leadership to another voter. Does nothing if the target already leads. Proposals are rejected
+    /// until the transfer completes or an election timeout has passed.
     ///
     /// # Errors
-    /// This member does not lead, or the target has no vote.
+    /// This member does not lead, or the target is not a voter.
     pub fn transfer_leader(&mut self, target: MemberId) -> Result<(), TransferRejected> {
         if !self.leads() {
             return Err(TransferRejected::NotLeader(self.leader()));
@@ -448,8 +446,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Restarts the timeout of the transfer in progress, if the transferee has the whole log and was therefore
-    /// told to campaign. Returns whether it did.
+    /// Restarts the timeout of the transfer in progress if the transferee has the whole log, and so has been sent
+    /// `TimeoutNow`. Returns whether it did.
     pub fn extend_transfer(&mut self) -> bool {
         let is_reported = self.transferee().and_then(|to| self.match_index(to)) == Some(self.last_index());
         if is_reported {
@@ -468,7 +466,7 @@ impl Raft {
         self.notify_engine(MessageType::MsgUnreachable, member, false);
     }
 
-    /// Passes to the engine what it expects as a message from a member to itself.
+    /// Passes an event to the engine as a local message.
     pub(super) fn notify_engine(&mut self, kind: MessageType, about: MemberId, reject: bool) {
         let message = eraftpb::Message { msg_type: kind, from: about.0, reject, ..Default::default() };
         self.step(message);
@@ -513,7 +511,7 @@ impl Raft {
         let now = self.standing;
         self.elections.restart(now.leader != 0 || now.role == StateRole::Candidate);
         if self.leads() && (before.role, before.term) != (now.role, now.term) {
-            // The engine has noted the index before its own first entry.
+            // The engine has set `pending_conf_index` to the index before the term's first entry.
             self.term_start = LogIndex(self.engine.pending_conf_index + 1);
             self.uncommitted_bytes = 0;
         }
@@ -608,8 +606,8 @@ impl Raft {
         progress.map(|progress| LogIndex(progress.matched))
     }
 
-    /// Returns true if a linearizable read needs no ReadIndex, because nobody can have applied more than this
-    /// member. That is not so beside a learner, which may apply a committed entry first and tell its clients.
+    /// Returns true if a linearizable read needs no ReadIndex, because no other member can have applied more than
+    /// this one. A learner rules that out: it may apply a committed entry first and expose it to its clients.
     pub fn reads_locally(&self) -> bool {
         let is_alone = self.is_alone();
         #[cfg(any(test, feature = "testing"))]
@@ -629,7 +627,7 @@ impl Raft {
         self.is_sole() && self.conf_state().learners.is_empty()
     }
 
-    /// Returns true if the disk has everything that this member has.
+    /// Returns true if all of this member's state is durable.
     pub(super) fn is_quiet(&self) -> bool {
         let given = self.snapshot.is_none() && self.given == self.last_index();
         !self.disk.is_busy() && given && self.promised == (self.engine.term, self.engine.vote)

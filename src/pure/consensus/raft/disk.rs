@@ -1,18 +1,18 @@
-//! Tracks the orders that the disk was given, and which of them it has carried out.
+//! Tracks the writes submitted to the disk, and which of them are durable.
 
 use std::collections::VecDeque;
 
 use super::types::{Persisted, Ticket};
 use etchd_stdx::types::LogIndex;
 
-/// Bytes of entries that the slowest disk writes between two heartbeats. A leader waits that much longer for
-/// large entries before it takes its disk for stuck.
+/// The slowest assumed disk throughput, in bytes per heartbeat interval. For large entries, a leader waits
+/// correspondingly longer before it considers its disk stuck.
 const DISK_BYTES_PER_TICK_MIN: usize = 1 << 20;
 
-/// Why a report of the disk is impossible.
+/// Why a persistence report is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PersistedRejected {
-    /// It reports more than the disk was given.
+    /// It reports more than was submitted.
     NotHanded,
     /// It reports less than an earlier report.
     OutOfOrder,
@@ -20,45 +20,45 @@ pub enum PersistedRejected {
     OtherTerm,
 }
 
-/// The orders that the disk has not carried out yet, oldest first.
+/// The writes in flight, oldest first.
 #[derive(Debug)]
 pub(super) struct Disk {
     open: VecDeque<(Ticket, Write)>,
-    /// The greatest index that the disk was ever given.
+    /// The greatest index that was ever submitted.
     last: LogIndex,
     given: Ticket,
     done: Ticket,
     /// The tick of the last report.
     reported: u64,
-    /// Ticket of the last order that all messages wait for.
+    /// The ticket of the last write that all messages must wait for.
     promise: Ticket,
-    /// The commit index that a restart would find, or a lower one.
+    /// A lower bound on the commit index that a restart would find.
     durable_commit: LogIndex,
 }
 
-/// The parts of an order that matter after it was given.
+/// What is tracked about a write in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Write {
-    /// Index of the last entry once this order is carried out.
+    /// Index of the last entry once this write completes.
     pub(super) last: LogIndex,
-    /// The commit index that this order records.
+    /// The commit index that this write records.
     pub(super) commit: LogIndex,
-    /// The first index at which this order overrides entries of earlier ones.
+    /// The first index at which this write overwrites earlier entries.
     pub(super) overrides: Option<LogIndex>,
-    /// Index of the snapshot with which this order begins.
+    /// Index of the snapshot with which this write begins.
     pub(super) snapshot: Option<LogIndex>,
     /// Bytes of payload in its entries.
     pub(super) bytes: usize,
-    /// The tick at which the order was given.
+    /// The tick at which the write was submitted.
     pub(super) now: u64,
     /// The tick at which another voter was first known to have its entries on disk.
     pub(super) copied: Option<u64>,
 }
 
-/// What follows from a report of the disk.
+/// The outcome of a persistence report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Settled {
-    /// Entries up to this index stay on disk, whatever the open orders do.
+    /// Entries up to this index are durable, and no write in flight overwrites them.
     pub(super) to: LogIndex,
     /// Index of the snapshot that has now become durable.
     pub(super) snapshot: Option<LogIndex>,
@@ -79,8 +79,8 @@ impl Disk {
         }
     }
 
-    /// Notes the next order and returns its ticket. `promises` is true if all messages have to wait for it,
-    /// as for a new term or vote.
+    /// Records a submitted write and returns its ticket. `promises` is true if all messages must wait for it, as
+    /// for a new term or vote.
     pub(super) fn give(&mut self, write: Write, promises: bool) -> Ticket {
         self.given = Ticket(self.given.0 + 1);
         if promises {
@@ -91,8 +91,8 @@ impl Disk {
         self.given
     }
 
-    /// Handles a report that came at the tick `now`. An entry that an open order overrides does not count:
-    /// the disk is about to lose it, and another order may bring the same index and term again later.
+    /// Handles a report at the tick `now`. An entry that a write in flight overwrites does not count: the disk is
+    /// about to lose it, and a later write may bring back the same index and term.
     pub(super) fn report(&mut self, persisted: Persisted, now: u64) -> Result<Settled, PersistedRejected> {
         if self.given < persisted.ticket || self.last < persisted.index {
             return Err(PersistedRejected::NotHanded);
@@ -117,12 +117,12 @@ impl Disk {
         self.durable_commit
     }
 
-    /// Returns the commit index that is durable once all open orders are.
+    /// Returns the commit index that is durable once all writes in flight complete.
     pub(super) fn given_commit(&self) -> LogIndex {
         self.open.back().map_or(self.durable_commit, |(_, write)| write.commit)
     }
 
-    /// Returns true while the disk has open orders.
+    /// Returns true while writes are in flight.
     pub(super) fn is_busy(&self) -> bool {
         !self.open.is_empty()
     }
@@ -144,14 +144,14 @@ impl Disk {
         }
     }
 
-    /// Returns true if the disk has had work for more than `patience` ticks and has not reported anything,
-    /// and for more than twice as long as another voter needed for that work. It gets more time for large
-    /// entries.
+    /// Returns true if the disk has had a write in flight without reporting progress for more than `timeout`
+    /// ticks, and for more than twice as long as another voter took for the same entries. Large entries extend the
+    /// timeout.
     pub(super) fn is_stuck(&self, now: u64, timeout: u64) -> bool {
         let Some((_, oldest)) = self.open.front() else { return false };
         let Some(copied) = oldest.copied else { return false };
         let began = oldest.now.max(self.reported);
-        // Later orders are not part of the write that is under way.
+        // Writes submitted later are not part of the I/O in progress.
         let writes = self.open.iter().map(|(_, write)| write).take_while(|write| write.now <= began);
         let (bytes, silence) = (writes.map(|write| write.bytes).sum::<usize>(), now - began);
         silence > timeout + (bytes / DISK_BYTES_PER_TICK_MIN) as u64 && silence > 2 * (copied - oldest.now)

@@ -18,10 +18,9 @@ pub enum Effect {
         /// The ticket that the message waits for. `None` means that it may be sent at once.
         after: Option<Ticket>,
     },
-    /// Send a snapshot to a member that needs entries from before the beginning of the log. Any state that
-    /// has applied `message.snapshot.index` will do; the message then has to name that state's own index,
-    /// term and members. Until [`super::Raft::handle_snapshot_sent`] is called, the member is sent nothing
-    /// else but heartbeats.
+    /// Send a snapshot to a member that needs entries from before the start of the log. Any state that has applied
+    /// `message.snapshot.index` will do; the message must then carry that state's own index, term and membership.
+    /// Until [`super::Raft::handle_snapshot_sent`] is called, the member gets only heartbeats.
     SendSnapshot {
         /// The message without the state.
         message: Message,
@@ -35,15 +34,15 @@ pub enum Effect {
         /// The next entries.
         entries: Vec<Entry>,
     },
-    /// A linearizable read may be answered from any state that has applied `index`.
+    /// A linearizable read may be served from any state that has applied `index`.
     ReadReady {
         /// The context that was passed to [`super::Raft::read_index`].
         context: u64,
         /// The read index.
         index: LogIndex,
     },
-    /// A read will get no answer, because the leader that was asked does not lead any more, or because too
-    /// many reads wait. Ask again with another context.
+    /// A read will get no read index, because the leader has changed or too many reads are waiting. Retry with a
+    /// new context.
     ReadDropped {
         /// The context that was passed to [`super::Raft::read_index`].
         context: u64,
@@ -57,16 +56,16 @@ pub enum Effect {
     },
 }
 
-/// One order to the disk. After a crash, all of it or any prefix of it may be there.
+/// One write to the WAL. After a crash, any prefix of it may be on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Persist {
     /// The ticket to pass to [`super::Raft::handle_persisted`].
     pub ticket: Ticket,
-    /// The state that came with the leader's snapshot of this index replaces this member's whole state and
-    /// its whole log. Entries that were handed out earlier to be applied must not be applied any more.
+    /// The leader's snapshot at this index replaces this member's whole state and log. Entries from earlier
+    /// [`Effect::Apply`]s must no longer be applied.
     pub snapshot: Option<SnapshotMeta>,
     /// This has to be on disk no later than the entries, and before the ticket is reported.
     pub hard_state: HardState,
-    /// The entries to append. An entry whose index is already on disk overrides that entry and all after it.
+    /// The entries to append. An entry whose index is already on disk replaces that entry and all after it.
     pub entries: Vec<Entry>,
 }

@@ -1,7 +1,7 @@
-//! Decides when this member stands for election, and tells a leader what it needs to know for a hand-over.
+//! Decides when this member campaigns, and gives a leader the information that it needs to transfer leadership.
 //!
-//! The engine would take its random timeouts from the system. Here they come from the seed, and the engine
-//! never starts a campaign by itself.
+//! The engine would draw its random timeouts from the OS. Here they come from the seed, and the engine never
+//! starts a campaign by itself.
 
 use std::collections::BTreeMap;
 
@@ -15,20 +15,20 @@ use etchd_stdx::limits::slice::APPEND_BYTES;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LogIndex;
 
-/// Ticks between the first campaigns of the members that survive a dead leader. They campaign one after the
-/// other, and this is enough time for one to win.
+/// Ticks between the first campaigns of the members that survive a dead leader. They campaign in turn, and this is
+/// enough time for one to win.
 const RANK_TICKS: u64 = 2;
 
-/// Election timeouts after which a leader's disk is stuck. Followers of etcd have elected another leader by
-/// then, and may sit any shorter stall out. Meanwhile the others commit without this disk.
+/// Election timeouts after which a leader's disk counts as stuck. In etcd, the followers have elected another
+/// leader by then, but may ride out any shorter stall. Meanwhile the other voters commit without this disk.
 const STUCK_DISK_ELECTIONS: u64 = 2;
 
-/// Election timeouts for which a leader waits for its stuck disk if the other voters that answer it are no
-/// majority. The election would need several writes of that disk, and a request needs only one. The wait is
-/// bounded, because the silent voters may still reach the others.
+/// Election timeouts for which a leader waits for its stuck disk if the responsive other voters are not a quorum.
+/// An election would need several writes to that disk, while a request needs only one. The wait is limited,
+/// because the silent voters may still be able to reach the others.
 const NEEDED_DISK_ELECTIONS: u64 = 5;
 
-/// The clock of elections.
+/// The election timer.
 #[derive(Debug)]
 pub(super) struct Elections {
     prng: Prng,
@@ -37,14 +37,14 @@ pub(super) struct Elections {
     now: u64,
     /// Ticks without a leader after which the next campaign begins.
     timeout: u64,
-    /// Set while the leader's process is known to be dead: a shorter patience, valid until a given tick.
+    /// Set while the leader's process is known to be dead: a shorter timeout, valid until a given tick.
     hurry: Option<FastElection>,
     /// Ticks that the member waits longer than others, because it avoids leading.
     reluctance: u64,
-    /// The last tick at which the member knew a leader, or stood for election.
+    /// The last tick at which the member knew a leader, or campaigned.
     led_at: u64,
-    /// The tick of each member's last answer to a heartbeat. Answers that are older than half an election
-    /// timeout are dropped at the leader's ticks.
+    /// The tick of each member's last heartbeat response. On each tick, the leader drops those older than half an
+    /// election timeout.
     responded: BTreeMap<MemberId, u64>,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct Elections {
 pub struct Follower {
     /// The voter's id.
     pub id: MemberId,
-    /// True if it has answered a heartbeat within half an election timeout.
+    /// True if it has responded to a heartbeat within half an election timeout.
     pub responses: bool,
     /// True while it is sent each new entry, and false after a message to it was lost.
     pub is_replicating: bool,
@@ -91,13 +91,13 @@ impl Elections {
         self.now
     }
 
-    /// Notes that a member has answered a heartbeat.
+    /// Records a member's heartbeat response.
     pub(super) fn note_response(&mut self, member: MemberId) {
         self.responded.insert(member, self.now);
     }
 
     /// Draws a new timeout after a change of term, role or leader. `calm` is true if there is a leader or an
-    /// election is under way; a shortened timeout then ends.
+    /// election is in progress, which cancels a shortened timeout.
     pub(super) fn restart(&mut self, calm: bool) {
         if calm {
             self.hurry = None;
@@ -113,7 +113,7 @@ impl Elections {
     }
 }
 
-/// Makes the engine with the settings that etcd uses for its own.
+/// Creates the engine with etcd's Raft settings.
 pub(super) fn engine(config: &Config, log: Log) -> ::raft::Raft<Log> {
     let never = usize::MAX;
     let settings = ::raft::Config {
@@ -154,12 +154,12 @@ impl Raft {
                     self.tick_windows();
                 }
             }
-            // A slow disk is no reason to raise the term again, which would only give the disk more to write.
+            // A slow disk is no reason to increment the term again, which would only add more writes.
             Role::PreCandidate | Role::Candidate if !self.is_quiet() => {}
             Role::Follower | Role::PreCandidate | Role::Candidate => {
                 self.engine.tick();
-                // A candidate without pre-vote restarts the engine's count with each term. A member that
-                // waits longer than that candidate would never stand, although only its log may win.
+                // A candidate without pre-vote resets the engine's election timer with each term. A member with a
+                // longer timeout would then never campaign, even if only its log can win.
                 let Elections { now, led_at, reluctance, timeout, .. } = self.elections;
                 let leaderless = if reluctance > 0 { now - led_at } else { 0 };
                 if leaderless.max(self.engine.election_elapsed as u64) >= timeout {
@@ -171,18 +171,17 @@ impl Raft {
         self.settle();
     }
 
-    /// Forgets the leader on a member that could not stand for election: a learner, or a voter whose disk is
-    /// behind. Its clients would otherwise take old data for current.
+    /// Clears the leader on a member that could not campaign: a learner, or a voter whose disk is behind. Its
+    /// clients would otherwise mistake stale data for current.
     fn forget_silent_leader(&mut self) {
         if self.role() == Role::Follower {
             self.engine.leader_id = 0;
         }
     }
 
-    /// Reports that a member is gone: its connections have ended and its host refuses new ones, or it was
-    /// removed. If it was the leader, the other members need not wait for the election timeout. They stand
-    /// for election one after the other, in the order of their ids. If the leader is alive after all, its
-    /// next heartbeat ends this.
+    /// Reports that a member is gone: its connections have ended and its host rejects new ones, or it was removed.
+    /// If it was the leader, the other members need not wait for the election timeout. They campaign in turn, in
+    /// id order. If the leader is alive after all, its next heartbeat cancels this.
     pub fn handle_peer_dead(&mut self, member: MemberId) {
         if self.leader() != Some(member) || self.leads() {
             return;
@@ -207,23 +206,23 @@ impl Raft {
         }
     }
 
-    /// Returns true if this member may start a campaign. Its disk has to have everything, because a sole
-    /// voter wins at once, and the log with which it wins must still be there after a crash.
+    /// Returns true if this member may campaign. All its state must be durable, because a sole voter wins at once,
+    /// and the log with which it wins must survive a crash.
     pub(super) fn may_campaign(&self) -> bool {
         let log = &self.engine.raft_log.store;
-        // The engine searches the entries that are not applied yet for changes of members.
+        // The engine scans the unapplied entries for membership changes.
         let knows_unapplied = log.before().1 <= log.applied();
         let trusts_members = !self.config.doubts_members && !self.doubts_sole_vote();
         let has_own_log = self.config.repair.is_none();
         self.engine.promotable() && self.is_quiet() && knows_unapplied && trusts_members && has_own_log
     }
 
-    /// Returns true while this member may be wrong about who votes (see [`Config::doubts_members`]).
+    /// Returns true while this member's list of voters may be wrong (see [`Config::doubts_members`]).
     pub fn doubts_members(&self) -> bool {
         self.config.doubts_members
     }
 
-    /// Lets this member stand for election from now on.
+    /// Lets this member campaign from now on.
     pub fn trust_members(&mut self) {
         self.config.doubts_members = false;
         self.settle();
@@ -241,7 +240,7 @@ impl Raft {
         self.elections.draw();
     }
 
-    /// Notes how quick the disks of the other voters are, and forgets their older answers.
+    /// Records how fast the other voters' disks are, and expires old heartbeat responses.
     fn tick_disk(&mut self) {
         let Elections { now, election_ticks, .. } = self.elections;
         self.elections.responded.retain(|_, at| now - *at <= election_ticks / 2);
@@ -250,8 +249,8 @@ impl Raft {
         }
     }
 
-    /// Returns true if this member leads, and another one should because its disk is stuck. If all disks are
-    /// slow, nothing is gained by that.
+    /// Returns true if this member leads and should transfer leadership because its disk is stuck. If all disks
+    /// are slow, a transfer gains nothing.
     pub fn is_disk_stuck(&self) -> bool {
         let is_needed = self.followers().filter(|voter| voter.responses).count() < self.conf_state().quorum();
         let elections = if is_needed { NEEDED_DISK_ELECTIONS } else { STUCK_DISK_ELECTIONS };

@@ -1,10 +1,9 @@
-//! Flow control of the leader: how much each other member is sent before it answers, and when a snapshot is
-//! tried again.
+//! The leader's flow control: how much may be in flight to each member, and when a snapshot is retried.
 //!
-//! The engine counts only messages, and sends one more for each answer to a heartbeat. That can be hundreds
-//! of megabytes, more than the stream to a slow member holds. So the engine may send one message at a time,
-//! and only while the member's window here has room. A window is filled over several turns, because that
-//! takes milliseconds.
+//! The engine counts only messages, and sends one more for each heartbeat response. That can add up to hundreds of
+//! megabytes, more than the stream to a slow member holds. So the engine may send one message at a time, and only
+//! while the member's window here has space. Filling a window takes milliseconds, so it is spread over several
+//! turns.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,22 +16,22 @@ use super::types::{Entry, MemberId};
 use etchd_stdx::limits::raft::{INFLIGHT_BYTES_MAX, INFLIGHT_MESSAGES_MAX};
 use etchd_stdx::limits::slice::APPEND_BYTES;
 
-/// Bytes of payload in a probe, with which the leader looks for the end of a member's log. A probe is
-/// repeated for each answer to a heartbeat, so a longer one is sent without its entries.
+/// The most payload bytes in a probe, with which the leader finds the end of a member's log. A probe is resent for
+/// each heartbeat response, so a larger one is sent without its entries.
 const PROBE_BYTES_MAX: usize = 4 << 10;
-/// Election timeouts of the longest pause after snapshots to a member have failed. The first pause is one
-/// heartbeat interval, and each further one is about twice as long.
+/// The longest backoff after failed snapshots to a member, in election timeouts. The first is one heartbeat
+/// interval, and each further one is about twice as long.
 const SNAPSHOT_PAUSE_ELECTIONS_MAX: u32 = 3;
 
-/// What the leader has under way to the other members. It is empty on a member that does not lead.
+/// The leader's in-flight data to the other members. Empty on a member that does not lead.
 #[derive(Debug)]
 pub(super) struct Flow {
     windows: BTreeMap<u64, Window>,
-    /// Bytes of entries from which on a window is full.
+    /// The entry bytes at which a window is full.
     pub(super) bytes_max: usize,
-    /// The number of the engine's outgoing messages that were looked at.
+    /// How many of the engine's outgoing messages have been accounted for.
     pub(super) seen: usize,
-    /// True if a member has got all that one turn may send, so that [`Raft::resume`] has to go on.
+    /// True if a member has reached the send limit of one turn, so [`Raft::resume`] must continue.
     pub(super) is_paused: bool,
 }
 
@@ -42,17 +41,17 @@ impl Default for Flow {
     }
 }
 
-/// What the leader has under way to one member.
+/// The leader's in-flight data to one member.
 #[derive(Debug, Default)]
 struct Window {
-    /// The last index and the bytes of each message with entries that was not acknowledged yet.
+    /// The last index and the size of each unacknowledged message with entries.
     messages: VecDeque<(u64, usize)>,
     bytes: usize,
-    /// The memory of the entries in those messages that the engine still holds.
+    /// The memory used by the entries of those messages that the engine still holds.
     uncollected: usize,
-    /// Snapshots that have failed since the member last followed the log.
+    /// Failed snapshots since the member was last in the `Replicate` state.
     failed_snapshots: u32,
-    /// The tick at which the engine learns of the last failure, and tries again.
+    /// The tick at which the last failure is reported to the engine, which then retries.
     snapshot_at: Option<u64>,
 }
 
@@ -71,7 +70,7 @@ impl Window {
 }
 
 impl Flow {
-    /// Forgets the windows, because this member has begun or ceased to lead.
+    /// Clears the windows, because this member has gained or lost leadership.
     pub(super) fn restart(&mut self) {
         self.windows.clear();
     }
@@ -84,7 +83,7 @@ impl Flow {
 }
 
 impl Raft {
-    /// Counts what the engine has sent, and lets it send more to the members whose windows have room.
+    /// Accounts for what the engine has sent, and lets it send more to members whose windows have space.
     pub(super) fn fill_windows(&mut self) {
         let Raft { flow, engine, config, .. } = self;
         let last = engine.raft_log.last_index();
@@ -111,13 +110,13 @@ impl Raft {
             for (id, progress) in engine.mut_prs().iter_mut().filter(|(id, _)| **id != config.id.0) {
                 let window = flow.windows.entry(*id).or_default();
                 let follows = progress.state == ProgressState::Replicate;
-                // Otherwise the engine begins again at what the member has acknowledged.
+                // In any other state, the engine resends from the member's last acknowledged entry.
                 window.free_to(if follows { progress.matched } else { u64::MAX });
                 if follows {
                     window.failed_snapshots = 0;
                 }
-                // A message ends before the entry that would exceed the bound. A member that has got all
-                // entries is not paused, because it would miss the news of their commit.
+                // A message ends before the entry that would exceed the limit. A member that has been sent all
+                // entries is not paused, because it would miss the update of the commit index.
                 let is_behind = progress.next_idx <= last;
                 let is_paused = is_behind && window.uncollected > APPEND_BYTES / 2;
                 flow.is_paused |= is_paused;
@@ -135,7 +134,7 @@ impl Raft {
         }
     }
 
-    /// Does what is due at a tick of the leader.
+    /// Handles a tick on the leader: probes full windows and retries snapshots.
     pub(super) fn tick_windows(&mut self) {
         let ids: Vec<u64> = self.flow.windows.keys().copied().collect();
         for id in ids {
@@ -152,12 +151,12 @@ impl Raft {
         }
     }
 
-    /// Sends a message without entries that follows the entry `index`. A full window would otherwise stay
-    /// full after the member had dropped its messages, or after its answers were lost.
+    /// Sends an empty append that follows the entry `index`. A full window would otherwise stay full if the member
+    /// dropped its messages or its responses were lost.
     fn request_acknowledgement(&mut self, to: u64, index: u64) {
         let log = &self.engine.raft_log;
         let Some(log_term) = log.term(index).ok().filter(|term| *term > 0) else {
-            // The entry has left the log, so that the member needs a snapshot.
+            // The entry is no longer in the log, so the member needs a snapshot.
             return self.handle_unreachable(MemberId(to));
         };
         let message = eraftpb::Message {
@@ -173,10 +172,10 @@ impl Raft {
         self.engine.msgs.push(message);
     }
 
-    /// Repeats the probe of a member that is about to be removed, with the newest entries and the commit
-    /// index. The engine would wait for the answer to the first probe. A new leader can commit the removal
-    /// before that answer arrives, and the member could then never answer the client that has asked for its
-    /// removal. No snapshot is sent for this.
+    /// Resends the probe to a member that is about to be removed, with the newest entries and the commit index.
+    /// The engine would wait for the response to the first probe. A new leader can commit the removal before that
+    /// response arrives, and the member could then never respond to the client that requested its removal. No
+    /// snapshot is sent for this.
     pub(super) fn send_last_probe(&mut self, member: MemberId) {
         let first = self.engine.raft_log.first_index();
         if self.leads()
@@ -189,8 +188,8 @@ impl Raft {
         }
     }
 
-    /// Lets a member follow the log if it has accepted a probe without entries. The engine waits for an
-    /// answer that acknowledges something new.
+    /// Moves a member to the `Replicate` state if it has accepted an empty probe. The engine would wait for a
+    /// response that acknowledges something new.
     pub(super) fn take_accepted_probe(&mut self, response: &Message) {
         let is_accepted = response.kind == MessageKind::AppendResponse && !response.reject;
         if is_accepted
@@ -204,9 +203,8 @@ impl Raft {
         }
     }
 
-    /// Reports whether a snapshot has arrived. Every [`Effect::SendSnapshot`](super::Effect::SendSnapshot)
-    /// needs such a report. The first failure is followed by another attempt at once, and each further one by
-    /// a pause of about twice the length.
+    /// Reports whether a snapshot was delivered. Every [`Effect::SendSnapshot`](super::Effect::SendSnapshot) needs
+    /// such a report. The first failure is retried at once, and further ones with exponential backoff.
     pub fn handle_snapshot_sent(&mut self, member: MemberId, arrived: bool) {
         if !arrived && let Some(window) = self.flow.windows.get_mut(&member.0) {
             let longest = SNAPSHOT_PAUSE_ELECTIONS_MAX * self.config.election_ticks;

@@ -10,7 +10,7 @@ use super::convert;
 use super::types::{Entry, EntryKind, HardState};
 use etchd_stdx::types::{LogIndex, Term};
 
-/// Entries for which room is kept when entries are taken out. The batches of a loaded member are smaller.
+/// The capacity that is retained when entries are drained. Batches under load are smaller than this.
 const ENTRIES_CAPACITY_KEPT: usize = 16 * 1024;
 
 /// Returns the bytes of memory that an entry takes.
@@ -18,8 +18,8 @@ fn cost(entry: &Entry) -> usize {
     entry.payload.len() + size_of::<Entry>()
 }
 
-/// The entries that the disk was given, from the first one that is still needed. The engine holds those that
-/// were not given to the disk yet.
+/// The entries submitted to the disk, from the first one that is still needed. The engine holds those not
+/// submitted yet.
 #[derive(Debug)]
 pub(super) struct Log {
     /// Term and index of the entry before the first one in memory.
@@ -31,7 +31,7 @@ pub(super) struct Log {
     applied: LogIndex,
     /// Members as of `applied`.
     conf: ConfState,
-    /// The hard state at the start. The engine asks for it once.
+    /// The hard state at startup. The engine reads it once.
     hard_state: HardState,
 }
 
@@ -128,7 +128,7 @@ impl Log {
         self.changes.iter().copied().find(|change| *change > index)
     }
 
-    /// Removes the first entry, which has to be applied.
+    /// Removes the first entry, which must have been applied.
     pub(super) fn forget_first(&mut self) {
         let first = self.entries.pop_front().filter(|first| first.index <= self.applied);
         let first = first.expect("only applied entries are forgotten");
@@ -145,7 +145,7 @@ impl Log {
     pub(super) fn take(&mut self, to: LogIndex) -> Vec<Entry> {
         let taken: Vec<Entry> = self.entries.drain(..self.position(to)).collect();
         self.bytes -= taken.iter().map(cost).sum::<usize>();
-        // A start puts the whole log here at once, and that room is not needed again.
+        // Startup loads the whole log at once, and that capacity is not needed again.
         self.entries.shrink_to(ENTRIES_CAPACITY_KEPT);
         self.before = taken.last().map_or(self.before, |last| (last.term, last.index));
         taken
@@ -201,8 +201,8 @@ impl Storage for Log {
         Ok(self.last().1.0)
     }
 
-    /// Returns the metadata of a snapshot. The driver has the state itself; the engine only has to know which
-    /// index it covers at least.
+    /// Returns snapshot metadata. The driver has the state itself; the engine only needs the minimum index that it
+    /// covers.
     fn snapshot(&self, _at_least: u64, _to: u64) -> ::raft::Result<eraftpb::Snapshot> {
         match self.term_at(self.applied) {
             Some(term) if term > Term(0) => Ok(convert::snapshot(term, self.applied, &self.conf)),

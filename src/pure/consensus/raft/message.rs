@@ -1,4 +1,4 @@
-//! Messages between members: raftpb.Message with our own types. `wire::peer` encodes them.
+//! Messages between members: raftpb.Message with our own types. `peer_wire` encodes them.
 
 use bytes::Bytes;
 
@@ -6,8 +6,8 @@ use super::conf::ConfState;
 use super::types::{Entry, MemberId};
 use etchd_stdx::types::{LogIndex, Term};
 
-/// raftpb.MessageType, with the same numbers. Messages that a member sends to itself never travel. They are
-/// calls and effects of [`super::Raft`] instead, and are missing here.
+/// raftpb.MessageType, with the same numbers. Local messages are never sent over the network. They are calls and
+/// effects of [`super::Raft`] instead, and are omitted here.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum MessageKind {
     /// Proposals that are forwarded to the leader.
@@ -15,29 +15,29 @@ pub enum MessageKind {
     Propose = 2,
     /// Entries from the leader.
     Append = 3,
-    /// The answer to [`MessageKind::Append`].
+    /// The response to [`MessageKind::Append`].
     AppendResponse = 4,
-    /// A candidate asks for a vote.
+    /// A candidate requests a vote.
     Vote = 5,
-    /// The answer to [`MessageKind::Vote`].
+    /// The response to [`MessageKind::Vote`].
     VoteResponse = 6,
     /// A snapshot from the leader.
     Snapshot = 7,
-    /// The leader says that it is alive.
+    /// The leader's heartbeat.
     Heartbeat = 8,
-    /// The answer to [`MessageKind::Heartbeat`].
+    /// The response to [`MessageKind::Heartbeat`].
     HeartbeatResponse = 9,
     /// Asks the leader to transfer leadership to `from`.
     TransferLeader = 13,
     /// Tells the receiver to start a campaign at once.
     TimeoutNow = 14,
-    /// A follower asks for a read index.
+    /// A follower requests a read index.
     ReadIndex = 15,
-    /// The answer to [`MessageKind::ReadIndex`].
+    /// The response to [`MessageKind::ReadIndex`].
     ReadIndexResponse = 16,
     /// Asks whether the receiver would vote for the sender.
     PreVote = 17,
-    /// The answer to [`MessageKind::PreVote`].
+    /// The response to [`MessageKind::PreVote`].
     PreVoteResponse = 18,
 }
 
@@ -86,7 +86,7 @@ pub struct Message {
     pub commit: LogIndex,
     /// Only present in messages of kind [`MessageKind::Snapshot`].
     pub snapshot: Option<SnapshotMeta>,
-    /// True if the answer is no.
+    /// True if the response is a rejection.
     pub reject: bool,
     /// In a rejection: the last index at which the two logs may agree.
     pub reject_hint: LogIndex,

@@ -1,5 +1,4 @@
-//! Raft: one order of entries, on which a quorum of one to seven members agrees. Learners follow it without a
-//! vote.
+//! Raft: a quorum of one to seven voters agrees on one order of entries. Learners replicate it without voting.
 //!
 //! The algorithm comes from the crate `raft`, a port of etcd's own ("the engine"). This module adds our
 //! types, a log in memory, and the parts that the crate leaves to its users (decision 0005).
@@ -14,41 +13,40 @@
 //! | a turn began | [`Raft::resume`] |
 //! | a heartbeat interval passed | [`Raft::handle_tick`] |
 //! | there are requests (a follower forwards them to the leader) | [`Raft::propose`] |
-//! | a change of members is requested (likewise) | [`Raft::propose_conf_change`] |
+//! | a membership change is requested (likewise) | [`Raft::propose_conf_change`] |
 //! | a linearizable read began | [`Raft::read_index`] |
-//! | the disk is sure to take what it was given | [`Raft::allow_applying_early`] |
-//! | more is on disk | [`Raft::handle_persisted`] |
+//! | the submitted writes are sure to succeed | [`Raft::allow_applying_early`] |
+//! | a write became durable | [`Raft::handle_persisted`] |
 //! | the state of a snapshot is installed | [`Raft::handle_snapshot_applied`] |
-//! | an applied entry changed the members | [`Raft::apply_conf_change`] |
+//! | an applied entry changed the membership | [`Raft::apply_conf_change`] |
 //! | an entry was applied (after the call above, if any) | [`Raft::handle_applied`] |
 //! | leadership is to be transferred | [`Raft::transfer_leader`] |
 //! | a message to a member was lost | [`Raft::handle_unreachable`] |
-//! | the stream to the leader has more or less room | [`Raft::set_forwarding_budget`] |
+//! | the free capacity of the stream to the leader changed | [`Raft::set_forwarding_budget`] |
 //! | a snapshot to a member arrived or was lost | [`Raft::handle_snapshot_sent`] |
 //! | another member's process is dead, not only silent | [`Raft::handle_peer_dead`] |
 //! | a peer outside the membership has connected | [`Raft::handle_unknown_peer`] |
 //!
-//! [`Raft::poll_effect`] returns what has to be done, in order: write, send (at once, or when a ticket is on
-//! disk), send a snapshot, apply, answer a read, or note a new leader. A single member works in the same way;
-//! it is its own quorum.
+//! [`Raft::poll_effect`] returns what has to be done, in order: write, send (at once, or when a ticket is
+//! durable), send a snapshot, apply, serve a read, or note a new leader. A single member works in the same way; it
+//! is its own quorum.
 //!
-//! **The log in memory** holds the entries that are not applied yet. Before them it keeps `LOG_BYTES_KEPT`
-//! bytes of applied entries for members that are a little behind, or the last [`Config::catch_up_entries`],
-//! both as far as [`Raft::set_catch_up_budget`] allows. The log on disk goes back no further, so entries are
-//! never read back from disk: a member that needs older ones gets a snapshot. While a member catches up, with
-//! or without a snapshot, the entries that it still needs stay in memory, up to that number or until the log
-//! is full (`LOG_BYTES_MAX`), but never beyond [`Raft::set_log_budget`]. A single member keeps no entry that it
-//! has handed out to be applied; the first member that joins it gets a snapshot.
+//! **The in-memory log** holds the unapplied entries. For members that lag slightly, it also retains
+//! `LOG_BYTES_KEPT` bytes of applied entries, or the last [`Config::catch_up_entries`], both within
+//! [`Raft::set_catch_up_budget`]. The WAL goes back no further, so entries are never read back from disk: a member
+//! that needs older ones gets a snapshot. While a member catches up, with or without a snapshot, the entries that
+//! it still needs stay in memory, up to that number or until the log is full (`LOG_BYTES_MAX`), but never beyond
+//! [`Raft::set_log_budget`]. A single member drops each entry once it is handed out to be applied; the first
+//! member that joins it gets a snapshot.
 //!
-//! Always true: there is at most one leader in a term. An entry that was applied anywhere is in the log of
-//! every later leader. Only committed entries are applied, and a membership change only after this member's
-//! disk records that it is committed. No message is sent before the term, the vote and the entries that it
-//! depends on are on disk. A report of the disk counts only for entries that no open write overrides.
-//! Whatever a peer sends causes an error value at worst. The same seed and the same calls lead to the same
-//! effects.
+//! Always true: there is at most one leader in a term. An entry that was applied anywhere is in the log of every
+//! later leader. Only committed entries are applied, and a membership change only after its commit is durable on
+//! this member. No message is sent before the term, the vote and the entries that it depends on are durable. A
+//! persistence report counts only for entries that no write in flight overwrites. Peer input causes an error value
+//! at worst. The same seed and the same calls produce the same effects.
 //!
-//! Not here: what an entry means, files, sockets and clocks, the format of the log (`wal`), and the format of
-//! messages (`wire::peer`).
+//! Not here: what an entry means, files, sockets and clocks, the WAL format (`wal`), and the message format
+//! (`peer_wire`).
 
 mod check;
 mod conf;

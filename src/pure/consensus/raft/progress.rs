@@ -1,4 +1,4 @@
-//! Tracks how far entries have come: to the disk, to the other members, and to the state machine.
+//! Tracks the progress of entries: to the disk, to the other members, and to the state machine.
 
 use ::raft::{Progress, ProgressState};
 
@@ -12,8 +12,7 @@ use super::types::{Entry, Persisted, Ticket};
 use etchd_stdx::limits::raft::LOG_BYTES_MAX;
 use etchd_stdx::types::LogIndex;
 
-/// Bytes of applied entries that one turn removes from the log in memory, beside two entries for each that it
-/// applies.
+/// Bytes of applied entries that one turn evicts from the in-memory log, on top of two entries per entry applied.
 const FORGOTTEN_BYTES: usize = 256 << 10;
 
 impl Raft {
@@ -21,8 +20,7 @@ impl Raft {
     /// ticket with a snapshot may be reported as soon as a restart would continue from that snapshot.
     ///
     /// # Errors
-    /// The report goes back, or names something that the disk was never given. The driver is faulty in that
-    /// case.
+    /// The report regresses, or covers something that was never submitted. Either is a bug in the driver.
     pub fn handle_persisted(&mut self, persisted: Persisted) -> Result<(), PersistedRejected> {
         if persisted.index.0 < self.engine.raft_log.persisted {
             return Err(PersistedRejected::OutOfOrder);
@@ -31,7 +29,7 @@ impl Raft {
         if let Some(index) = settled.snapshot {
             self.engine.on_persist_snap(index.0);
         }
-        // Entries that the next order will override do not count either.
+        // Entries that the next write will overwrite do not count either.
         let to = self.overrides.map_or(settled.to, |first| settled.to.min(LogIndex(first.0 - 1)));
         // Entries that were handed out to be applied may have left memory. They need no check any more.
         if let Some(term) = self.engine.raft_log.store.term_at(to) {
@@ -45,7 +43,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Reports that the state of the snapshot at `index`, which is persisted, has replaced the former one.
+    /// Reports that the persisted snapshot at `index` has replaced the old state.
     pub fn handle_snapshot_applied(&mut self, index: LogIndex) {
         self.installing.take_if(|newest| *newest == index);
         // The membership now comes from a leader, and not from a flag or an earlier release.
@@ -60,58 +58,58 @@ impl Raft {
         assert!(index <= self.applying, "applied is what was given to apply");
         self.engine.raft_log.store.set_applied(index);
         self.notify_engine_applied();
-        // Two entries go for each that comes, so that the log shrinks under any load.
+        // Evict two entries for each one applied, so that the log shrinks under any load.
         _ = self.forget_one() && self.forget_one();
         if !self.leads() {
             self.campaign_if_sole();
         }
     }
 
-    /// The engine does not allow that entries are applied before they are on disk, so it learns of them
-    /// later.
+    /// Passes the applied index to the engine, capped at the persisted index, because the engine forbids applying
+    /// entries before they are on disk.
     fn notify_engine_applied(&mut self) {
         self.engine.commit_apply(self.applied().min(self.persisted()).0);
     }
 
-    /// Lets the entries that the disk was given so far be applied as soon as they are committed, even if
-    /// their write has not ended. A majority has them on disk then. Changes of members still wait for this
-    /// member's disk. The driver must not complete a checkpoint beyond [`Raft::persisted`].
+    /// Allows the entries submitted so far to be applied as soon as they are committed, even if their local write
+    /// is still in flight. A quorum has them on disk by then. Membership changes still wait for this member's
+    /// disk. The driver must not complete a checkpoint beyond [`Raft::persisted`].
     pub fn allow_applying_early(&mut self) {
         self.early_to = self.given;
     }
 
-    /// Returns the index of the last entry that is on this member's disk, and that no open write overrides.
+    /// Returns the index of the last entry that is durable on this member and that no write in flight overwrites.
     pub fn persisted(&self) -> LogIndex {
         LogIndex(self.engine.raft_log.persisted)
     }
 
-    /// Sets the bytes that applied entries may take for members that are away. Beyond `LOG_BYTES_KEPT` only
-    /// the last [`Config::catch_up_entries`](super::Config::catch_up_entries) stay. What exceeds
-    /// `LOG_BYTES_KEPT` also raises the size at which the log is full.
+    /// Sets the memory budget in bytes for applied entries that are retained for absent members. Beyond
+    /// `LOG_BYTES_KEPT`, only the last [`Config::catch_up_entries`](super::Config::catch_up_entries) are retained.
+    /// The excess over `LOG_BYTES_KEPT` also raises the size at which the log is full.
     pub fn set_catch_up_budget(&mut self, bytes: usize) {
         self.catch_up_budget = bytes;
     }
 
-    /// Sets the bytes of the whole log for which the memory has room. Beyond them no applied entry stays,
-    /// whoever lacks it.
+    /// Sets the memory budget in bytes for the whole log. Beyond it, applied entries are evicted even if a member
+    /// lacks them.
     pub fn set_log_budget(&mut self, bytes: usize) {
         self.log_budget = bytes;
     }
 
-    /// Returns the bytes of memory that the entries take which are kept, whether they are applied or not.
+    /// Returns the memory used by all retained entries, applied or not, in bytes.
     pub fn log_bytes(&self) -> usize {
         self.engine.raft_log.store.bytes()
     }
 
-    /// Returns true if a follower has to apply entries before it takes more, and a leader keeps no more for
-    /// members that catch up.
+    /// Returns true if the log is full: a follower must apply entries before it accepts more, and a leader retains
+    /// no more for members that catch up.
     pub(super) fn is_log_full(&self) -> bool {
         let beside_large_data = self.catch_up_budget.saturating_sub(self.log_bytes_kept);
         self.log_bytes() > self.log_budget.min(LOG_BYTES_MAX.saturating_add(beside_large_data))
     }
 
-    /// Goes on with what is too long for one turn: sends the next entries to members that catch up, and
-    /// removes applied entries that are no longer kept for other members. Call it once in each turn, before
+    /// Continues work that is too long for one turn: sends the next entries to members that catch up, and evicts
+    /// applied entries that are no longer retained for other members. Call it once per turn, before
     /// [`Raft::poll_effect`].
     pub fn resume(&mut self) {
         if std::mem::take(&mut self.flow.is_paused) {
@@ -153,7 +151,7 @@ impl Raft {
         !is_held
     }
 
-    /// Returns true if a member that is being served still lacks the entry.
+    /// Returns true if a member that the leader is replicating to still lacks the entry.
     fn is_wanted(&self, index: LogIndex) -> bool {
         self.leads()
             && self.engine.prs().iter().any(|(id, progress)| {
@@ -167,7 +165,8 @@ impl Raft {
             })
     }
 
-    /// Handles an answer that arrives after a later one of the same member. Returns false if it is not late.
+    /// Handles an append response that was overtaken by a later one from the same member. Returns false if it is
+    /// not late.
     pub(super) fn take_late_response(&mut self, response: &Message) -> bool {
         if !self.leads() || response.term != self.term() {
             return false;
@@ -216,8 +215,7 @@ impl Raft {
     /// Returns the next effect to carry out.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         if self.effects.is_empty() {
-            // Effects for the disk come first, because the others refer to tickets that were given out
-            // before.
+            // Disk effects come first, because the others refer to their tickets.
             self.collect_persist();
             self.collect_messages();
             self.effects.append(&mut self.events);
@@ -231,7 +229,7 @@ impl Raft {
         self.engine.raft_log.store.change_after(index).is_some_and(|change| change <= self.committed())
     }
 
-    /// Returns the commit index that is durable, and the one that the disk was given.
+    /// Returns the durable commit index, and the last one submitted to the disk.
     fn recorded_commits(&self) -> (LogIndex, LogIndex) {
         #[cfg(any(test, feature = "testing"))]
         if self.injected_bugs.skips_commit_write {
@@ -241,12 +239,12 @@ impl Raft {
     }
 
     fn collect_persist(&mut self) {
-        // After a restart the next leader commits other entries again. A membership change decides who can
+        // After a restart, the next leader commits ordinary entries again. A membership change decides who can
         // elect that leader, so its commit needs a write of its own.
         let (_, given_commit) = self.recorded_commits();
         let commits_change = self.commits_change_after(given_commit);
-        // If the second of two voters learned of its removal first and left, a crash of the leader would
-        // leave nobody who knows of it. Such a cluster can't commit without this disk anyway.
+        // If the second of two voters learned of its removal first and left, a leader crash would leave no member
+        // that knows of the commit. Such a cluster cannot commit without this disk anyway.
         let holds_commit = commits_change && self.leads() && self.conf_state().voters.len() <= 2;
         let promise = (self.engine.term, self.engine.vote);
         let promises = self.promised != promise || holds_commit;
@@ -324,9 +322,9 @@ impl Raft {
         }
     }
 
-    /// Returns the ticket that a message waits for. No message leaves before the term and the vote that it
-    /// depends on are on disk, and a message that depends on the log waits for the log, too. An answer to a
-    /// heartbeat does not, because reads wait for it.
+    /// Returns the ticket that a message must wait for. No message is sent before the term and vote that it
+    /// depends on are durable, and one that depends on the log also waits for the log. A heartbeat response does
+    /// not, because reads wait for it.
     fn waits_for(&self, message: &Message) -> Option<Ticket> {
         let speaks_for_log = match message.kind {
             MessageKind::AppendResponse => !message.reject && message.index > LogIndex(0),
@@ -339,7 +337,7 @@ impl Raft {
     /// Returns the index up to which entries may be applied.
     fn applicable(&self) -> LogIndex {
         let (log, persisted) = (&self.engine.raft_log.store, self.persisted());
-        // A member that is alone drops what it hands out.
+        // A single member drops entries from memory as it hands them out.
         let to = self.committed().min(if self.is_alone() { persisted } else { persisted.max(self.early_to) });
         let (durable_commit, _) = self.recorded_commits();
         log.change_after(durable_commit).map_or(to, |change| to.min(LogIndex(change.0 - 1)))
@@ -349,7 +347,7 @@ impl Raft {
         let (is_alone, to) = (self.is_alone(), self.applicable());
         let log = &mut self.engine.raft_log;
         if self.applying < to && self.installing.is_none() {
-            // Entries that were kept for a removed member go first, in slices.
+            // Entries that were retained for a removed member are evicted first, in slices.
             let entries = if is_alone && log.store.before().1 == self.applying {
                 log.store.take(to)
             } else {

@@ -10,14 +10,14 @@ use super::message::Message;
 use super::types::{Entry, EntryKind};
 use etchd_stdx::limits::raft::MESSAGE_BYTES_MAX;
 
-/// Why proposals were refused. None of them was accepted.
+/// Why proposals were rejected. None of them was accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposeRejected {
     /// There is no leader, or leadership is being transferred. Try again.
     NoLeader,
     /// Too many bytes wait to be committed, or to be sent to the leader.
     Full,
-    /// An earlier change of members has not been applied yet.
+    /// An earlier membership change has not been applied yet.
     ConfChangePending,
 }
 
@@ -89,7 +89,7 @@ impl Raft {
             self.stranded = DeferredProposals::default();
         } else if !self.is_between_leaders() {
             for message in std::mem::take(&mut self.stranded).messages {
-                // A refused proposal is treated like one whose message was lost.
+                // A rejected proposal is treated like a lost message.
                 let _ = self.handle_proposals(message);
             }
         }
@@ -102,14 +102,13 @@ impl Raft {
         Ok(())
     }
 
-    /// Notes how many bytes of proposals the stream to the leader takes now.
+    /// Sets how many bytes of proposals the stream to the leader can take now.
     pub fn set_forwarding_budget(&mut self, bytes: usize) {
         self.forwarding_budget = bytes;
     }
 
-    /// Appends requests in order and in one step. A follower forwards them to the leader instead, and leaves
-    /// those in the iterator for which the stream has no room. They may be lost on the way, and no error
-    /// reports that.
+    /// Appends requests in order, as one batch. A follower forwards them to the leader instead, and leaves those
+    /// that exceed the forwarding budget in the iterator. Forwarded requests may be lost without an error.
     ///
     /// # Errors
     /// There is no leader, too many bytes are uncommitted, or the stream to the leader is full.
@@ -124,7 +123,7 @@ impl Raft {
         self.propose_entries(payloads.into_iter().map(entry))
     }
 
-    /// Appends a change of members, or forwards it to the leader. Only one change can be under way at a time.
+    /// Appends a membership change, or forwards it to the leader. Only one change can be in progress at a time.
     ///
     /// # Errors
     /// There is no leader, too many bytes are uncommitted, or an earlier change has not been applied yet.
@@ -176,7 +175,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Does what the engine does with proposals, without making a message of each one first.
+    /// Appends proposals as the engine would, without first wrapping each in a message.
     fn append(&mut self, entries: impl Iterator<Item = Entry>) {
         let before = self.last_index();
         self.append_entries(entries);

@@ -1,13 +1,13 @@
-//! ReadIndex: finds the index that a member has to have applied before it may answer a linearizable read.
+//! ReadIndex: finds the index that a member must have applied before it may serve a linearizable read.
 //!
-//! A member identifies its read by a context. The leader's answer counts only while the same leader leads
-//! that was asked, because what an earlier leader says may be older than what a client was told since.
+//! A member identifies its read by a context. A response counts only while the leader that got the request still
+//! leads, because an earlier leader's index may be older than what a client has observed since.
 //!
-//! The leader confirms that it still leads by a round of heartbeats, which carry a context of their own. This
-//! is never the context of the member that asks. etcd repeats a request with the same context until it gets
-//! an answer. So an answer to the heartbeats of the first request could arrive late and confirm the second
-//! request, and with it every earlier read, although another member leads by now. The leader therefore puts a
-//! number in front of the context ([`Reads::number`]), and removes it from the answer.
+//! The leader confirms its leadership with a round of heartbeats, which carry their own context, never the
+//! requester's. etcd retries a request with the same context until it gets a response. A late heartbeat response
+//! for the first attempt could then confirm the second attempt, and with it every earlier read, although another
+//! member leads by now. The leader therefore prefixes the context with a number ([`Reads::number`]), and strips it
+//! from the response.
 
 use std::collections::VecDeque;
 
@@ -37,8 +37,8 @@ pub(super) struct Reads {
 const NUMBER_BYTES: usize = 16;
 
 impl Reads {
-    /// Gives a read a context that no other read has ever had, of this leader or of any other. A term has
-    /// only one leader, whose process counts the reads, and a member that restarts leads in a later term.
+    /// Makes a read's context unique across all reads of all leaders. A term has only one leader, whose process
+    /// counts the reads, and a member that restarts can only lead in a later term.
     fn number(&mut self, term: Term, message: &mut Message) {
         self.numbered += 1;
         let entry = &mut message.entries[0];
@@ -47,7 +47,7 @@ impl Reads {
     }
 }
 
-/// Restores the original context in the answer to another member's read.
+/// Restores the original context in the response to another member's read.
 pub(super) fn restore_context(response: &mut Message) {
     let context = &mut response.entries[0].payload;
     *context = context.slice(NUMBER_BYTES..);
@@ -58,24 +58,24 @@ pub(super) fn restore_context(response: &mut Message) {
 pub struct ReadRejected;
 
 impl Raft {
-    /// Returns how many reads wait for their read index: this member's own, and all those that a leader has
-    /// to answer.
+    /// Returns how many reads wait for their read index: this member's own, and all that it must serve as the
+    /// leader.
     #[cfg(any(test, feature = "testing"))]
     pub fn reads_waiting(&self) -> (usize, usize) {
         (self.reads.own.len(), self.reads.early.len() + self.engine.pending_read_count())
     }
 
-    /// Asks for the read index of a linearizable read that has already begun. The answer is an
-    /// [`Effect::ReadReady`] or an [`Effect::ReadDropped`]. If a message is lost, there is no answer; ask
-    /// again in that case. No other read of any member of the cluster may ever have the same `context`,
-    /// because a late answer to one read would count for the other.
+    /// Requests the read index for a linearizable read that has already begun. The result is an
+    /// [`Effect::ReadReady`] or an [`Effect::ReadDropped`]. If a message is lost, there is no result, and the
+    /// caller must retry. `context` must be unique across all reads of all members, because a late response to one
+    /// read would count for another.
     ///
     /// # Errors
-    /// There is no leader to ask.
+    /// No leader is known.
     pub fn read_index(&mut self, context: u64) -> Result<(), ReadRejected> {
         let to = self.leader().ok_or(ReadRejected)?;
         if self.reads.own.len() == READS_WAITING_MAX {
-            // Its answer was probably lost.
+            // The oldest read's response was probably lost.
             let oldest = self.reads.own.pop_front();
             self.events.extend(oldest.map(|context| Effect::ReadDropped { context }));
         }
@@ -106,7 +106,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Passes reads to the engine when it can handle them, and collects its answers.
+    /// Passes reads to the engine when it can handle them, and collects its results.
     pub(super) fn serve_reads(&mut self) {
         if !self.reads.early.is_empty() && self.knows_committed() {
             for mut message in std::mem::take(&mut self.reads.early) {
@@ -114,8 +114,7 @@ impl Raft {
                 self.step(convert::message(message));
             }
         }
-        // The answers that a leader gives to itself still have the number in front. Those of another leader
-        // do not.
+        // A leader's results for its own reads still have the prefix. Those that a follower receives do not.
         let number_bytes = if self.leads() { NUMBER_BYTES } else { 0 };
         for response in std::mem::take(&mut self.engine.read_states) {
             let context = response.request_ctx.get(number_bytes..).unwrap_or_default();

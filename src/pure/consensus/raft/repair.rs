@@ -1,8 +1,8 @@
-//! Keeps a member that has discarded corrupt data from breaking the promises of its former log.
+//! Keeps a member that has discarded corrupt data from breaking the promises that it made with its old log.
 //!
 //! Its empty log would grant any vote, and could elect a leader that lacks acknowledged entries. So it has a
-//! [`Floor`], which stands in for the former log until the new one is at least as up to date. Decision 0036
-//! has the reasoning.
+//! [`Floor`], which stands in for the old log until the new one is at least as up to date. Decision 0036 has the
+//! reasoning.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,8 @@ impl Floor {
         Floor { term: self.term.max(other.term), last: self.last.max(other.last) }
     }
 
-    /// True if no existing log need reach it, so that the others have to elect a leader without this member.
+    /// True if the floor may be above every existing log, so the others have to elect a leader without this
+    /// member.
     pub fn blocks_next_election(self) -> bool {
         self.last.0 > self.term
     }
@@ -50,7 +51,7 @@ pub struct Repair {
     floor: Option<Floor>,
     /// The other voters, and the terms that they have reported.
     voters: BTreeMap<MemberId, Option<Term>>,
-    /// The tick at which a leader was first heard that may still count the lost entries.
+    /// The tick at which this member first heard from a leader that may still count its lost entries.
     outdated_leader_since: Option<u64>,
 }
 
@@ -82,7 +83,7 @@ impl Raft {
         self.config.repair.as_ref()
     }
 
-    /// The floor that would stand in for this member's present log. `None` while it does not know its term.
+    /// The floor that would stand in for this member's current log. `None` while it does not know its term.
     pub fn present_floor(&self) -> Option<Floor> {
         let own = Floor { term: self.term(), last: self.engine.raft_log.store.last() };
         self.repair().map_or(Some(own), |repair| Some(repair.floor?.and(own)))
@@ -107,9 +108,9 @@ impl Raft {
             }
             // Even a heartbeat response could help a deposed leader to confirm a read.
             (_, None) => !self.has_bug(|bugs| bugs.responds_without_term),
-            // The engine only tells the sender that its term is over.
+            // The engine only replies that the sender's term is stale.
             _ if message.term < self.term() => false,
-            // The candidate has to get past this term, and may learn of it from nobody else.
+            // The candidate must get past this term, and may have no other way to learn of it.
             (PreVote, Some(floor)) if message.term <= floor.term => {
                 let (from, to, term) = (self.config.id, message.from, floor.term);
                 let message =
@@ -164,7 +165,7 @@ impl Raft {
         }
     }
 
-    /// Requests the terms of the other voters. With a known floor, the responses only show who is running.
+    /// Requests the terms of the other voters. With a known floor, the responses only show which are running.
     pub(super) fn probe_voters(&mut self) {
         let term = self.term();
         let is_needed = |repair: &&Repair| repair.floor.is_none_or(|floor| term <= floor.term);
@@ -175,7 +176,7 @@ impl Raft {
         }
     }
 
-    /// Enters the floor's term, and ends the repair once the disk alone keeps the former promises.
+    /// Enters the floor's term, and ends the repair once the durable state alone keeps the old promises.
     pub(super) fn settle_repair(&mut self) {
         let Some(floor) = self.repair().and_then(Repair::floor) else { return };
         if self.term() < floor.term {

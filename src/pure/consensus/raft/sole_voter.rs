@@ -1,8 +1,8 @@
 //! Decides when a member may act on its belief that it is the only voter.
 //!
-//! A sole voter needs no votes, so no quorum corrects a stale membership. The first member of a cluster that
-//! has grown holds that belief wrongly when it returns with an empty or old data directory. Only its peers
-//! can tell it so, and it therefore listens before it elects itself.
+//! A sole voter needs no votes, so no quorum corrects a stale membership. The first member of a cluster that has
+//! grown wrongly holds that belief when it returns with an empty or old data directory. Only its peers can correct
+//! it, so it listens for them before it elects itself.
 //!
 //! Once it leads, its log may have diverged from theirs, and it ignores them. A deliberate restore next to
 //! the remains of the old cluster looks exactly the same, so it must neither follow nor exit. The sequencer
@@ -24,7 +24,7 @@ use etchd_stdx::types::LogIndex;
 const UNKNOWN_PEER_ELECTIONS: u64 = 5;
 
 /// How long a new member waits for forgotten peers if those can only be on its own machine. Their connection
-/// attempts are refused at once and repeated within 100 ms, so none waits for a retransmission.
+/// attempts fail at once and are retried within 100 ms, so none waits for a TCP retransmission.
 pub const LOCAL_PEERS_WAIT: Duration = Duration::from_millis(300);
 
 /// The evidence that this member's membership may be stale.
@@ -38,7 +38,7 @@ pub(super) struct SoleVoter {
     announced: (LogIndex, MemberId),
     /// The last peer from outside the membership that has made contact.
     unknown_peer: Option<MemberId>,
-    /// True if the member started without data, so that another leader can overwrite nothing.
+    /// True if the member started without data, so another leader has nothing to overwrite.
     started_empty: bool,
 }
 
@@ -49,7 +49,7 @@ impl SoleVoter {
             listened_before: listened_ticks.into(),
             announced: (LogIndex(0), MemberId::NONE),
             unknown_peer: None,
-            // The first entry only names the member itself.
+            // The first entry only adds the member itself.
             started_empty: applied == LogIndex(0) && last <= LogIndex(1),
         }
     }
@@ -120,7 +120,8 @@ impl Raft {
         if self.injected_bugs.responds_to_foreign_leader {
             return false;
         }
-        // A member under repair only passes through that membership, and its learner needs a sole voter's term.
+        // A member under repair is a sole voter only in passing, and a learner under repair needs a sole voter's
+        // term.
         if self.repair().is_some() || is_probe(message) && self.conf_state().contains(message.from) {
             return false;
         }
@@ -136,7 +137,7 @@ impl Raft {
         }
     }
 
-    /// Returns true if this member would win an election alone, but may only be out of date. A true sole
+    /// Returns true if this member would win an election alone, but its membership may just be stale. A true sole
     /// voter has every committed entry.
     pub(super) fn doubts_sole_vote(&self) -> bool {
         #[cfg(any(test, feature = "testing"))]

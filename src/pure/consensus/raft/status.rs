@@ -1,4 +1,4 @@
-//! What a member knows of its Raft group, for people who look for a fault.
+//! A member's view of its Raft group, for debugging.
 
 use raft::{ProgressState, StateRole};
 
@@ -11,23 +11,23 @@ pub struct RaftStatus {
     pub member: u64,
     /// The current term.
     pub term: u64,
-    /// The member that got this member's vote in the term.
+    /// The member that this one voted for in the current term.
     pub vote: u64,
     /// The last committed entry.
     pub committed: u64,
     /// The leader.
     pub leader: u64,
-    /// The role, in etcd's words.
+    /// The role, by etcd's name for it.
     pub role: &'static str,
     /// The last applied entry.
     pub applied: u64,
-    /// What the leader knows of the members, itself included, sorted by id. Other members know nothing.
+    /// The leader's progress for each member, itself included, sorted by id. Empty on other members.
     pub progress: Vec<MemberProgress>,
-    /// The member to which the leader hands over.
+    /// The target of the leadership transfer in progress.
     pub transferee: u64,
 }
 
-/// What the leader knows of a member's log.
+/// The leader's view of a member's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberProgress {
     /// The id of the member.
@@ -36,7 +36,7 @@ pub struct MemberProgress {
     pub matched: u64,
     /// The next entry for the member.
     pub next: u64,
-    /// How entries are sent to it, in etcd's words.
+    /// The replication state, by etcd's name for it.
     pub state: &'static str,
 }
 

@@ -1,4 +1,4 @@
-//! Tests of requests as bytes, with the answers that etcd gives.
+//! Tests of raw requests, with the responses that etcd gives.
 
 use super::network::{Network, config, contact, id};
 use super::*;
@@ -120,8 +120,8 @@ fn a_newer_stream_replaces_the_older() {
 #[test]
 fn posted_messages_get_responses_when_raft_has_them() {
     for (body, status, text) in [
-        // The cases are: a message to this member, a kind that never travels, a message to another member,
-        // one from a removed member, and invalid bytes.
+        // The cases: a message to this member, a local-only message type, a message to another member, one from a
+        // removed member, and invalid bytes.
         (&b"\x08\x08\x10\xa0\x01\x18\xa1\x01"[..], "204", ""),
         (b"\x08\x13", "204", ""),
         (b"\x08\x08\x10\xa5\x01", "500", "error processing raft message\n"),
@@ -136,7 +136,7 @@ fn posted_messages_get_responses_when_raft_has_them() {
     }
 }
 
-/// Every question is understood as it was asked, and its answer has etcd's bytes.
+/// Every query survives the round trip, and its response has etcd's bytes.
 #[test]
 fn queries_are_understood() {
     let lease = 0x7fff;

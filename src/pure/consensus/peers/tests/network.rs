@@ -32,15 +32,15 @@ pub(crate) struct Network {
     pub limits: Vec<Duration>,
     /// Members whose process does not run.
     pub stopped: BTreeSet<usize>,
-    /// Pairs of sender and receiver between which nothing arrives. Neither side is told.
+    /// Sender and receiver pairs between which all traffic is silently dropped.
     pub cut: BTreeSet<(usize, usize)>,
-    /// Pairs of a member and another one to which a firewall rejects its new connections.
+    /// Source and destination pairs whose new connections a firewall rejects.
     pub rejected: BTreeSet<(usize, usize)>,
     /// One in this many sent parts breaks its connection. 0 means none.
     pub resets: u64,
     /// If true, the receiver of a snapshot writes to disk only when the test calls [`Network::keep`].
     pub is_disk_stuck: bool,
-    /// If true, questions are among the effects in `told`, and the test answers them.
+    /// If true, queries are recorded in `reported`, and the test responds to them.
     pub holds_responses: bool,
     /// By how much the clocks of all other members are ahead of the first one's.
     pub others_ahead: Duration,
@@ -86,7 +86,7 @@ pub(crate) fn config(member: usize) -> Config {
 }
 
 impl Network {
-    /// Makes members that know each other.
+    /// Creates members that know each other.
     pub(crate) fn new(members: usize, seed: u64) -> Network {
         let mut network = Network {
             now: Monotonic(1),

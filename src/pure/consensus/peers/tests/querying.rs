@@ -1,10 +1,10 @@
-//! Tests of questions that share connections.
+//! Tests of queries that share connections.
 
 use super::network::{Network, id};
 use super::*;
 use etchd_stdx::limits::peers::{PIPELINED_MAX, QUERY_CONNECTIONS_MAX};
 
-/// Makes two connected members, of which the first one answers questions only when the test does.
+/// Creates two connected members. The first responds to queries only when the test makes it.
 fn network() -> Network {
     let mut network = Network::new(2, 1);
     network.run(MOMENT);
@@ -16,7 +16,7 @@ fn send_request(network: &mut Network, query: PeerQuery) -> QueryId {
     network.members[1].send_request(network.now, id(0), query)
 }
 
-/// Takes the questions that have arrived at the first member.
+/// Takes the queries that have arrived at the first member.
 fn arrived(network: &mut Network) -> Vec<(PeerRequest, PeerQuery)> {
     let requested = network.reported[0].drain(..).filter_map(|(_, effect)| match effect {
         Effect::Requested { request, query } => Some((request, query)),
@@ -25,7 +25,7 @@ fn arrived(network: &mut Network) -> Vec<(PeerRequest, PeerQuery)> {
     requested.collect()
 }
 
-/// Takes the results that the second member has.
+/// Takes the second member's query results.
 fn results(network: &mut Network) -> BTreeMap<QueryId, Result<Reply, CallFailed>> {
     let mut results = BTreeMap::new();
     for (_, effect) in network.reported[1].drain(..) {

@@ -16,15 +16,15 @@ pub(super) const ELECTION_TICKS: u32 = 10;
 pub(super) enum Bug {
     /// Messages are sent without waiting for the disk.
     SendsEarly,
-    /// The disk reports orders as done that it was only given.
+    /// The disk reports writes as durable as soon as they are submitted.
     ReportsEarly,
     /// A restart forgets the term and the vote.
     ForgetsPromises,
-    /// The leader answers reads without asking the other members.
+    /// The leader serves reads without confirming its leadership.
     ReadsAlone,
 }
 
-/// What a member has on disk, and the orders that are not carried out yet.
+/// A member's durable state, and its writes in flight.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
     pub(super) hard_state: HardState,
@@ -40,7 +40,7 @@ impl Disk {
         self.entries.last().map_or(self.before, |entry| (entry.term, entry.index))
     }
 
-    /// Carries out the first `count` entries of an order.
+    /// Writes the first `count` entries of a write.
     fn write(&mut self, order: &Persist, count: usize) {
         if let Some(meta) = &order.snapshot {
             self.before = (meta.term, meta.index);
@@ -51,8 +51,8 @@ impl Disk {
             self.entries.truncate(keep);
             self.entries.push(entry.clone());
         }
-        // The log's writer does the same: the commit index never points past the last entry there, nor to an
-        // entry that is still going to be overridden.
+        // The WAL writer does the same: the commit index never points past the last entry on disk, nor to an entry
+        // that is about to be overwritten.
         let next = order.entries.get(count).map_or(u64::MAX, |entry| entry.index.0);
         let commit = order.hard_state.commit.0.min(self.last().1.0).min(next - 1);
         let commit = LogIndex(commit.max(self.hard_state.commit.0));
@@ -92,11 +92,11 @@ pub(super) struct Cluster {
     pub(super) cuts: BTreeSet<(u64, u64)>,
     bug: Option<Bug>,
     seed: u64,
-    /// The members with which the cluster began.
+    /// The initial members.
     founders: Vec<u64>,
     /// The entry that was applied first at each index. All members have to agree with it.
     pub(super) history: BTreeMap<u64, (Term, Bytes)>,
-    /// The entries that leaders have made, each with the term of the entry before it.
+    /// The entries that leaders have created, each with the term of the entry before it.
     made: BTreeMap<(u64, Term), (Term, Bytes)>,
     pub(super) leaders: BTreeMap<Term, u64>,
     /// For each read: the last index that any member had applied when it began, and its read index once that
@@ -125,7 +125,7 @@ impl Cluster {
         }
     }
 
-    /// Starts a new cluster in the way in which every etcd starts one.
+    /// Bootstraps a new cluster as etcd does.
     pub(super) fn bootstrap(&mut self, voters: &[u64]) {
         self.founders = voters.to_vec();
         for id in voters {
@@ -146,14 +146,13 @@ impl Cluster {
         self.members.insert(id, Member { raft: None, disk, state, checkpoint, backlog, held, log, lives: 0 });
     }
 
-    /// Ends a process. Any part of the orders that the disk was given and has not reported may have been
-    /// carried out.
+    /// Kills a process. Any prefix of its writes in flight may have reached the disk.
     pub(super) fn crash(&mut self, id: u64, survivors: usize, part: usize) {
         let member = self.members.get_mut(&id).unwrap();
         member.raft = None;
         let queue = std::mem::take(&mut member.disk.queue);
         for order in queue.iter().take(survivors) {
-            // The state of a snapshot is there as a whole or not at all.
+            // A snapshot is written atomically.
             if let Some(meta) = &order.snapshot {
                 member.checkpoint = State { applied: (meta.term, meta.index), conf: meta.conf_state.clone() };
             }
@@ -166,7 +165,7 @@ impl Cluster {
         member.held.clear();
     }
 
-    /// Returns a copy of the disk, like a backup that somebody takes of a running member.
+    /// Returns a copy of the disk, like a backup of a running member.
     pub(super) fn copy_disk(&self, id: u64) -> (Disk, State) {
         let member = &self.members[&id];
         (Disk { queue: VecDeque::new(), ..member.disk.clone() }, member.checkpoint.clone())
@@ -185,7 +184,7 @@ impl Cluster {
         let member = self.members.get_mut(&id).unwrap();
         member.lives += 1;
         if self.founders.contains(&id) && member.disk.last().1.0 < self.founders.len() as u64 {
-            // The first entries of a founding member are written at once or not at all.
+            // An initial member's first entries are written atomically.
             (member.disk, member.state, member.checkpoint) = Default::default();
             let founders = self.founders.iter().map(|id| (MemberId(*id), Bytes::from_static(b"{}")));
             member.raft = Some(Raft::bootstrap(config, founders.collect()));
@@ -214,7 +213,7 @@ impl Cluster {
             Some(Raft::restart(config, start).unwrap_or_else(|_| panic!("can't start from {shown}")));
     }
 
-    /// Makes a checkpoint of the present state, with which the next restart begins.
+    /// Checkpoints the current state, from which the next restart begins.
     pub(super) fn checkpoint(&mut self, id: u64) {
         let member = self.members.get_mut(&id).unwrap();
         if member.raft.as_ref().is_some_and(|raft| member.state.applied.1 <= raft.persisted()) {
@@ -304,7 +303,7 @@ impl Cluster {
         }
     }
 
-    /// Lets the disk carry out its oldest order, or only some entries of it.
+    /// Completes the disk's oldest write, or only some of its entries.
     pub(super) fn write_some(&mut self, id: u64, part: Option<usize>) {
         let bug = self.bug;
         let Some(member) = self.members.get_mut(&id).filter(|member| member.raft.is_some()) else { return };

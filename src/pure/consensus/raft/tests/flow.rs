@@ -1,4 +1,4 @@
-//! Tests of what a member sends before it has an answer, and of members that wait in vain.
+//! Tests of flow control, and of members that wait for a response that never arrives.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use etchd_stdx::types::{LogIndex, Term};
 const MIB: usize = 1 << 20;
 const WINDOW: u64 = (INFLIGHT_BYTES_MAX / MIB) as u64;
 
-/// Makes the leader of three members, with this many further entries of 1 MiB from index 4 on.
+/// Creates the leader of three members, with this many further entries of 1 MiB from index 4 on.
 fn leader_with(entries: usize) -> Raft {
     let start = Start { before: (Term(1), LogIndex(2)), ..start_of_three() };
     let config = Config { uncommitted_bytes_max: usize::MAX, ..config() };
@@ -37,7 +37,7 @@ fn respond(raft: &mut Raft, from: MemberId, kind: MessageKind, index: u64) {
     raft.handle_message(from, Message { from, index: LogIndex(index), ..from_other(kind, 2) }).unwrap();
 }
 
-/// The answer of the third member after which it needs a snapshot.
+/// An append rejection from the third member, after which it needs a snapshot.
 fn rejection_of_whole_log() -> Message {
     Message { from: THIRD, reject: true, index: LogIndex(2), ..from_other(MessageKind::AppendResponse, 2) }
 }
