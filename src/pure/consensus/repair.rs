@@ -18,28 +18,28 @@ use etchd_stdx::types::{LogIndex, Term};
 pub struct RepairMarker {
     /// The member keeps its IDs.
     pub identity: Identity,
-    /// `None` if the end of the former WAL is unknown, until the peers have reported their terms.
+    /// `None` if the end of the old WAL is unknown, until the peers have reported their terms.
     pub floor: Option<Floor>,
-    /// The members, as the peers have listed them. Before that, whoever may be a peer.
+    /// The members, as listed by the peers. Until they have responded, all possible peers.
     pub members: Vec<Member>,
     /// What is corrupt, for the operator.
     pub reason: String,
     /// The name of the corrupt file, if it is known.
     pub file: Option<String>,
-    /// True if all files are intact, but the majority has another hash. This copy may be the right one.
+    /// True if all files are intact, but the majority has a different hash. This copy may be the correct one.
     pub is_mismatch: bool,
     /// The next step.
     pub stage: RepairStage,
 }
 
-/// How far a repair has come.
+/// The stage of a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepairStage {
-    /// The member's directories may still have former data.
+    /// The member's directories may still contain old data.
     MovingData,
-    /// They have none, and the member has promised nothing since.
+    /// The old data is gone, and the member has made no promise since.
     CreatingWal,
-    /// They have a new WAL, whose loss would be another corruption.
+    /// There is a new WAL, whose loss would be another corruption.
     Rebuilding,
 }
 
@@ -131,8 +131,8 @@ impl RepairMarker {
     pub fn confirm(&self, mut list_at: impl FnMut(&str) -> Option<Vec<Member>>) -> Result<Self, Blocked> {
         let own = self.identity.member_id;
         let (mut responses, mut listed) = (BTreeMap::<String, bool>::new(), BTreeMap::<u64, Member>::new());
-        // One peer is enough with a floor. Otherwise any voter may know of further ones, which its peers have
-        // not applied yet.
+        // With a floor, one peer is enough. Otherwise any voter may know of further voters, whose addition its
+        // peers have not applied yet.
         while self.floor.is_none() || listed.is_empty() {
             let peers = self.peers().chain(listed.values().filter(|member| member.id != own));
             let next = peers.flat_map(|member| &member.peer_urls).find(|url| !responses.contains_key(*url));

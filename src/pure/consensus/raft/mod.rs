@@ -15,7 +15,7 @@
 //! | there are requests (a follower forwards them to the leader) | [`Raft::propose`] |
 //! | a membership change is requested (likewise) | [`Raft::propose_conf_change`] |
 //! | a linearizable read began | [`Raft::read_index`] |
-//! | the submitted writes are sure to succeed | [`Raft::allow_applying_early`] |
+//! | the submitted writes are sure to fit on the disk | [`Raft::allow_applying_early`] |
 //! | a write became durable | [`Raft::handle_persisted`] |
 //! | the state of a snapshot is installed | [`Raft::handle_snapshot_applied`] |
 //! | an applied entry changed the membership | [`Raft::apply_conf_change`] |

@@ -19,7 +19,7 @@ pub enum EntryKind {
     /// A request, or an empty payload (the leader's own entry at the start of its term).
     #[default]
     Normal = 0,
-    /// A change of members, with a raftpb.ConfChange as its payload.
+    /// A membership change, with a raftpb.ConfChange as its payload.
     ConfChange = 1,
     /// A raftpb.ConfChangeV2. etcd never writes one, and stops if it finds one.
     ConfChangeV2 = 2,
@@ -40,17 +40,17 @@ impl EntryKind {
 /// One entry of the log. Clones share the payload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// Term of the leader that made the entry.
+    /// Term of the leader that created the entry.
     pub term: Term,
     /// Position of the entry. The first one is 1.
     pub index: LogIndex,
-    /// What the payload is.
+    /// The type of the payload.
     pub kind: EntryKind,
-    /// Empty, an InternalRaftRequest or a ConfChange. Raft and the log never look inside.
+    /// Empty, an InternalRaftRequest or a ConfChange. Opaque to Raft and the WAL.
     pub payload: Bytes,
 }
 
-/// What a member has to remember besides its entries.
+/// The state that a member must persist besides its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The newest term that the member has seen.
@@ -61,15 +61,14 @@ pub struct HardState {
     pub commit: LogIndex,
 }
 
-/// The number of a [`super::Persist`]. The numbers ascend without end, and the log reports them once they are
-/// on disk.
+/// The sequence number of a [`super::Persist`]. The WAL reports it once that write is durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// What is on this member's disk and synced.
+/// How far this member's WAL is durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Persisted {
-    /// This ticket and all before it are completely on disk.
+    /// This ticket and all before it are fully durable.
     pub ticket: Ticket,
     /// Term of the last entry on disk.
     pub term: Term,

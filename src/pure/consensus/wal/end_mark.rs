@@ -6,12 +6,12 @@
 /// The name of its file in the WAL directory.
 pub const END_MARK_FILE: &str = "end";
 
-/// States that a WAL has at least so many batches.
+/// States that a WAL has at least a given number of batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndMark {
-    /// The salt of the WAL. A snapshot starts a WAL with another one.
+    /// The salt of the WAL. Installing a snapshot starts a WAL with a new salt.
     pub(super) salt: u64,
-    /// The number of a durable batch. Unlike its position, that stays when recovery moves the batch.
+    /// The number of a durable batch. Unlike its position, the number is stable when recovery moves the batch.
     pub(super) batch_number: u64,
     /// True if it was copied from a member that may have been running. The segments may then have been copied
     /// earlier, so a shorter WAL is no corruption. This is not stored.
@@ -36,8 +36,8 @@ impl EndMark {
         (mark.encode() == bytes).then_some(mark)
     }
 
-    /// Returns the offset of the marked batch in the content of a segment. What a recycled segment still holds
-    /// of its former use does not count.
+    /// Returns the offset of the marked batch in the content of a segment. Ignores leftovers in a recycled
+    /// segment.
     #[cfg(feature = "testing")]
     pub fn find_in(&self, number: u64, content: &[u8]) -> Option<usize> {
         use etchd_stdx::limits::log::BLOCK_BYTES;

@@ -1,8 +1,8 @@
-//! The byte format of the log: segment headers, batch headers and frames. `schema/disk/wal.md` describes it
-//! on one page.
+//! The WAL's byte format: segment headers, batch headers and frames. `schema/disk/wal.md` describes it on one
+//! page.
 //!
-//! All numbers are little-endian, and every checksum is a CRC-32C. No function here panics on bytes that were
-//! read from a disk. The encoders assert what the writer promises.
+//! All numbers are little-endian, and every checksum is a CRC-32C. No function here panics on bytes read from
+//! disk. The encoders assert the writer's guarantees.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use etchd_stdx::crc;
 use etchd_stdx::limits::log::{BLOCK_BYTES, ENTRY_BYTES_MAX};
 use etchd_stdx::types::{LogIndex, Term};
 
-/// A byte position in the log, counted over all segments without their header blocks.
+/// A byte position in the WAL, counted across all segments without their header blocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lsn(pub u64);
 
@@ -22,7 +22,7 @@ impl Lsn {
     }
 }
 
-/// The cluster and the member that a log belongs to. The first frame of every segment holds them.
+/// The cluster and the member that a WAL belongs to. The first frame of every segment holds them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster's id.
@@ -33,7 +33,7 @@ pub struct Identity {
 
 /// The format version that this code writes, and the only one that it reads.
 pub const FORMAT_VERSION: u32 = 1;
-/// The number under which the WAL directory has the marker of a repair. No segment ever has it.
+/// The segment number reserved for the repair marker in the WAL directory.
 pub const REPAIR_SEGMENT: u64 = 0;
 /// The format version in the header of that marker.
 const REPAIR_VERSION: u32 = 2;
@@ -50,8 +50,8 @@ pub(crate) const IDENTITY_FRAME_BYTES: usize = FRAME_HEADER_BYTES + 16;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"etchdWAL";
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"eBat");
-/// No log ever reaches this position, so a header that claims a greater one is invalid. The limit keeps sums
-/// of numbers read from disk from overflowing.
+/// No WAL ever reaches this position, so a header that claims a greater one is invalid. The limit keeps sums of
+/// numbers read from disk from overflowing.
 const LSN_MAX: Lsn = Lsn(1 << 62);
 const FRAME_ALIGN: usize = 8;
 /// The smallest number of bytes that a disk writes atomically.
@@ -99,8 +99,7 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
 pub(crate) struct SegmentHeader {
     /// The segment's number, which is also in its file's name.
     pub number: u64,
-    /// A random number that each data directory has of its own. It keeps payloads made by clients from
-    /// imitating a batch.
+    /// A random number unique to each data directory. It keeps client payloads from imitating a batch.
     pub salt: u64,
     /// Position of the segment's first batch. The segment overrides this position and everything after it in
     /// segments with lower numbers.
@@ -110,8 +109,8 @@ pub(crate) struct SegmentHeader {
     /// Equals `first_lsn`, or the end of the batches that were written before the header (see
     /// [`BATCH_EARLY`]).
     pub durable_to: Lsn,
-    /// The file has at least this size, which tells a truncated segment from a full one. It is 0 if a release
-    /// up to 0.6 wrote the header.
+    /// The file's minimum size, which distinguishes a truncated segment from a full one. 0 if a release up to 0.6
+    /// wrote the header.
     pub file_bytes: u64,
 }
 
@@ -122,13 +121,13 @@ pub(crate) enum SegmentHead {
     Header(SegmentHeader),
     /// An intact header of another format version.
     OtherVersion(u32),
-    /// There is no valid header: the segment was never used, or the header is torn or damaged.
+    /// There is no valid header: the segment was never used, or the header is torn or corrupt.
     None,
 }
 
 impl SegmentHeader {
-    /// Writes the header's block. The magic, the version and the checksum (over the whole block except
-    /// itself) keep their places in every future version.
+    /// Writes the header block. The magic, the version and the checksum (over the rest of the block) keep their
+    /// offsets in every future version.
     pub(crate) fn encode(&self, block: &mut [u8]) {
         assert_eq!(block.len(), SEGMENT_HEADER_BYTES, "the header fills one block");
         assert!(self.first_lsn <= self.durable_to, "a claim covers at least what is before the segment");
@@ -170,7 +169,7 @@ impl SegmentHeader {
     }
 }
 
-/// The first block of the marker of a repair: a segment header with nothing but its version.
+/// The first block of the repair marker: a segment header with only its version set.
 pub fn repair_header() -> Vec<u8> {
     let mut block = vec![0; SEGMENT_HEADER_BYTES];
     block[..8].copy_from_slice(&SEGMENT_MAGIC);
@@ -199,9 +198,9 @@ pub(crate) struct BatchHeader {
     pub segment: u64,
     /// The data directory's salt.
     pub salt: u64,
-    /// Position of this header in the log.
+    /// Position of this header in the WAL.
     pub lsn: Lsn,
-    /// The first batch of a log has number 1, and the numbers have no gaps.
+    /// Batches are numbered consecutively, from 1.
     pub batch_number: u64,
     /// Everything below this position was synced when the batch was formed.
     pub durable_to: Lsn,
@@ -228,8 +227,8 @@ impl BatchHeader {
         put_u32(batch, 0, crc);
     }
 
-    /// Reads a header. Returns `None` if the bytes are not a header, or if its fields can't be right at any
-    /// position. The caller compares segment, salt and position with the place where the header was found.
+    /// Reads a header. Returns `None` if the bytes are not a header, or if its fields are invalid at any position.
+    /// The caller checks segment, salt and position against where the header was found.
     pub(crate) fn decode(bytes: &[u8]) -> Option<BatchHeader> {
         let head = bytes.get(..BATCH_HEADER_BYTES)?;
         if u32_at(head, 4) != BATCH_MAGIC || u32_at(head, 0) != crc32c::crc32c(&head[4..]) {
@@ -299,7 +298,7 @@ pub(crate) struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// Makes the frame of an entry.
+    /// Builds the frame of an entry.
     pub(crate) fn of_entry(entry: &'a Entry) -> Frame<'a> {
         Frame {
             kind: FrameKind::Entry,
@@ -310,7 +309,7 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// Makes a frame of a kind other than an entry.
+    /// Builds a frame of any kind except an entry.
     pub(crate) fn other(kind: FrameKind, term: Term, index: LogIndex, payload: &'a [u8]) -> Frame<'a> {
         Frame { kind, entry_kind: EntryKind::Normal, term, index, payload }
     }
@@ -328,13 +327,12 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// Returns the start value of the checksums of a segment's frames. It binds them to the data directory and
-/// the segment.
+/// Returns the initial CRC value for a segment's frames, which binds them to the data directory and the segment.
 pub(crate) fn frame_seed(salt: u64, segment: u64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&salt.to_le_bytes()), &segment.to_le_bytes())
 }
 
-/// Fills a batch in a buffer that the caller lends.
+/// Encodes a batch into the caller's buffer.
 pub(crate) struct BatchEncoder<'a> {
     out: &'a mut [u8],
     header: BatchHeader,
@@ -381,7 +379,7 @@ impl<'a> BatchEncoder<'a> {
     }
 }
 
-/// Reads a frame whose checksum was compared, without its padding. `None` if this version does not know its
+/// Reads a frame, without its padding, whose checksum has been verified. `None` if this version does not know its
 /// kind.
 pub(super) fn read_frame(frame: &[u8]) -> Option<Frame<'_>> {
     let (head, payload) = frame.split_at_checked(FRAME_HEADER_BYTES)?;
@@ -395,7 +393,7 @@ pub(super) fn frame_crc(seed: u32, lsn: Lsn, rest_of_frame: &[u8]) -> u32 {
     crc::append(seed, &[&lsn.0.to_le_bytes(), rest_of_frame])
 }
 
-/// The place at which a batch with a valid header is broken, in bytes from the batch's start.
+/// The offset, from the batch's start, at which a batch with a valid header is broken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BrokenAt(pub u64);
 
@@ -404,7 +402,7 @@ pub(crate) struct BrokenAt(pub u64);
 /// function has succeeded.
 ///
 /// # Errors
-/// The first place at which the batch is broken.
+/// The first offset at which the batch is broken.
 pub(crate) fn decode_frames<'a>(
     header: &BatchHeader,
     batch: &'a [u8],
@@ -431,7 +429,7 @@ pub(super) fn walk_frames<'a>(
             return Err(broken);
         }
         let payload_bytes = u32_at(rest, 4) as usize;
-        // This is compared before anything is added up, so that no length from the disk can overflow.
+        // Checked before any addition, so that a length from the disk cannot overflow.
         if payload_bytes > rest.len() - FRAME_HEADER_BYTES {
             return Err(broken);
         }
@@ -453,9 +451,8 @@ pub(super) fn walk_frames<'a>(
     if at == used && is_zero(&batch[at..]) { Ok(()) } else { Err(BrokenAt(at as u64)) }
 }
 
-/// Returns true if the broken part of a batch with a valid header lies in the header's own sector. A disk
-/// writes a sector as a whole or not at all, so a power failure can't have caused this: the batch was
-/// complete and was damaged later.
+/// Returns true if the broken part of a batch with a valid header is in the header's own sector. Sector writes are
+/// atomic, so a power failure cannot have caused this: the batch was complete, and was corrupted later.
 pub(super) fn is_corrupt_in_first_sector(header: &BatchHeader, batch: &[u8], broken: BrokenAt) -> bool {
     let (at, used) = (broken.0 as usize, header.used_bytes as usize);
     if at >= SECTOR_BYTES {
@@ -463,7 +460,7 @@ pub(super) fn is_corrupt_in_first_sector(header: &BatchHeader, batch: &[u8], bro
     }
     let Some(sector) = batch.get(..SECTOR_BYTES) else { return false };
     if at == used {
-        // All frames are intact, so the fault is in the padding.
+        // All frames are intact, so the padding is what is broken.
         return !is_zero(&sector[at..]);
     }
     let frame_end =
@@ -471,9 +468,9 @@ pub(super) fn is_corrupt_in_first_sector(header: &BatchHeader, batch: &[u8], bro
     used <= SECTOR_BYTES || frame_end.is_some_and(|end| end <= SECTOR_BYTES)
 }
 
-/// Returns true if the bytes at a batch's place are that batch's header with some damage. `expected` holds
-/// the fields that are known before the header is read. Neither the rest of an earlier batch nor a torn write
-/// looks like this, because a sector is written as a whole or not at all.
+/// Returns true if the bytes at a batch's position are a corrupted form of that batch's header. `expected` holds
+/// the fields that are known before the header is read. Neither leftovers of an earlier batch nor a torn write
+/// look like this, because sector writes are atomic.
 pub(super) fn is_corrupt_header(bytes: &[u8], expected: &BatchHeader) -> bool {
     let Some(head) = bytes.get(..BATCH_HEADER_BYTES) else { return false };
     let agree = [
@@ -487,8 +484,8 @@ pub(super) fn is_corrupt_header(bytes: &[u8], expected: &BatchHeader) -> bool {
     !is_whole && agree.iter().filter(|agrees| **agrees).count() + 1 >= agree.len()
 }
 
-/// Returns what the writer has put into a batch: the entries in their order, and the hard state if there is
-/// one. Returns `None` if the bytes are not a batch but a segment's header.
+/// Decodes a batch that the writer has formed: its entries in order, and the hard state if there is one. Returns
+/// `None` if the bytes are a segment header instead.
 pub fn contents(batch: &[u8]) -> Option<(Vec<Entry>, Option<HardState>)> {
     let header = BatchHeader::decode(batch)?;
     let (mut entries, mut hard_state) = (Vec::new(), None);

@@ -1,4 +1,4 @@
-//! A segment that does not exist yet. A new log begins with one, and recovery moves the tail of a log to one.
+//! A segment that does not exist yet. A new WAL begins with one, and recovery moves the tail of a WAL to one.
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use etchd_stdx::types::{LogIndex, Term};
 
 /// Writes to carry out in this order before anything else happens:
 ///
-/// 1. make a file of `segment_bytes` zeros, sync it, and sync its directory;
+/// 1. create a file of `segment_bytes` zeros, sync it, and sync its directory;
 /// 2. write `batches` at [`SEGMENT_HEADER_BYTES`] and sync;
 /// 3. write `header` at 0 and sync.
 ///
@@ -26,8 +26,8 @@ pub struct FreshSegment {
     pub number: u64,
     /// Size of the file in bytes.
     pub segment_bytes: u64,
-    /// The number of a segment file of that size that holds no part of the log. It is renamed to `number`, so
-    /// that a start needs no space on a full disk and no time to write zeros.
+    /// The number of an unused segment file of that size. It is renamed to `number`, so that startup needs no
+    /// space on a full disk and no time to write zeros.
     pub recycled: Option<u64>,
     /// The batches that are written before the header, in whole blocks.
     pub batches: Vec<u8>,
@@ -44,7 +44,7 @@ pub(super) struct TailBatch {
     pub(super) before: (Term, LogIndex),
 }
 
-/// The fields from which a fresh segment is made.
+/// The fields from which a fresh segment is built.
 pub(super) struct FreshSpec {
     pub(super) number: u64,
     pub(super) salt: u64,
@@ -53,15 +53,15 @@ pub(super) struct FreshSpec {
     /// Term and index of the entry before the first one.
     pub(super) before: (Term, LogIndex),
     pub(super) first_batch_number: u64,
-    /// The position up to which recovery has proven the log to be durable (M in `recovery`). The batches
-    /// claim this position, which holds even if the header is never written.
+    /// The position up to which recovery has proven the WAL durable (M in `recovery`). The batches claim this
+    /// position, which holds even if the header is never written.
     pub(super) durable_to: Lsn,
     pub(super) hard_state: HardState,
     pub(super) last: (Term, LogIndex),
 }
 
-/// Makes one batch of each group of frames. The identity and the hard state go in front of the first group's
-/// frames. If there is no group, one batch holds only these two.
+/// Builds one batch from each group of frames. The identity and the hard state precede the first group's frames.
+/// If there is no group, one batch holds only these two.
 pub(super) fn frame_fresh(
     config: &Config,
     spec: &FreshSpec,
@@ -143,7 +143,7 @@ pub(super) fn frame_fresh(
     (FreshSegment { number: spec.number, segment_bytes, recycled: None, batches, header }, resume)
 }
 
-/// Divides entries into groups that make batches of the usual size.
+/// Splits entries into groups of at most one batch's size.
 pub(super) fn grouped<'a>(config: &Config, entries: &'a [Entry]) -> Vec<Vec<Frame<'a>>> {
     let mut groups: Vec<Vec<Frame<'_>>> = Vec::new();
     let mut payload_bytes = 0;
@@ -160,8 +160,8 @@ pub(super) fn grouped<'a>(config: &Config, entries: &'a [Entry]) -> Vec<Vec<Fram
     groups
 }
 
-/// Returns the frames of a batch that are copied. The identity and the hard state are left out because they
-/// are written anew.
+/// Returns the frames to copy from a batch. The identity and the hard state are omitted, because they are
+/// rewritten.
 pub(super) fn kept_frames(batch: &TailBatch) -> Vec<Frame<'_>> {
     let mut frames = Vec::new();
     decode_frames(&batch.header, &batch.bytes, |frame, _| match frame.kind {

@@ -1,5 +1,5 @@
-//! Bugs that tests inject on purpose, to see that the checkers find them. Outside of tests the struct is
-//! empty, and every question is answered with "no" at compile time.
+//! Bugs that tests inject, to verify that the checkers find them. Outside of tests the struct is empty, and every
+//! check is false at compile time.
 
 /// The injected bugs that are active. They are passed in the configuration; there is no global switch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -7,7 +7,7 @@ pub struct WalBugs {
     /// M1: one batch in this many is written without a sync and reported as durable. 0 means never.
     #[cfg(any(test, feature = "testing"))]
     pub skip_sync_every: u64,
-    /// M16: recovery cuts the log at the first bad record, although `durable_to` covers that record.
+    /// M16: recovery truncates the WAL at the first bad record, although `durable_to` covers that record.
     #[cfg(any(test, feature = "testing"))]
     pub cut_at_corruption: bool,
     /// M15: recovery accepts frames even if their checksums are wrong.

@@ -1,12 +1,11 @@
-//! The write-ahead log: it turns entries and hard states into bytes, and after a start turns the bytes back
-//! into what the member knew.
+//! The write-ahead log (WAL): encodes entries and hard states, and recovers them at startup.
 //!
-//! Owns: the log's format, the batch that is being formed, the positions in the log, and recovery.
-//! Takes: entries and hard states of Raft, tokens of finished writes, and images of segments.
-//! Gives: writes, orders for segments, and "persisted up to"; after a crash, the entries and a verdict.
-//! Always true: one write is in flight at a time. Recovery finds whatever was reported as persisted, or it
-//! refuses the log. A batch counts as a whole or not at all. A sector that holds something acknowledged is
-//! never written again. After a failed write nothing is reported.
+//! Owns: the WAL format, the batch being formed, the WAL positions, and recovery.
+//! Takes: Raft's entries and hard states, tokens of completed writes, and segment images.
+//! Gives: writes, requests for segments, and the persisted position; after a crash, the entries and a verdict.
+//! Always true: one write is in flight at a time. Recovery finds everything that was reported as persisted, or it
+//! rejects the WAL. A batch is valid as a whole or not at all. A sector that holds acknowledged data is never
+//! rewritten. After a failed write nothing is reported.
 //! Not here: files, syncs and directories (`platform::disk`), and what an entry means.
 //!
 //! `schema/disk/wal.md` describes the format; `writer` and `recovery` describe the rules.
@@ -40,13 +39,13 @@ use crate::raft::HardState;
 use etchd_stdx::limits;
 use etchd_stdx::types::{LogIndex, Term};
 
-/// The next segment is created once this fraction of the current one is full, because that is slow.
+/// The next segment is created once this fraction of the current one is full, because creating it is slow.
 const NEXT_SEGMENT_DIVISOR: u64 = 8;
 
-/// Sizes of the log. Tests make them small.
+/// The WAL's sizes. Tests make them small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Bytes of the segment that is made at a start, a multiple of the block size.
+    /// Bytes of the segment that is created at startup, a multiple of the block size.
     pub segment_bytes_first: u64,
     /// Bytes of every later segment, a multiple of the block size.
     pub segment_bytes: u64,
@@ -68,18 +67,18 @@ impl Config {
     }
 }
 
-/// A segment that holds a part of the log.
+/// A segment that holds a part of the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentSpan {
     /// The segment's number, which is also in its file's name.
     pub number: u64,
     /// Size of the segment's file in bytes.
     pub bytes: u64,
-    /// What recovery has to know when it begins to read at this segment.
+    /// The state that recovery needs to start reading at this segment.
     pub start: RecoveryStart,
 }
 
-/// Where a [`Writer`] continues: at the end of a [`FreshSegment`], or at the end of the log as it was found.
+/// Where a [`Writer`] continues: at the end of a [`FreshSegment`], or at the end of the WAL as it was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Resume {
@@ -89,23 +88,23 @@ pub struct Resume {
     segment_bytes: u64,
     offset: u64,
     lsn: Lsn,
-    /// The position up to which recovery can prove that the log was durable.
+    /// The position up to which recovery can prove that the WAL was durable.
     claimed: Lsn,
     batch_number: u64,
     hard_state: HardState,
     last: (Term, LogIndex),
-    /// Where the log begins in this segment.
+    /// Where the WAL begins in this segment.
     start: RecoveryStart,
-    /// Earlier segments that hold a part of the log, oldest first.
+    /// Earlier segments that hold a part of the WAL, oldest first.
     former: Vec<SegmentSpan>,
-    /// Numbers and sizes of the segments that hold no part of the log.
+    /// Numbers and sizes of the segments that hold no part of the WAL.
     unused: Vec<(u64, u64)>,
     /// The greatest number that any segment file has.
     highest: u64,
 }
 
 impl Resume {
-    /// Term and index of the last entry of the log, or (0, 0) if there is none.
+    /// Term and index of the last entry in the WAL, or (0, 0) if there is none.
     #[cfg(any(test, feature = "internals"))]
     pub fn last(&self) -> (Term, LogIndex) {
         self.last

@@ -1,19 +1,19 @@
-//! Recovery reads the images of all segments. It returns what the member knew, a verdict, and a fresh segment
-//! in which the log continues.
+//! Recovery reads all segments. It returns the member's durable state, a verdict, and a fresh segment in which the
+//! WAL continues.
 //!
-//! Recovery follows the valid batches from the log's first position. It stops at X, the first position
-//! without a valid batch. Every valid header found anywhere, before or after X, claims that everything below
-//! some position was durable when the header was written. M is the greatest of these positions. If X < M, the
-//! log is damaged, and recovery refuses it.
+//! Recovery follows the valid batches from the WAL's first position. It stops at X, the first position without a
+//! valid batch. Every valid header found anywhere, before or after X, claims that everything below some position
+//! was durable when the header was written. M is the greatest of these positions. If X < M, the WAL is corrupt,
+//! and recovery rejects it.
 //!
-//! No header covers the last batch before a crash. If that batch is broken within one sector, it was damaged,
-//! because a disk writes a sector as a whole or not at all. Recovery then refuses the log, since the batch
-//! may have been acknowledged. Otherwise a power failure may have torn the batch, and it is cut off. Damage
-//! can look the same, so the verdict does not claim that nothing was acknowledged. The [`EndMark`] exposes
-//! such damage, and a lost end of any length, unless the writes were the very last before a crash.
+//! No header covers the last batch before a crash. If that batch is broken within one sector, it is corrupt,
+//! because sector writes are atomic. Recovery then rejects the WAL, since the batch may have been acknowledged.
+//! Otherwise a power failure may have torn the batch, and it is discarded. Corruption can look the same, so the
+//! verdict does not claim that nothing was acknowledged. The [`EndMark`] exposes such corruption, and a lost tail
+//! of any length, unless the writes were the very last before a crash.
 //!
-//! The batches in [M, X) may be only in a cache (if the process died but the machine did not). They are
-//! therefore written again, to a segment of their own, and synced before anybody may rely on them.
+//! The batches in [M, X) may be only in the page cache (if the process died but the machine did not). They are
+//! therefore rewritten to their own segment, and synced before anything relies on them.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -47,14 +47,14 @@ pub struct RecoveryStart {
     pub first_lsn: Lsn,
     /// Number of the batch at that position.
     pub batch_number: u64,
-    /// The position up to which another file (the manifest) recorded the log as durable, or 0.
+    /// The position up to which the manifest recorded the WAL as durable, or 0.
     pub durable_to: Lsn,
-    /// Term and index of the entry before the first one in the log.
+    /// Term and index of the entry before the first one in the WAL.
     pub before: (Term, LogIndex),
 }
 
 impl RecoveryStart {
-    /// Reads a log from its beginning.
+    /// Reads a WAL from its beginning.
     pub const WHOLE: RecoveryStart = RecoveryStart {
         first_lsn: Lsn(0),
         batch_number: 1,
@@ -62,19 +62,19 @@ impl RecoveryStart {
         before: (Term(0), LogIndex(0)),
     };
 
-    /// Reads a log from its beginning. Its first entry follows `before`.
+    /// Reads a WAL from its beginning. Its first entry follows `before`.
     pub fn after(before: (Term, LogIndex)) -> RecoveryStart {
         RecoveryStart { before, ..RecoveryStart::WHOLE }
     }
 }
 
-/// Why a log is refused. The member must not start with it.
+/// Why a WAL is rejected. The member must not start with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub enum Rejected {
     /// Something that was durable is missing.
     Corrupt(Corrupt),
-    /// The log was written in another version of the format.
+    /// The WAL was written in another format version.
     OtherVersion {
         /// The segment whose header has that version.
         segment: u64,
@@ -85,18 +85,18 @@ pub enum Rejected {
     },
 }
 
-/// Damage, and where to look.
+/// A corruption and its location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Corrupt {
-    /// Number of the damaged segment.
+    /// Number of the corrupt segment.
     pub segment: u64,
     /// Offset in the segment's file, in bytes.
     pub offset: u64,
-    /// The position at which reading the log ended.
+    /// The position at which reading stopped.
     pub lsn: Lsn,
-    /// The position up to which the log is known to have been durable.
+    /// The position up to which the WAL is known to have been durable.
     pub durable_to: Lsn,
-    /// What is wrong there.
+    /// The kind of corruption.
     pub corruption: WalCorruption,
 }
 
@@ -117,14 +117,14 @@ impl fmt::Display for Corrupt {
     }
 }
 
-/// The kinds of damage.
+/// The kinds of corruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WalCorruption {
     /// The segment's header can't be read although batches follow it.
     SegmentHeader,
     /// The segment belongs to another data directory.
     ForeignSegment,
-    /// The segment in which the log continues is missing, or its file is not complete.
+    /// The segment in which the WAL continues is missing, or its file is incomplete.
     MissingSegment,
     /// The file is shorter than it was.
     Truncated,
@@ -157,15 +157,15 @@ impl fmt::Display for WalCorruption {
 const OUTDATED_COPY: &str = "this is a copy of a data directory, and its WAL lacks the last writes of the original. \
                              That is expected if the member was running while it was copied";
 
-/// How the log ended.
+/// How the WAL ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     /// Nothing follows the last batch.
     Clean,
-    /// The log ends before its [`EndMark`], which is a copy.
+    /// The WAL ends before its [`EndMark`], which is a copy.
     OutdatedCopy,
-    /// Something that is not a complete batch follows, and is left out. If a power failure tore the write, it
-    /// was not acknowledged; if it was damaged later, it may have been.
+    /// An incomplete batch follows, and is discarded. If a power failure tore the write, it was not acknowledged;
+    /// if it was corrupted later, it may have been.
     Torn {
         /// Number of the segment.
         segment: u64,
@@ -175,7 +175,7 @@ pub enum End {
 }
 
 impl End {
-    /// Returns the warning for an operator if the log may lack writes.
+    /// Returns the warning for the operator if the WAL may lack writes.
     pub fn warning(&self) -> Option<String> {
         let (segment, offset) = match self {
             End::Clean => return None,
@@ -191,12 +191,12 @@ impl End {
     }
 }
 
-/// A directory without a log.
+/// A directory without a WAL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub struct NoLog {
     number: u64,
-    /// Numbers and sizes of segments that are left over from a start that did not finish.
+    /// Numbers and sizes of segments left over from an interrupted startup.
     unused: Vec<(u64, u64)>,
 }
 
@@ -204,21 +204,20 @@ impl NoLog {
     /// The state of an empty directory.
     pub const EMPTY: NoLog = NoLog { number: 1, unused: Vec::new() };
 
-    /// A directory whose segments were removed. The new log continues their numbers, so that no open file
-    /// is mistaken for one of its segments.
+    /// A directory whose segments were removed. The new WAL continues their numbering, so that no open file is
+    /// mistaken for one of its segments.
     pub fn after_segment(last: u64) -> NoLog {
         NoLog { number: last + 1, unused: Vec::new() }
     }
 
-    /// Makes the log of a new member. `salt` is random, which keeps a client's payload from looking like a
+    /// Creates the WAL of a new member. `salt` is random, which keeps a client's payload from looking like a
     /// batch. Pass the second value to [`Writer::resume`](super::Writer::resume) once the first is on disk.
     pub fn create(&self, config: &Config, salt: u64, identity: Identity) -> (FreshSegment, Resume) {
         self.create_after(config, salt, identity, HardState::default(), Default::default(), &[])
     }
 
-    /// Makes the log of a member whose state comes from elsewhere. The first of its entries follows
-    /// `applied`. A checkpoint has to cover everything up to `applied`, and has to begin to read the log at
-    /// [`RecoveryStart::after`].
+    /// Creates the WAL of a member whose state comes from elsewhere. Its first entry follows `applied`. A
+    /// checkpoint must cover everything up to `applied`, and must start recovery at [`RecoveryStart::after`].
     pub fn create_after(
         &self,
         config: &Config,
@@ -245,11 +244,11 @@ impl NoLog {
     }
 }
 
-/// The content of a log.
+/// The content of a WAL.
 #[derive(Debug)]
 #[must_use]
 pub struct Recovered {
-    /// The cluster and the member that the log belongs to.
+    /// The cluster and the member that the WAL belongs to.
     pub identity: Identity,
     /// The last hard state. Its commit index is at most the last entry's index.
     pub hard_state: HardState,
@@ -260,31 +259,31 @@ pub struct Recovered {
     /// The position at which reading ended (X).
     #[allow(dead_code, reason = "tests compare it with what was written")]
     pub end: Lsn,
-    /// The position up to which the log is proven to have been durable (M).
+    /// The position up to which the WAL is proven to have been durable (M).
     #[allow(dead_code, reason = "tests compare it with what was written")]
     pub durable_to: Lsn,
-    /// How the log ended.
+    /// How the WAL ended.
     pub verdict: End,
-    /// True if the log may have lost its end: it looks torn or truncated, or the next segment seems to be
-    /// missing. That is no proof, but it distinguishes corruption from an old copy if a leader proves a loss.
+    /// True if the WAL may have lost its tail: it looks torn or truncated, or the next segment seems to be
+    /// missing. This is no proof, but if a leader proves a loss, it distinguishes corruption from an old copy.
     pub has_suspect_end: bool,
     /// The writes to carry out before a message is sent or an entry counts as persisted.
     pub fresh: FreshSegment,
     /// The value for [`Writer::resume`](super::Writer::resume) after those writes.
     pub resume: Resume,
-    /// The value for [`Writer::resume`](super::Writer::resume) if the disk has no space for a fresh segment.
-    /// The log then continues in the segment in which it ended. This is allowed only if everything that was
-    /// read is certain to be on disk.
+    /// The value for [`Writer::resume`](super::Writer::resume) if the disk has no space for a fresh segment. The
+    /// WAL then continues in the segment in which it ended. This is allowed only if everything that was read is
+    /// known to be durable.
     pub in_place: Resume,
 }
 
-/// The result of a recovery that did not refuse the log.
+/// The result of a successful recovery.
 #[derive(Debug)]
 #[must_use]
 pub enum Outcome {
-    /// The directory has no log.
+    /// The directory has no WAL.
     NoLog(NoLog),
-    /// The directory has a log, with this content.
+    /// The directory has a WAL, with this content.
     Log(Box<Recovered>),
 }
 
@@ -300,7 +299,7 @@ pub enum Outcome {
 /// match recovery.finish(the end mark)? { .. }
 /// ```
 ///
-/// Entries are not final before `finish` has succeeded. If it refuses the log, drop what was built from them.
+/// Entries are not final until `finish` has succeeded. If it rejects the WAL, drop everything built from them.
 #[derive(Debug)]
 pub struct Recovery {
     config: Config,
@@ -312,7 +311,7 @@ pub struct Recovery {
     durable_to: Lsn,
     /// Where reading began. A checkpoint covers everything before it.
     first_lsn: Lsn,
-    /// The current position, and the place where reading stopped.
+    /// The current position, and finally the one at which reading stopped.
     lsn: Lsn,
     batch_number: u64,
     stop: Option<Stop>,
@@ -337,7 +336,7 @@ struct Segment {
     headless: bool,
     /// Size of the file in bytes, once it was read.
     bytes: u64,
-    /// Where the log begins in this segment, if the segment holds batches of it.
+    /// Where the WAL begins in this segment, if the segment holds any of its batches.
     used: Option<RecoveryStart>,
 }
 
@@ -346,9 +345,9 @@ struct Stop {
     segment: u64,
     offset: u64,
     corruption: WalCorruption,
-    /// True if nothing there belongs to the log.
+    /// True if nothing there belongs to the WAL.
     clean: bool,
-    /// True if the bytes there were a complete batch once, whatever the headers claim.
+    /// True if the bytes there were once a complete batch, whatever the headers claim.
     was_whole: bool,
 }
 
@@ -360,12 +359,12 @@ struct State {
     entries: VecDeque<Entry>,
     last: (Term, LogIndex),
     handed_out: LogIndex,
-    /// Index of the last committed entry that was handed out. Unlike `handed_out`, it does not count the
-    /// entry before the log.
+    /// Index of the last committed entry that was handed out. Unlike `handed_out`, it does not count the entry
+    /// before the WAL.
     settled: LogIndex,
-    /// Term of the last entry that was handed out, or of the entry before the log.
+    /// Term of the last entry that was handed out, or of the entry before the WAL.
     handed_out_term: Term,
-    /// The room that is left in the block into which payloads are copied.
+    /// The unused rest of the block into which payloads are copied.
     block: BytesMut,
     /// The size of the next block, unless a payload is longer.
     block_bytes: usize,
@@ -449,8 +448,8 @@ impl Recovery {
         self.segments.get(self.at).map(|segment| segment.number)
     }
 
-    /// Passes over the segment that [`Recovery::poll_segment`] named, if it ends before the position where
-    /// reading begins. `bytes` is the size of its file. Returns false if the segment has to be read.
+    /// Skips the segment that [`Recovery::poll_segment`] returned, if it ends before the position where reading
+    /// begins. `bytes` is the size of its file. Returns false if the segment has to be read.
     pub fn skip_segment(&mut self, bytes: u64) -> bool {
         let segment = &mut self.segments[self.at];
         let is_covered = self.stop.is_none() && segment.header.is_some() && segment.end <= self.first_lsn;
@@ -461,11 +460,11 @@ impl Recovery {
         is_covered
     }
 
-    /// Takes the whole file of the segment that [`Recovery::poll_segment`] named. Nothing refers to this
-    /// image afterwards, so a start holds one at a time.
+    /// Processes the whole file of the segment that [`Recovery::poll_segment`] returned. No reference to the image
+    /// is kept, so startup holds only one in memory at a time.
     ///
     /// # Errors
-    /// The log is certainly damaged.
+    /// The WAL is certainly corrupt.
     pub fn handle_segment(&mut self, number: u64, image: Bytes) -> Result<(), Rejected> {
         assert_eq!(self.poll_segment(), Some(number), "segments are read in the order that is asked for");
         let segment = &self.segments[self.at];
@@ -495,8 +494,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// The payloads of the entries that have been read, in their order. The caller may put them elsewhere, or
-    /// give up those that it will not use.
+    /// The payloads of the entries read so far, in order. The caller may move them elsewhere, or drop those that
+    /// it will not use.
     pub fn payloads_mut(&mut self) -> impl Iterator<Item = (LogIndex, &mut Bytes)> {
         self.state.entries.iter_mut().map(|entry| (entry.index, &mut entry.payload))
     }
@@ -517,7 +516,7 @@ impl Recovery {
     /// Returns the verdict after the last segment.
     ///
     /// # Errors
-    /// The log is damaged at a position that was durable.
+    /// The WAL is corrupt at a position that was durable.
     pub fn finish(mut self, mark: Option<EndMark>) -> Result<Outcome, Rejected> {
         assert_eq!(self.poll_segment(), None, "all segments were read");
         let highest = self.segments.last().map_or(0, |segment| segment.number);
@@ -572,8 +571,9 @@ impl Recovery {
         };
         let (mut fresh, mut resume) =
             frame_fresh(&self.config, &spec, self.tail.iter().map(kept_frames).collect());
-        // A segment whose batches are being moved is never recycled: until the fresh segment has its header,
-        // it holds their only copy. Nor is one that only a header overrides which was perhaps never synced.
+        // A segment whose batches are being moved is never recycled: until the fresh segment has its header, it
+        // holds their only copy. Nor is a segment that is overridden only by a header that may never have been
+        // synced.
         let may_count_again = |segment: &Segment| {
             !self.segment_header_is_durable
                 && segment.header.is_some()
@@ -617,7 +617,8 @@ impl Recovery {
         })))
     }
 
-    /// If no segment has a header any more, the mark is all that tells them from those of an unfinished start.
+    /// True if the WAL ends before `mark`. If no segment has a header left, only the mark distinguishes the files
+    /// from those of an interrupted startup.
     fn ends_before(&self, mark: EndMark) -> bool {
         self.salt.map_or(!self.segments.is_empty(), |salt| mark.is_past(salt, self.batch_number - 1))
     }
@@ -630,7 +631,7 @@ impl Recovery {
         !stop.clean || stop.offset + BLOCK_BYTES as u64 > bytes || lacks_next
     }
 
-    /// Returns the value for a writer that continues in the segment where the log ended.
+    /// Returns the value for a writer that continues in the segment where the WAL ended.
     fn in_place(&self, salt: u64, identity: Identity, highest: u64) -> Resume {
         let is_last =
             |segment: &&Segment| segment.header.is_some_and(|h| h.first_lsn == self.segment_first_lsn);
@@ -662,8 +663,8 @@ impl Recovery {
         }
     }
 
-    /// Reads the batches of one segment and returns the offset at which that ended. Sets `stop` unless the
-    /// segment's part of the log was read to its end.
+    /// Reads the batches of one segment and returns the offset at which it stopped. Sets `stop` unless the
+    /// segment's part of the WAL was read to its end.
     fn walk(&mut self, header: &SegmentHeader, end: Lsn, image: &Bytes) -> Result<u64, Rejected> {
         let mut offset = SEGMENT_HEADER_BYTES as u64;
         self.segment_first_lsn = header.first_lsn;
@@ -779,11 +780,10 @@ impl Recovery {
         Ok(())
     }
 
-    /// Drops batches that are proven to be durable where they are. Two kinds of segments are kept in the tail
-    /// all the same, and so are moved as a whole. The first is a segment that holds little. Moving it leaves
-    /// the old file unused; otherwise a member that crashes at each start would leave a segment behind each
-    /// time. The second is a segment that holds only early batches: its header was perhaps never synced, and
-    /// without the header they do not count.
+    /// Drops the batches from the tail that are proven durable where they are. Two kinds of segment stay in the
+    /// tail anyway, and so are moved as a whole. One is a nearly empty segment: moving it frees the old file,
+    /// where otherwise a member in a crash loop would leave a segment behind each time. The other holds only early
+    /// batches: its header may never have been synced, and without it they do not count.
     fn trim_tail(&mut self) {
         let little = self.lsn.0 - self.segment_first_lsn.0 <= self.config.segment_bytes_first / 8;
         let moved = little || !self.segment_header_is_durable;
@@ -793,7 +793,7 @@ impl Recovery {
         }
     }
 
-    /// Searches every block after the end of the log for headers that claim a greater durable position.
+    /// Scans every block after the end of the WAL for headers that claim a greater durable position.
     fn scan_for_claims(&mut self, header: &SegmentHeader, image: &[u8], from: u64) {
         let from = usize::try_from(from).unwrap_or(usize::MAX);
         for offset in (from..image.len()).step_by(BLOCK_BYTES) {
@@ -808,13 +808,13 @@ impl Recovery {
         }
     }
 
-    /// Searches a segment without a header. Such a segment never counted, unless it holds a batch that was
-    /// written after its header was durable. What a batch claims is true in any case.
+    /// Scans a segment without a header. Such a segment was never part of the WAL, unless it holds a batch that
+    /// was written after its header was durable. Either way, its batches' durability claims are true.
     fn scan_without_header(&mut self, number: u64, image: &[u8]) -> Result<(), Rejected> {
         for offset in (SEGMENT_HEADER_BYTES..image.len()).step_by(BLOCK_BYTES) {
             let found = BatchHeader::decode(&image[offset..]).filter(|batch| {
-                // Other batches are left over from the file's earlier number, or a checkpoint covers them.
-                // Neither kind is missed.
+                // Other batches are left over from before the file was recycled, or a checkpoint covers them.
+                // Neither kind is needed.
                 batch.segment == number
                     && batch.lsn >= self.first_lsn
                     && self.salt.is_none_or(|salt| salt == batch.salt)
@@ -823,7 +823,7 @@ impl Recovery {
             let Some(batch) = found else { continue };
             self.durable_to = self.durable_to.max(batch.durable_to);
             if batch.lsn == self.lsn {
-                // The log would continue here. If it has to continue, this segment is the damaged one.
+                // The WAL would continue here. If it must continue, this segment is the corrupt one.
                 self.suspect = Some(number);
             }
             if !is_early(&batch) && !self.config.injected_bugs.cuts_at_corruption() {
@@ -833,7 +833,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// Decides whether the stop is damage, by what has been claimed so far.
+    /// Decides from the durability claims so far whether the stop is a corruption.
     fn evaluate(&self, stop: Stop) -> Result<(), Rejected> {
         let is_corruption = self.lsn < self.durable_to || stop.was_whole;
         if is_corruption && !self.config.injected_bugs.cuts_at_corruption() {
@@ -842,7 +842,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// Finds the segment to blame when the log continues neither in `segment` nor before it.
+    /// Finds the segment to blame when the WAL continues neither in `segment` nor before it.
     fn stop_at_gap(&self, segment: u64) -> Stop {
         let read = &self.segments[..self.at];
         let headless = read.iter().rev().take_while(|s| s.used.is_none()).find(|s| s.headless);
@@ -869,8 +869,7 @@ fn sizes_of<'a>(
         .collect()
 }
 
-/// Returns true if the rest of a segment starts with zeros, or has blocks from the time when its file had
-/// another number.
+/// Returns true if the rest of a segment starts with zeros, or has blocks from before its file was recycled.
 pub(super) fn is_clean_end(number: u64, rest: &[u8]) -> bool {
     let mut blocks = rest.as_chunks::<BLOCK_BYTES>().0.iter();
     is_zero(&rest[..rest.len().min(BATCH_HEADER_BYTES)])
@@ -881,13 +880,13 @@ fn is_early(batch: &BatchHeader) -> bool {
     batch.flags & BATCH_EARLY != 0
 }
 
-/// Only recovery, which writes older entries anew, can claim more than what lies before its batch.
+/// Only an early batch, in which recovery rewrites older entries, can claim durability beyond its own position.
 fn claim_is_possible(batch: &BatchHeader) -> bool {
     is_early(batch) || batch.durable_to <= batch.lsn
 }
 
 impl State {
-    /// Applies one frame. Returns false if the frame is impossible at this place.
+    /// Applies one frame. Returns false if the frame is impossible at this position.
     fn accept(&mut self, frame: &Frame<'_>) -> bool {
         match frame.kind {
             FrameKind::Identity => {

@@ -1,7 +1,7 @@
-//! Reads what is left of a damaged log.
+//! Reads what is left of a corrupt WAL.
 //!
-//! Recovery refuses such a log, because a member must not forget what it has promised. Here nobody continues
-//! it: each entry that is whole counts, also behind the damage.
+//! Recovery rejects such a WAL, because a member must not forget its promises. No member continues a salvaged WAL,
+//! so every intact entry counts, even after the corruption.
 
 use std::collections::{BTreeMap, btree_map};
 
@@ -18,26 +18,26 @@ use etchd_stdx::flipped;
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::types::LogIndex;
 
-/// What is left of a log.
+/// What is left of a WAL.
 #[derive(Debug, Default)]
 pub struct SalvagedLog {
-    /// The cluster and the member that the log belongs to.
+    /// The cluster and the member that the WAL belongs to.
     pub identity: Option<Identity>,
     /// The newest hard state that can be read.
     pub hard_state: HardState,
     /// The entries by their indexes. Some may be missing.
     pub entries: BTreeMap<LogIndex, Entry>,
-    /// The number of flipped bits that were put right.
+    /// The number of flipped bits that were corrected.
     pub repaired: usize,
     /// True if something after the last entry can't be read. Earlier losses show as gaps.
     pub is_cut: bool,
 }
 
-/// A segment of the log.
+/// A segment of the WAL.
 struct Segment {
     number: u64,
     image: Bytes,
-    /// The position of its first batch, if its header or a batch tells it.
+    /// The position of its first batch, if known from its header or from a batch.
     first_lsn: Option<Lsn>,
 }
 
@@ -103,7 +103,7 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<E
                     durable_to = durable_to.max(header.durable_to.min(lsn));
                     (header.bytes as usize, true)
                 }
-                // The frames may be whole though the header is not.
+                // The frames may be intact although the header is not.
                 Head::Corrupt => {
                     let read = place.read(usize::MAX, false, &mut log);
                     last_batch = last_batch.saturating_add(u64::from(read > 0));
@@ -123,7 +123,7 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<E
     log
 }
 
-/// A place in a segment where a batch may begin.
+/// A position in a segment where a batch may begin.
 struct Place {
     salt: u64,
     segment: u64,
@@ -138,7 +138,7 @@ enum Head {
     Batch(BatchHeader),
     /// Something that can't be read.
     Corrupt,
-    /// Nothing, or a batch that is left over from the time when the file had another number.
+    /// Nothing, or a batch left over from before the file was recycled.
     Other,
 }
 
@@ -167,9 +167,9 @@ impl Place {
         }
     }
 
-    /// Reads all frames that are whole, up to the offset `used`. `has_header` says that this is where the
-    /// batch really ends; only then is damage to frames looked into. Returns the end of the last frame.
-    /// Without a header and a frame, that is 0.
+    /// Reads all intact frames up to the offset `used`. `has_header` means that the batch really ends there; only
+    /// then are corrupt frames repaired or skipped. Returns the end of the last frame, or 0 if there is neither a
+    /// header nor a frame.
     fn read(&self, used: usize, has_header: bool, log: &mut SalvagedLog) -> usize {
         let used = used.min(self.image.len());
         let seed = frame_seed(self.salt, self.segment);
@@ -188,7 +188,7 @@ impl Place {
                 end = at;
                 continue;
             }
-            // The length of a damaged frame may still be right.
+            // The length of a corrupt frame may still be right.
             match payload_bytes(&rest) {
                 Some(length) if has_header && length < rest.len() => at += frame_bytes(length),
                 _ => break,
@@ -199,7 +199,7 @@ impl Place {
     }
 }
 
-/// The length of a frame's payload, as the frame says.
+/// The payload length that a frame declares.
 fn payload_bytes(frame: &[u8]) -> Option<usize> {
     usize::try_from(u32::from_le_bytes(*frame.get(4..)?.first_chunk()?)).ok()
 }
@@ -235,9 +235,9 @@ impl SalvagedLog {
         match frame.kind {
             FrameKind::Identity => self.identity = frame.identity().or(self.identity),
             FrameKind::HardState => self.hard_state = frame.hard_state().unwrap_or(self.hard_state),
-            // Others are impossible, and could not be counted on from.
+            // Other indexes are impossible, and arithmetic on them would overflow.
             FrameKind::Entry if (1..u64::MAX).contains(&frame.index.0) => {
-                // An entry overrides all that were written before it and come after it.
+                // An entry replaces all previously written entries from its index on.
                 drop(self.entries.split_off(&frame.index));
                 let payload = Bytes::copy_from_slice(frame.payload);
                 let entry = Entry { term: frame.term, index: frame.index, kind: frame.entry_kind, payload };
@@ -277,7 +277,7 @@ mod tests {
 
     const ENTRIES: u64 = 9;
 
-    /// The first blocks of a segment with the entries 1 to 9, and the place of the batch with entry 5.
+    /// The first blocks of a segment with the entries 1 to 9, and the byte range of the batch with entry 5.
     fn segment() -> (Vec<u8>, std::ops::Range<usize>) {
         segment_with(ENTRIES)
     }
@@ -353,7 +353,7 @@ mod tests {
         // Only a header is gone: that of the batch, or that of the segment.
         assert_eq!(with(&|image| image[place.start..place.start + 50].fill(9)), (ENTRIES, vec![], false));
         assert_eq!(with(&|image| image[..100].fill(9)), (ENTRIES, vec![], false));
-        // The file was cut. The last entry that can be read says which ones were committed.
+        // The file is truncated. The last readable entry determines which ones were committed.
         assert_eq!(with(&|image| image.truncate(place.start)), (4, vec![], false));
         assert_eq!(with(&|image| image.truncate(place.end - 20)), (4, vec![], true));
     }

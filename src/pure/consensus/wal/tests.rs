@@ -1,5 +1,5 @@
-//! Tests of the log under power failures and flipped bits: recovery finds everything that was acknowledged,
-//! or it refuses the log.
+//! Tests of the WAL under power failures and flipped bits: recovery finds everything that was acknowledged, or it
+//! rejects the WAL.
 //!
 //! `ETCHD_WAL_SEEDS=n` runs n seeds instead of the few of an ordinary run.
 
@@ -59,7 +59,7 @@ fn first_blocks(images: &Images) -> Vec<SegmentBlock> {
     images.iter().map(|(number, image)| SegmentBlock { number: *number, bytes: block(image) }).collect()
 }
 
-/// Reads a directory in the way in which `edge` does it.
+/// Recovers a directory as `edge` does.
 fn recover(config: Config, images: &Images, drain: bool) -> Result<(Outcome, Vec<Entry>), Rejected> {
     recover_from(config, RecoveryStart::WHOLE, images, drain)
 }
@@ -133,7 +133,7 @@ impl Cuts {
     }
 }
 
-/// What a member may know after a restart.
+/// A state that a member may recover after a restart.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 struct Known {
     entries: Vec<Entry>,
@@ -153,16 +153,16 @@ fn known(outcome: &Outcome, committed: Vec<Entry>) -> Option<Known> {
     }
 }
 
-/// The log of one member on a simulated disk, with what the test knows about it.
+/// One member's WAL on a simulated disk, with the test's model of it.
 struct World {
     config: Config,
     disk: SimDisk,
     prng: Prng,
     writer: Option<Writer>,
     buffer: Vec<u8>,
-    /// Bytes that the last write reported to have written.
+    /// The byte count that the last write returned.
     written: usize,
-    /// The state that is certainly on disk, and the state that the batch in flight would make of it.
+    /// The state that is certainly on disk, and the state after the batch in flight.
     durable: Option<Known>,
     in_flight: Option<Known>,
     /// Entries that were appended and are not in a batch yet.
@@ -205,7 +205,7 @@ impl World {
         self.writer.as_mut().expect("the member runs")
     }
 
-    /// Starts the process: runs recovery and then the writes that it orders.
+    /// Starts the process: runs recovery and then the writes that it requests.
     fn start(&mut self) -> Check {
         let in_place = self.durable.is_some() && self.prng.chance(1, 4);
         if in_place {
@@ -249,7 +249,7 @@ impl World {
         let empty = found.as_ref().is_none_or(|known| *known == Known::default());
         let fits = *found == self.durable
             || (self.in_flight.is_some() && *found == self.in_flight)
-            // The log is being created.
+            // The WAL is being created.
             || (empty && self.durable.is_none());
         if fits {
             return Ok(found.clone());
@@ -354,7 +354,7 @@ impl World {
         self.writer().append(ticket, Some(state), entries);
     }
 
-    /// Hands the next write to the disk without a sync, and notes the state that it would lead to.
+    /// Submits the next write without a sync, and records the state that it would lead to.
     fn begin_write(&mut self) -> Option<Result<WriteBatch, DiskError>> {
         while let Some(need) = self.writer().poll_segment() {
             let name = file_name(need.number);
@@ -417,7 +417,7 @@ impl World {
             Err(_) => self.writer().handle_write_failed(token),
         };
         let Ok(persisted) = result else { return Ok(None) };
-        // From here on somebody may have seen the result.
+        // From here on, the result may have been observed.
         if let Some(next) = self.in_flight.take() {
             let last = next.entries.last().map_or(Default::default(), |e| (e.term, e.index));
             assert_eq!((persisted.term, persisted.index), last);
@@ -547,7 +547,7 @@ fn an_injected_bug_is_found() {
     assert!(found(WalBugs { believe_failed_write: true, ..none }, true), "M17");
 }
 
-/// Returns the segment, offset, size and log position of each batch on the disk.
+/// Returns the segment, offset, size and WAL position of each batch on the disk.
 fn batches_of(images: &Images) -> Vec<(u64, usize, usize, Lsn)> {
     let mut all = Vec::new();
     let mut end = Lsn(u64::MAX);
@@ -566,8 +566,8 @@ fn batches_of(images: &Images) -> Vec<(u64, usize, usize, Lsn)> {
     all
 }
 
-/// Flips one bit at a time below the position that is proven durable (M). Recovery has to refuse the log and
-/// to name the place.
+/// Flips one bit at a time below the position that is proven durable (M). Recovery must reject the WAL and report
+/// the location.
 #[test]
 fn every_flipped_bit_below_the_mark_is_found() {
     for seed in 0..2 {
@@ -593,7 +593,7 @@ fn every_flipped_bit_below_the_mark_is_found() {
         let (mut cut_silently, mut healed, mut elsewhere) = (0, 0, 0);
         for _ in 0..1_500 {
             let (segment, offset, bytes) = places[world.prng.below(places.len() as u64) as usize];
-            // Half of the flips hit the headers, where damage has the most different effects.
+            // Half of the flips hit the headers, where corruption has the most varied effects.
             let within = if world.prng.chance(1, 2) { bytes.min(160) } else { bytes };
             let byte = offset + world.prng.below(within as u64) as usize;
             let mut flipped = clean.clone();
@@ -602,15 +602,15 @@ fn every_flipped_bit_below_the_mark_is_found() {
             content[byte] ^= 1 << world.prng.below(8);
             image.1 = Bytes::from(content);
             match recover(world.config, &flipped, world.prng.chance(1, 2)) {
-                // If the header of a segment made by recovery is unreadable, recovery may follow the batches
-                // that this segment overrode, to their end in the segment before, and stop there.
+                // If the header of a segment created by recovery is unreadable, recovery may follow the batches
+                // that this segment overrode to their end in the previous segment, and stop there.
                 Err(Rejected::Corrupt(c)) if offset == 0 && c.segment < segment => elsewhere += 1,
                 Err(Rejected::Corrupt(c)) => {
                     assert_eq!(c.segment, segment, "byte {byte}: {c:?}");
                     let at = c.offset as usize;
                     assert!(offset <= at && at < offset + bytes, "byte {byte} of batch at {offset}: {c:?}");
                 }
-                // Recovery made this segment, and no batch was written to it since. The older segment still
+                // Recovery created this segment, and no batch was written to it since. The older segment still
                 // holds the original batches, so nothing is missing.
                 Ok((outcome, committed)) if offset == 0 => {
                     assert_eq!(known(&outcome, committed), truth, "segment {segment}, byte {byte}");
@@ -625,8 +625,8 @@ fn every_flipped_bit_below_the_mark_is_found() {
     }
 }
 
-/// Makes a log whose last batch holds one entry of `payload_bytes`, with nothing written after it. Also
-/// returns the batch's segment, offset and length.
+/// Creates a WAL whose last batch holds one entry of `payload_bytes`, with nothing written after it. Also returns
+/// the batch's segment, offset and length.
 fn log_that_ends_with(payload_bytes: usize) -> (Images, (u64, usize, usize)) {
     let mut world = World::new(1, small(), false);
     world.start().unwrap();
@@ -643,8 +643,8 @@ fn log_that_ends_with(payload_bytes: usize) -> (Images, (u64, usize, usize)) {
     (images, (last.0, last.1, last.2))
 }
 
-/// No header covers the last write before a crash. Only its own sectors tell damage from a torn write,
-/// because a disk writes each of them as a whole or not at all.
+/// No header covers the last write before a crash. Only its own sectors distinguish corruption from a torn write,
+/// because each is written atomically.
 #[test]
 fn corruption_to_the_last_write_is_notified_from_a_torn_one() {
     let changed = |images: &Images, segment: u64, change: &dyn Fn(&mut [u8])| {
@@ -682,10 +682,10 @@ fn corruption_to_the_last_write_is_notified_from_a_torn_one() {
     for gone in [at + SECTOR_BYTES..at + bytes, at + 5 * SECTOR_BYTES..at + 6 * SECTOR_BYTES] {
         assert_eq!(at_end(&images, &|image| image[gone.clone()].fill(0)), torn(first_frame));
     }
-    // This may also be damage. Nobody can know, so the warning says so.
+    // This could also be corruption. There is no way to know, so the warning says so.
     assert_eq!(at_end(&images, &|image| image[at + 5_000] ^= 1), torn(first_frame));
     assert!(End::Torn { segment, offset: 0 }.warning().is_some_and(|text| text.contains("may be lost")));
-    // Nothing has reached the disk: the place holds zeros, or what the file held when it had another number.
+    // Nothing has reached the disk: the blocks hold zeros, or data from before the file was recycled.
     assert_eq!(at_end(&images, &|image| image[at..].fill(0)), Ok((End::Clean, 2)));
     let former = |image: &mut [u8]| {
         image[at..at + BLOCK_BYTES].fill(b'f');
@@ -730,8 +730,8 @@ fn nothing_is_acknowledged_after_an_error() {
     }
 }
 
-/// The process dies after it has written the header of a fresh segment and before it has synced it. The next
-/// start finds the header in the cache, and then the power fails.
+/// The process dies between writing and syncing the header of a fresh segment. The next startup finds the header
+/// in the page cache, and then the power fails.
 #[test]
 fn a_fresh_header_that_was_never_synced_is_not_relied_on() {
     let config = small();
@@ -765,7 +765,7 @@ fn a_fresh_header_that_was_never_synced_is_not_relied_on() {
     assert_eq!(fresh_of(&disk).1, 2, "the second start has taken both over");
 }
 
-/// A short log is moved as a whole. Its former segment counts again if the new header is lost.
+/// A short WAL is moved as a whole. Its old segment counts again if the new header is lost.
 #[test]
 fn a_segment_is_not_reused_while_only_an_unsynced_header_overrides_it() {
     let (config, mut disk) = (Config { segment_bytes_first: 1 << 16, ..small() }, SimDisk::default());
@@ -791,7 +791,7 @@ fn what_a_header_claims_that_was_never_synced_is_not_missed() {
     assert!(matches!(recover(config, &images(&disk), false).unwrap().0, Outcome::NoLog(_)));
 }
 
-/// An import makes such a log: the state comes from elsewhere, and some entries of its log are still to be
+/// An import creates such a WAL: the state comes from elsewhere, and some entries of its log are still to be
 /// applied.
 #[test]
 fn a_log_may_begin_with_entries_of_another() {
@@ -886,7 +886,7 @@ fn the_end_mark_exposes_a_zeroed_end_and_a_deleted_segment() {
     assert_eq!(EndMark::decode(&bytes), None);
 }
 
-/// A start would otherwise hold the log twice, beside all data.
+/// Startup would otherwise hold the WAL in memory twice, on top of all data.
 #[test]
 fn recovery_keeps_no_image_and_packs_the_payloads() {
     let mut world = World::new(1, small(), false);
@@ -954,7 +954,7 @@ fn new_writer(config: Config) -> Writer {
     Writer::resume(config, none.create(&config, SALT, IDENTITY).1)
 }
 
-/// Writes everything that waits, as if the disk accepted it. Returns the last index of each batch.
+/// Completes all pending writes as if the disk accepted them. Returns the last index of each batch.
 fn drain(writer: &mut Writer) -> Vec<u64> {
     let mut buffer = Vec::new();
     let mut ends = Vec::new();
@@ -986,7 +986,7 @@ fn without_space_the_writer_says_what_it_can_take_and_goes_on_later() {
     writer.handle_segment_failed(2);
     let space = writer.spare_capacity();
     assert!(0 < space && space < 500_000, "{space}");
-    // All entries that `room` allows find a place.
+    // All entries that `spare_capacity` allows fit.
     let mut index = 6;
     while Writer::cost_of(payload.len()) <= writer.spare_capacity() {
         index += 1;
@@ -1000,7 +1000,7 @@ fn without_space_the_writer_says_what_it_can_take_and_goes_on_later() {
     }
     drain(&mut writer);
     assert!(writer.has_pending() && writer.spare_capacity() == 0);
-    // Each attempt asks for half as much, down to the size of the first segment.
+    // Each retry requests half as much, down to the size of the first segment.
     for bytes in [8 << 20, 4 << 20, 2 << 20, 1 << 20, 1 << 20] {
         writer.retry_segment();
         assert_eq!(writer.poll_segment(), Some(NeedSegment { bytes, ..need }));
@@ -1120,7 +1120,7 @@ fn strange_directories() {
                 );
                 rejected += 1;
             }
-            // The segment was made by recovery, and the one that it was made from is still there.
+            // Recovery created this segment, and the one that it was copied from is still there.
             other => assert_eq!(other, Ok(truth.clone()), "without {gone}"),
         }
     }
@@ -1195,7 +1195,7 @@ fn frames_and_headers_come_back_as_they_were() {
         .unwrap();
         assert_eq!(read, frames);
 
-        // Any other bit and any other position is noticed.
+        // Any flipped bit and any wrong position is detected.
         let bit = prng.below(batch.len() as u64 * 8) as usize;
         let mut flipped = batch.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
@@ -1212,7 +1212,7 @@ fn frames_and_headers_come_back_as_they_were() {
     }
 }
 
-/// Raft and the log, called in the way in which the node calls them, on a disk that loses power.
+/// Raft and the WAL, driven as the node drives them, on a disk that loses power.
 struct Member {
     disk: SimDisk,
     raft: Raft,
@@ -1236,7 +1236,7 @@ impl Member {
                 let (fresh, resume) = none.create(&small(), SALT, IDENTITY);
                 (Raft::bootstrap(config, founder), fresh, resume)
             }
-            // The log was created, but entry 1 never reached the disk.
+            // The WAL was created, but entry 1 never reached the disk.
             Outcome::Log(log) if log.last.1 == LogIndex(0) => {
                 (Raft::bootstrap(config, founder), log.fresh, log.resume)
             }

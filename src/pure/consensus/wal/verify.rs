@@ -59,7 +59,7 @@ pub struct Remains {
     pub identity: Option<Identity>,
     /// The membership changes that can be read, committed or not.
     pub changes: Vec<ConfChange>,
-    /// The WAL's last batch, and what it had promised there. `None` if that is unknown.
+    /// The WAL's last batch, and the member's promises as of that batch. `None` if they are unknown.
     end: Option<(BatchHeader, Floor)>,
 }
 
@@ -106,7 +106,7 @@ impl Remains {
                 }
             }
         }
-        // A file without a header and batches is a spare one.
+        // A file with neither a header nor batches is a spare.
         if segment.is_some() || previous.is_some() {
             self.end = segment.zip(end).zip(term).and_then(|((segment, end), term)| {
                 let rest = &image[end..];

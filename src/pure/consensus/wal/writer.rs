@@ -14,16 +14,16 @@ use etchd_stdx::types::{LogIndex, Term};
 
 /// Segments that are kept for reuse once no checkpoint needs them. Further ones are removed.
 const SPARE_SEGMENTS_MAX: usize = 2;
-/// Blocks of a batch up to which an almost empty last block is left to the next batch.
+/// In a batch of up to this many blocks, the entries of an almost empty last block are left to the next batch.
 const WHOLE_BLOCKS_MAX: usize = 16;
 
-/// Forms batches, and knows which part of the log is on disk.
+/// Forms batches, and tracks how much of the WAL is durable.
 ///
 /// On every turn, the sequencer calls it like this:
 ///
 /// ```text
 /// writer.append(ticket, hard_state, entries)          for each Persist of Raft
-/// while let Some(need) = writer.poll_segment()        make the file of zeros, then
+/// while let Some(need) = writer.poll_segment()        create the file of zeros, then
 ///                                                     handle_segment_ready / handle_segment_failed
 /// if let Some(write) = writer.poll_write(&mut buffer) one write with O_DIRECT and RWF_DSYNC, then
 ///                                                     handle_written / handle_write_failed
@@ -37,15 +37,15 @@ pub struct Writer {
     salt: u64,
     identity: Identity,
     segment: Segment,
-    /// The greatest number of the segment files that were found at the start.
+    /// The greatest segment number that was found at startup.
     highest: u64,
     /// Earlier segments that may still be needed, oldest first.
     former: VecDeque<SegmentSpan>,
     /// Numbers and sizes of segments that are not needed any more.
     spare: Vec<(u64, u64)>,
-    /// How many spare segments are kept, so that they can be written to again.
+    /// How many spare segments are kept for recycling.
     spares_kept: usize,
-    /// Segments that are corrupt on disk. They are left as soon as possible, and never reused.
+    /// Segments that are corrupt on disk. The writer leaves them as soon as possible, and never reuses them.
     corrupt: Vec<u64>,
     next: Next,
     /// Whether the last attempt to create a segment failed. Unlike [`Next::Failed`], it lasts through retries.
@@ -54,8 +54,7 @@ pub struct Writer {
     lsn: Lsn,
     /// End of the batches that are on disk.
     durable_to: Lsn,
-    /// The greatest `durable_to` that is itself on disk. Recovery can prove that the log was durable up to
-    /// here.
+    /// The greatest `durable_to` that is itself on disk. Recovery can prove that the WAL was durable up to here.
     claimed: Lsn,
     /// End of the last durable batch that held something to acknowledge.
     needs_proof_to: Lsn,
@@ -105,8 +104,8 @@ struct Pending {
     /// The last entry that was appended, and the last one that was put into a batch.
     last: (Term, LogIndex),
     last_formed: (Term, LogIndex),
-    /// How many entries were appended, and put into batches, since the start. A ticket waits until `formed`
-    /// reaches its number.
+    /// How many entries were appended, and put into batches, since startup. A ticket waits until `formed` reaches
+    /// the count stored with it.
     appended: u64,
     formed: u64,
     tickets: VecDeque<(u64, Ticket)>,
@@ -129,7 +128,7 @@ struct Flight {
     opens: Option<NeedSegment>,
 }
 
-/// An order for a file of `bytes` zeros. The file and its directory have to be synced.
+/// A request for a file of `bytes` zeros. The file and its directory must be synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub struct NeedSegment {
@@ -137,11 +136,11 @@ pub struct NeedSegment {
     pub number: u64,
     /// Size of the file in bytes.
     pub bytes: u64,
-    /// The number of a segment of that size which is not needed any more. It is to be renamed to `number`.
+    /// The number of an unused segment of that size, to be renamed to `number`.
     pub recycled: Option<u64>,
 }
 
-/// One write that has to be synced. Its bytes are in the buffer that was lent.
+/// One write that must be synced. Its bytes are in the caller's buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub struct WriteBatch {
@@ -198,7 +197,7 @@ impl Pending {
 impl Writer {
     /// Continues at the end of a fresh segment. The caller has carried out and synced all writes of the
     /// [`super::FreshSegment`] that came with `resume`. If there was no space for a fresh segment, the writer
-    /// continues where the log ended: see [`super::Recovered::in_place`].
+    /// continues where the WAL ended: see [`super::Recovered::in_place`].
     pub fn resume(config: Config, resume: Resume) -> Writer {
         let (term, index) = resume.last;
         let writer = Writer {
@@ -238,7 +237,7 @@ impl Writer {
         writer
     }
 
-    /// Takes one order of Raft. The state and the entries reach the disk together, and `ticket` is reported
+    /// Appends Raft's hard state and entries to the WAL. They reach the disk together, and `ticket` is reported
     /// once all of them have.
     pub fn append(&mut self, ticket: Ticket, hard_state: Option<HardState>, entries: Vec<Entry>) {
         if let Some(state) = hard_state {
@@ -273,25 +272,26 @@ impl Writer {
         self.hard_state = state;
     }
 
-    /// Returns the cluster and the member that the log belongs to.
+    /// Returns the cluster and the member that the WAL belongs to.
     pub fn identity(&self) -> Identity {
         self.identity
     }
 
-    /// Returns true if something waits that has to be on disk before anybody may act on it.
+    /// Returns true if something is pending that must be durable before anything acts on it.
     pub fn has_pending(&self) -> bool {
         let formed = &self.hard_state_formed;
         let promised = (formed.term, formed.vote) != (self.hard_state.term, self.hard_state.vote);
         promised || !self.entries.queue.is_empty() || !self.entries.tickets.is_empty()
     }
 
-    /// Returns true if the end of the log is on disk but nothing on disk proves it: damage there would look
+    /// Returns true if the end of the WAL is durable but nothing on disk proves it, so corruption there would look
     /// like a torn write. The node calls [`Writer::idle_batch`] when this has lasted for 1 s.
     pub fn needs_idle_batch(&self) -> bool {
         self.claimed < self.needs_proof_to && self.flight.is_none() && !self.has_pending()
     }
 
-    /// Makes the next [`Writer::poll_write`] return an empty batch, which proves everything before it.
+    /// Makes the next [`Writer::poll_write`] return an empty batch, which proves that everything before it is
+    /// durable.
     pub fn idle_batch(&mut self) {
         self.idle_due = self.needs_idle_batch();
     }
@@ -313,7 +313,7 @@ impl Writer {
         self.want_segment();
     }
 
-    /// The segments that a restart needs, each with the bytes at its front that are durable.
+    /// The segments that a restart needs, each with the length of its durable prefix in bytes.
     pub fn needed_segments(&self) -> impl Iterator<Item = (u64, u64)> {
         let starts = self.former.iter().map(|span| (span.number, span.start.first_lsn));
         let starts = starts.chain([(self.segment.number, self.segment.start.first_lsn)]);
@@ -321,8 +321,9 @@ impl Writer {
         starts.zip(ends).map(|((number, first), end)| (number, SEGMENT_HEADER_BYTES as u64 + end.0 - first.0))
     }
 
-    /// Gives up a needed segment that is corrupt on disk. The log moves on to the next one, so that a checkpoint can
-    /// release it. That is a new file, because the unused ones may be corrupt or missing, too.
+    /// Abandons a needed segment that is corrupt on disk. The WAL moves on to the next segment, so that a
+    /// checkpoint can release the corrupt one. The next segment is a new file, because the unused ones may be
+    /// corrupt or missing too.
     pub fn abandon_segment(&mut self, number: u64) {
         self.corrupt.push(number);
         // A size of 0 makes a segment surplus, so that it is removed.
@@ -348,7 +349,7 @@ impl Writer {
     /// Returns the next write if none is in flight and there is a reason for one. Its bytes are in `out`,
     /// which must not change until the write is done.
     pub fn poll_write(&mut self, out: &mut impl BatchBuffer) -> Option<WriteBatch> {
-        // A checkpoint can start the log at the next segment only once that has a batch.
+        // A checkpoint can start the WAL at the next segment only once that has a batch.
         let has_next = matches!(self.next, Next::Ready(next) if self.fits(next));
         let leaves_segment = self.is_in_corrupt_segment() && has_next;
         let lacks_batch = !self.corrupt.is_empty() && !self.segment.has_identity;
@@ -427,11 +428,11 @@ impl Writer {
         Err(Poisoned)
     }
 
-    /// Returns where recovery has to begin if a checkpoint made now covers everything up to `applied`.
+    /// Returns where recovery must begin if a checkpoint taken now covers everything up to `applied`.
     pub fn start_after(&self, applied: LogIndex) -> RecoveryStart {
         let former = self.former.iter().map(|span| span.start);
-        // The identity and the hard state are in a segment's first batch. An idle log may end with a
-        // segment's header.
+        // The identity and the hard state are in a segment's first batch. An idle WAL may end with a bare segment
+        // header.
         let starts = former.chain([self.segment.start]).filter(|start| start.first_lsn < self.durable_to);
         let start = starts.take_while(|start| start.before.1 <= applied).last();
         let start = start.expect("the log goes back to the last checkpoint at least");
@@ -453,7 +454,7 @@ impl Writer {
         }
     }
 
-    /// Makes all segments that are spare now surplus, because somebody needs space on the disk.
+    /// Marks all current spare segments for removal, to free disk space.
     pub fn give_back_spares(&mut self) {
         self.spares_kept = 0;
     }
@@ -473,7 +474,7 @@ impl Writer {
         Some(self.spare.remove(surplus).0)
     }
 
-    /// Returns the bytes that were written to the log since this position.
+    /// Returns the bytes written to the WAL since this position.
     pub fn bytes_since(&self, start: Lsn) -> u64 {
         self.lsn.0 - start.0
     }
@@ -483,7 +484,7 @@ impl Writer {
         self.lsn
     }
 
-    /// Returns the order for the next segment, once.
+    /// Returns the request for the next segment, once.
     pub fn poll_segment(&mut self) -> Option<NeedSegment> {
         let Next::Wanted(need) = self.next else { return None };
         self.next = Next::Requested(need);
@@ -505,8 +506,7 @@ impl Writer {
         self.check_invariants();
     }
 
-    /// Reports that the segment can't be made because there is no space. Writing continues to the end of the
-    /// current one.
+    /// Reports that there is no disk space to create the segment. Writing continues to the end of the current one.
     pub fn handle_segment_failed(&mut self, number: u64) {
         let Next::Requested(need) = self.next else { panic!("segment {number} was not asked for") };
         assert_eq!(need.number, number, "one segment is asked for at a time");
@@ -514,15 +514,14 @@ impl Writer {
         self.has_segment_failed = true;
     }
 
-    /// Orders a segment again that could not be made. The node calls this now and then.
+    /// Retries a segment that could not be created. The node calls this periodically.
     pub fn retry_segment(&mut self) {
         let Next::Failed(failed) = self.next else { return };
         if failed.recycled.is_some() {
             self.next = Next::Wanted(failed);
             return;
         }
-        // By now there may be a spare segment whose blocks can be used. Otherwise a smaller one may find
-        // space.
+        // By now there may be a spare segment to recycle. Otherwise a smaller one may fit.
         let mut need = self.need(failed.number);
         if need.recycled.is_none() {
             let half = block_aligned((failed.bytes / 2) as usize) as u64;
@@ -541,9 +540,9 @@ impl Writer {
         self.lacks_space() && self.segment_bytes_left() <= SPACE_RESERVE_BYTES
     }
 
-    /// Returns the bytes, counted by [`Writer::cost_of`], that are sure to find a place. There is no limit
-    /// unless the next segment could not be made. In that case the node answers proposals that cost more with
-    /// `etcdserver: no space`. No entry that was taken is lost: those that do not fit wait.
+    /// Returns the bytes, counted by [`Writer::cost_of`], that are sure to fit. There is no limit unless the next
+    /// segment could not be created. In that case the node rejects proposals that cost more with `etcdserver: no
+    /// space`. No accepted entry is lost: those that do not fit wait.
     pub fn spare_capacity(&self) -> u64 {
         match self.next {
             Next::Failed(_) => self.segment_bytes_left().saturating_sub(SPACE_RESERVE_BYTES),
@@ -551,26 +550,26 @@ impl Writer {
         }
     }
 
-    /// Returns the bytes of the current segment that the pending entries are sure to leave.
+    /// Returns a lower bound on the free bytes of the current segment after the pending entries.
     pub fn segment_bytes_left(&self) -> u64 {
         (self.segment.bytes - self.segment.offset).saturating_sub(self.entries.cost_bytes)
     }
 
-    /// Returns true if the waiting entries cost at most `bytes_max`, counted by [`Writer::cost_of`], and have
-    /// their place in a segment that exists. They reach the disk then, however full it is.
+    /// Returns true if the pending entries cost at most `bytes_max`, counted by [`Writer::cost_of`], and fit in an
+    /// existing segment. They then reach the disk however full it is.
     pub fn has_place_for_pending(&self, bytes_max: u64) -> bool {
         let next = if let Next::Ready(next) = self.next { next.bytes } else { 0 };
         let space = next.max(self.segment.bytes - self.segment.offset).saturating_sub(SPACE_RESERVE_BYTES);
         self.entries.cost_bytes <= space.min(bytes_max)
     }
 
-    /// Returns the bytes on disk that an entry with such a payload takes at most, which is when it is alone
-    /// in its batch.
+    /// Returns the most bytes on disk that an entry with such a payload takes, which is when it is alone in its
+    /// batch.
     pub fn cost_of(payload_bytes: usize) -> u64 {
         block_aligned(BATCH_HEADER_BYTES + HARD_STATE_FRAME_BYTES + frame_bytes(payload_bytes)) as u64
     }
 
-    /// Returns what is on disk.
+    /// Returns how far the WAL is durable.
     pub fn persisted(&self) -> Persisted {
         self.persisted
     }
@@ -619,8 +618,8 @@ impl Writer {
             entries += 1;
             last = (entry.term, entry.index);
         }
-        // Entries that would begin a block without filling it wait for the next write. A few of them always
-        // wait. More wait if so many entries arrive during a write that the next write fills the block.
+        // Entries that would start a block without filling it wait for the next write. They always do if they are
+        // few. More of them wait if so many entries arrive during a write that the next write fills the block.
         let padding = |used| block_aligned(used) - used;
         let is_small = used < WHOLE_BLOCKS_MAX * BLOCK_BYTES;
         let left = (entries - whole.1) as u64;
@@ -700,9 +699,9 @@ impl Writer {
         write
     }
 
-    /// Forms the write of a segment's header. The header is written and synced alone, before the first batch.
-    /// So a batch proves that its segment had a header, and an unreadable header in front of a batch is
-    /// damage, never a torn write.
+    /// Forms the write of a segment's header. The header is written and synced alone, before the first batch. So a
+    /// batch proves that its segment had a header, and an unreadable header in front of a batch is corruption,
+    /// never a torn write.
     fn form_header(&mut self, next: NeedSegment, out: &mut impl BatchBuffer) -> WriteBatch {
         assert_eq!(self.lsn, self.durable_to, "a header claims that all before it is durable");
         let header = SegmentHeader {
@@ -742,9 +741,9 @@ impl Writer {
         });
     }
 
-    /// Orders the next segment before it is needed: when an eighth of the current one is full, or when the
-    /// current one can't take the next entry. If the next entry is larger than the usual segment, a larger
-    /// one is ordered.
+    /// Requests the next segment before it is needed: when an eighth of the current one is full, or when the
+    /// current one cannot take the next entry. If that entry exceeds the usual segment size, requests a larger
+    /// one.
     fn want_segment(&mut self) {
         match self.next {
             Next::NotNeeded => {

@@ -6,8 +6,8 @@ use std::collections::BinaryHeap;
 use crate::wire::h2::streams::StreamId;
 use etchd_stdx::time::Monotonic;
 
-/// A heap of deadlines that removes those of answered requests from time to time. It is never longer than
-/// twice the number of live requests and `SLACK`.
+/// A heap of deadlines that periodically drops those of completed requests. Its length is at most twice the number
+/// of live requests, plus `SLACK`.
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
     heap: BinaryHeap<Reverse<(Monotonic, StreamId)>>,
@@ -17,8 +17,8 @@ pub(super) struct Deadlines {
 const SLACK: usize = 64;
 
 impl Deadlines {
-    /// Adds a deadline. `live` is the number of requests in progress, and `is_live` tells if the request of
-    /// an older entry is one of them.
+    /// Adds a deadline. `live` is the number of requests in progress, and `is_live` checks whether an older
+    /// entry's request is one of them.
     pub(super) fn push(
         &mut self,
         at: Monotonic,
@@ -42,7 +42,7 @@ impl Deadlines {
         }
     }
 
-    /// The earliest deadline. Its request may already be answered.
+    /// The earliest deadline. Its request may already be complete.
     pub(super) fn next(&self) -> Option<Monotonic> {
         self.heap.peek().map(|Reverse((at, _))| *at)
     }
@@ -57,7 +57,7 @@ impl Deadlines {
         Some(stream)
     }
 
-    /// The number of entries, including those of answered requests.
+    /// The number of entries, including those of completed requests.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.heap.len()

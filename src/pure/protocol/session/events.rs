@@ -1,5 +1,5 @@
-//! Events that wait for the application. They hold little, because a client may cause ten thousands of them;
-//! what their streams know is added when they are taken.
+//! Events queued for the application. They are small, because a client may cause tens of thousands of them.
+//! Per-stream data is added when they are taken.
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,7 @@ pub(super) struct Pending {
     pub(super) is_compressed: bool,
 }
 
-/// What the next event of a session is.
+/// A preview of a session's next event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Upcoming {
     /// A request of an RPC, or a message of its stream.
@@ -32,11 +32,11 @@ pub enum Upcoming {
     },
     /// It may be a request or a message of any length.
     Unknown,
-    /// It is something else, such as a cancellation or a request of HTTP, or there is no event.
+    /// Something else, such as a cancellation or an HTTP request, or no event at all.
     NoRpc,
 }
 
-/// The kind of `SessionEvent` that it becomes.
+/// The kind of `SessionEvent` that a pending event becomes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum What {
     Call,
@@ -57,8 +57,8 @@ impl Pending {
         }
     }
 
-    /// The bytes of memory that the event uses: its place in a queue that grows by doubling, its message, and
-    /// the overhead of an allocation.
+    /// The bytes of memory that the event uses: its slot in a queue that grows by doubling, its message, and the
+    /// allocator's overhead.
     pub(super) fn memory(&self) -> usize {
         2 * size_of::<Pending>() + 16 + self.message.len()
     }

@@ -22,13 +22,13 @@ use etchd_stdx::time::Monotonic;
 pub use crate::wire::http1::{Request as HttpRequest, Version as HttpVersion};
 
 /// ```text
-/// Head --complete--> Body --complete--> Answering --answered--> Answered --> Head, or Closed if the connection is not kept
-///   |                  +--too long, or no memory: answered--> Refused --body over, or late--> Closed
-///   +--fault: answered---------------------------------------------------------------------> Closed
+/// Head --complete--> Body --complete--> Responding --done--> Responded --> Head, or Closed without keep-alive
+///   |                  +--too long, or no memory: error response--> Rejected --body ends, or timeout--> Closed
+///   +--invalid: error response------------------------------------------------------------------------> Closed
 /// ```
 #[derive(Debug)]
 enum Phase {
-    /// The bytes of a request head are collected. `since` is the time at which the first of them arrived.
+    /// Reading the request line and headers. `since` is when their first byte arrived.
     Head {
         since: Option<Monotonic>,
     },
@@ -37,11 +37,11 @@ enum Phase {
         body: Body,
     },
     Responding(ResponseState),
-    /// The answer is complete; what follows it begins when the time is known.
+    /// The response is complete. The next request starts with the next call that supplies the time.
     Responded,
-    /// The request was refused because of its body. Many clients read no answer before they have sent
-    /// everything, and lose it if the connection is closed in the meantime. The rest of the body is therefore
-    /// read and discarded, up to a number of bytes and a time.
+    /// The request was rejected because of its body. Many clients read no response before they have sent
+    /// everything, and lose it if the connection is closed in the meantime. The rest of the body is therefore read
+    /// and discarded, up to a byte limit and a deadline.
     Rejected {
         body: Body,
         bytes_left: usize,
@@ -50,7 +50,7 @@ enum Phase {
     Closed,
 }
 
-/// The properties of the answer in progress.
+/// The properties of the response in progress.
 #[derive(Clone, Copy, Debug)]
 struct ResponseState {
     keep: bool,
@@ -59,11 +59,11 @@ struct ResponseState {
     version: HttpVersion,
 }
 
-/// Lets the application choose the answer to a request that the session refuses: status, content type and
-/// text. The path is empty if it is not known.
+/// Lets the application choose the response to a request that the session rejects: status, content type and text.
+/// The path is empty if it is not known.
 pub type Rejection = fn(path: &str, status: u16) -> (u16, &'static str, String);
 
-/// Refuses a request with a text for people.
+/// Rejects a request with a plain text body.
 pub fn reject_in_text(_: &str, status: u16) -> (u16, &'static str, String) {
     (status, "text/plain; charset=utf-8", format!("{status} {}", reason(status)))
 }
@@ -75,8 +75,8 @@ pub(super) struct Http1 {
     /// Input that was not parsed yet.
     pub(super) input: Vec<u8>,
     head: HeadReader,
-    /// The bytes of memory that the head of the current request takes. The application may keep parts of it
-    /// until it has answered.
+    /// The bytes of memory used by the current request's headers. The application may keep parts of them until it
+    /// has responded.
     head_bytes: usize,
     body: Vec<u8>,
     pub(super) body_bytes_max: usize,
@@ -85,23 +85,23 @@ pub(super) struct Http1 {
     pub(super) output: Vec<u8>,
     /// A long body, which is sent after `output` without being copied.
     tail: Option<Bytes>,
-    /// The time at which input came last.
+    /// When input last arrived.
     received_at: Monotonic,
     stopping: bool,
-    /// While the server stops, the next answer is the last one, and an idle connection ends at this time.
+    /// Set during shutdown: the next response is the last, and an idle connection is closed at this time.
     idle_until: Option<Monotonic>,
-    /// True once a complete request head was received.
+    /// True once the headers of a request have been received in full.
     greeted: bool,
-    /// How short memory is.
+    /// The current memory pressure.
     pub(super) pressure: Pressure,
     bounds: Bounds,
     /// The current request, if it is an RPC.
     pub(super) json: Option<Box<Exchange>>,
-    /// The bytes that are left of a chunk which is written in several parts.
+    /// The unwritten range of a chunk that is written in several parts.
     pub(super) long_chunk: Option<std::ops::Range<usize>>,
     /// Present once the connection is a WebSocket.
     pub(super) socket: Option<Box<Socket>>,
-    /// The current request. Streams are counted so that late answers to earlier requests have no effect.
+    /// The current request. Requests are numbered so that late responses to earlier ones have no effect.
     pub(super) last_stream: StreamId,
     /// The memory that the application keeps for this connection.
     pub(super) account: Account,
@@ -150,7 +150,7 @@ impl Http1 {
         self.advance(now);
     }
 
-    /// The client sends nothing more. If it waits for an answer, it still gets it.
+    /// Handles the end of the client's input. A client that is waiting for a response still gets it.
     pub(super) fn handle_disconnect(&mut self) {
         self.stopping = true;
         if self.socket.is_some() {
@@ -230,7 +230,7 @@ impl Http1 {
         self.input.capacity() + self.head_bytes + self.body.capacity() + socket
     }
 
-    /// The bound that refuses the request that is arriving, if there is no memory for it.
+    /// The memory limit, if any, that the incoming request exceeds.
     pub(super) fn lack_of_memory(&self) -> Option<Bound> {
         let own = self.unfinished_bytes();
         self.pressure.rejects(own, own)
@@ -261,7 +261,7 @@ impl Http1 {
         matches!(self.phase, Phase::Responding(_))
     }
 
-    /// True if an answer of unknown length is framed in chunks.
+    /// True if a response of unknown length uses chunked encoding.
     pub(super) fn has_chunks(&self) -> bool {
         self.socket.is_none()
             && matches!(
@@ -284,7 +284,7 @@ impl Http1 {
             if let Some(tail) = self.tail.take() {
                 transmit.reference(Piece::Bytes(tail));
             }
-            // Measuring waits for earlier sends, so that its duplicate never waits for a stalled client.
+            // Measure only after earlier sends are done, so that the duplicate is never held for a stalled client.
             if self.is_measuring() && transmit.is_empty() {
                 self.measure_json();
             }
@@ -311,7 +311,7 @@ impl Http1 {
         }
     }
 
-    /// Writes the last head of the connection, after which it has another protocol.
+    /// Writes the `101 Switching Protocols` response, the last HTTP on this connection.
     pub(super) fn write_upgrade(&mut self, fields: &[(&str, String)]) {
         self.settle_tail();
         self.output.extend_from_slice(b"HTTP/1.1 101 Switching Protocols\r\n");
@@ -326,7 +326,7 @@ impl Http1 {
         self.phase = Phase::Closed;
     }
 
-    /// Copies the rest of the last answer to the output, so that it is sent before what follows.
+    /// Copies the rest of the last response to the output, so that it is sent before what follows.
     fn settle_tail(&mut self) {
         if let Some(tail) = self.tail.take() {
             self.output.extend_from_slice(&tail);
@@ -338,7 +338,7 @@ impl Http1 {
         self.phase = if !response.keep || self.stopping { Phase::Closed } else { Phase::Responded };
     }
 
-    /// Continues with the next request after an answer.
+    /// Continues with the next request after a response.
     pub(super) fn resume(&mut self, now: Monotonic) {
         if matches!(self.phase, Phase::Responded) {
             self.phase = Phase::Head { since: None };
@@ -350,7 +350,7 @@ impl Http1 {
         HTTP1_HEAD_BYTES_MAX + self.body_bytes_max + RECEIVE_BUFFER_BYTES
     }
 
-    /// Parses input until more bytes or an answer are needed.
+    /// Parses input until more bytes or a response are needed.
     fn advance(&mut self, now: Monotonic) {
         loop {
             let step = match &mut self.phase {
@@ -375,7 +375,7 @@ impl Http1 {
         }
     }
 
-    /// Frees the memory of input that was long.
+    /// Shrinks the input buffer after a large request.
     pub(super) fn trim_input(&mut self) {
         if self.input.capacity() > KEPT_CAPACITY_BYTES.max(4 * self.input.len()) {
             self.input.shrink_to_fit();
@@ -412,7 +412,7 @@ impl Http1 {
         .expect("memory takes all");
     }
 
-    /// Discards what was received of a refused body.
+    /// Discards the received bytes of a rejected body.
     fn skip_body(&mut self) {
         let Phase::Rejected { body, bytes_left, .. } = &mut self.phase else {
             unreachable!("called in this phase")
@@ -424,10 +424,10 @@ impl Http1 {
         }
     }
 
-    /// Returns true if a request head, or empty lines before one, were taken from the input.
+    /// Returns true if a request's headers, or empty lines before them, were taken from the input.
     fn read_head(&mut self) -> Result<bool, Rejected> {
         let Some((request, body)) = self.head.take(&mut self.input)? else {
-            // Input that had only empty lines has begun no request.
+            // Empty lines alone do not start a request.
             return if self.input.is_empty() { Ok(true) } else { self.wait_for_more() };
         };
         self.greeted = true;
@@ -476,7 +476,7 @@ impl Http1 {
     }
 }
 
-/// The caller has to call [`Http1::resume`] after the end of an answer.
+/// The caller must call [`Http1::resume`] after the end of a response.
 impl HttpWriter for Http1 {
     fn respond(&mut self, status: u16, fields: &[(&str, &str)], body: Bytes) {
         let Phase::Responding(response) = self.phase else { return };
@@ -499,7 +499,7 @@ impl HttpWriter for Http1 {
         self.note_response(response);
     }
 
-    /// Begins an answer in chunks. For HTTP/1.0, the end of the connection marks the end of the answer.
+    /// Begins a chunked response. For HTTP/1.0, closing the connection marks the end of the response.
     fn begin(&mut self, status: u16, fields: &[(&str, &str)]) {
         let Phase::Responding(mut response) = self.phase else { return };
         if self.socket.is_some() {
@@ -518,7 +518,7 @@ impl HttpWriter for Http1 {
     fn chunk(&mut self, chunk: &[u8]) {
         let Phase::Responding(response) = self.phase else { return };
         if self.socket.is_some() {
-            // Only the last part of a message in a stream has a new line.
+            // Only the last part of a streamed message ends with a newline.
             let line = chunk.strip_suffix(b"\n");
             return self.write_text(line.unwrap_or(chunk), line.is_some());
         }
@@ -556,7 +556,7 @@ impl HttpWriter for Http1 {
         self.note_response(response);
     }
 
-    /// Ends the connection, even in the middle of an answer.
+    /// Ends the connection, even in the middle of a response.
     fn cut(&mut self) {
         self.phase = Phase::Closed;
     }

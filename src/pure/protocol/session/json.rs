@@ -1,12 +1,11 @@
-//! RPCs over HTTP, with answers in JSON.
+//! RPCs over HTTP, with JSON responses.
 //!
-//! The application describes the request with a [`JsonCall`]. From then on it gets events for it, and answers
-//! it like any other RPC. The answer to a unary RPC is a single JSON value. For other RPCs, each message is a
-//! line.
+//! The application describes the request with a [`JsonCall`]. From then on it gets events for it, and responds as
+//! to any other RPC. The response to a unary RPC is a single JSON value. For other RPCs, each message is a line.
 //!
-//! Messages stay in the form in which the application passes them, mostly as references into the key space,
-//! until the client reads the JSON. The JSON is written in parts, so a client that asks for much data and
-//! reads slowly costs no more memory than a gRPC client.
+//! Messages stay in the form in which the application passes them, mostly as references into the key space, until
+//! the client reads the JSON. The JSON is written in parts, so a client that requests a lot of data and reads
+//! slowly costs no more memory than a gRPC client.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -31,18 +30,18 @@ pub struct JsonCall {
     pub meta: Meta,
     /// All messages of the client, in protobuf.
     pub messages: Vec<Bytes>,
-    /// When the client stops waiting, if it has said so.
+    /// The client's deadline, if it has set one.
     pub deadline: Option<Monotonic>,
-    /// Header fields that are added to every answer.
+    /// Headers that are added to every response.
     pub fields: Vec<(&'static str, String)>,
-    /// Converts the answers to JSON.
+    /// Converts the responses to JSON.
     pub writer: JsonWriter,
 }
 
 /// Functions that convert the application's messages and statuses to JSON.
 #[derive(Clone, Copy)]
 pub struct JsonWriter {
-    /// Begins a message of `length` bytes that answers this RPC.
+    /// Begins a response message of `length` bytes for this RPC.
     pub message: fn(route: u16, length: usize) -> Box<dyn JsonMessage>,
     /// Returns the HTTP status and the body for a gRPC status.
     pub status: fn(Code, &str) -> (u16, Vec<u8>),
@@ -78,17 +77,17 @@ impl fmt::Debug for JsonWriter {
     }
 }
 
-/// The RPC that is being answered.
+/// The RPC whose response is in progress.
 ///
-/// A unary answer begins when its status is known, because an error replaces the message. It also begins when
-/// the application passes the message in parts, which it does only for answers that cannot fail any more.
+/// A unary response begins when its status is known, because an error replaces the message. It also begins when
+/// the application passes the message in parts, which it does only for responses that can no longer fail.
 #[derive(Debug)]
 pub(super) struct Exchange {
     stream: StreamId,
     route: u16,
     is_unary: bool,
     events: VecDeque<SessionEvent>,
-    /// The bytes of memory that the events have taken since there were none.
+    /// The bytes of memory used by events since the queue was last empty.
     event_bytes: usize,
     is_held: bool,
     deadline: Option<Monotonic>,
@@ -100,12 +99,12 @@ pub(super) struct Exchange {
     in_parts: bool,
     /// True if a part of the first message was written.
     is_inside: bool,
-    /// True if the head of the answer was written.
+    /// True if the response headers were written.
     has_begun: bool,
-    /// The status with which the application has ended the answer.
+    /// The status with which the application has ended the response.
     end: Option<(Code, String)>,
     pub(super) wants_space: bool,
-    /// What `messages` hold.
+    /// The total sizes of `messages`.
     sizes: Sizes,
     /// A duplicate of the first message while it is measured, and the bytes of JSON so far.
     measuring: Option<(Box<dyn JsonMessage>, usize)>,
@@ -126,7 +125,7 @@ impl Sizes {
         Sizes { unwritten: message.unwritten(), held: message.held_bytes() }
     }
 
-    /// Replaces the sizes that a message had before by those that it has now.
+    /// Updates the sums after a message's sizes have changed.
     fn change(&mut self, before: Sizes, after: Sizes) {
         self.unwritten = self.unwritten + after.unwritten - before.unwritten;
         self.held = self.held + after.held - before.held;
@@ -142,17 +141,17 @@ fn memory_of(event: &SessionEvent) -> usize {
     }
 }
 
-/// Writes the answer to one HTTP request, over HTTP/1 or HTTP/2.
+/// Writes the response to one HTTP request, over HTTP/1 or HTTP/2.
 pub(super) trait HttpWriter {
-    /// Writes a complete answer.
+    /// Writes a complete response.
     fn respond(&mut self, status: u16, fields: &[(&str, &str)], body: Bytes);
-    /// Begins an answer whose length is not known yet.
+    /// Begins a response whose length is not known yet.
     fn begin(&mut self, status: u16, fields: &[(&str, &str)]);
-    /// Writes the next part of such an answer.
+    /// Writes the next part of such a response.
     fn chunk(&mut self, part: &[u8]);
-    /// Ends such an answer.
+    /// Ends such a response.
     fn end(&mut self);
-    /// Ends an answer in its middle, so that the client notices it.
+    /// Aborts a response midway, in a way that the client notices.
     fn cut(&mut self);
 }
 
@@ -161,9 +160,9 @@ const LINE: (&[u8], &[u8]) = (b"{\"result\":", b"}\n");
 /// Bytes of JSON that are measured at a time.
 const MEASURED_BYTES: usize = 4 * JSON_PART_BYTES;
 const CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/json");
-/// etcd's gateway also shows the metadata of the gRPC answer, which is always this field.
+/// etcd's gateway also forwards the metadata of the gRPC response, which is always this header.
 const OF_GRPC: (&str, &str) = ("Grpc-Metadata-Content-Type", "application/grpc");
-/// Without this field, nginx keeps the lines of a stream until its buffer is full.
+/// Without this header, nginx holds back the lines of a stream until its buffer is full.
 const UNBUFFERED: (&str, &str) = ("X-Accel-Buffering", "no");
 
 impl Exchange {
@@ -203,7 +202,7 @@ impl Exchange {
         self.push(message);
     }
 
-    /// Begins the only message of an answer. Its bytes follow through [`Exchange::append_pieces`].
+    /// Begins the only message of a response. Its bytes follow through [`Exchange::append_pieces`].
     pub(super) fn begin_message(&mut self, length: usize) {
         let message = (self.writer.message)(self.route, length);
         self.push(message);
@@ -223,7 +222,7 @@ impl Exchange {
         self.sizes.change(before, Sizes::of(&**message));
     }
 
-    /// Ends the answer after its messages.
+    /// Ends the response after its messages.
     pub(super) fn set_end(&mut self, code: Code, text: &str) {
         self.end = Some((code, text.to_owned()));
         self.events = VecDeque::new();
@@ -251,18 +250,18 @@ impl Exchange {
         self.events.is_empty() && !self.is_held && self.end.is_none()
     }
 
-    /// True if the head of the answer was written.
+    /// True if the response headers were written.
     pub(super) fn has_begun(&self) -> bool {
         self.has_begun
     }
 
-    /// True if a part of the answer can be written.
+    /// True if a part of the response can be written.
     pub(super) fn has_output(&self) -> bool {
         let has_message = self.messages.front().is_some_and(|first| !self.in_parts || first.unwritten() > 0);
         self.end.is_some() || has_message && (!self.is_unary || self.in_parts)
     }
 
-    /// When the answer ends with an error, if the application has not ended it before.
+    /// When the response times out, unless the application has ended it before.
     pub(super) fn deadline(&self) -> Option<Monotonic> {
         if self.end.is_none() { self.deadline } else { None }
     }
@@ -272,7 +271,7 @@ impl Exchange {
         self.sizes.unwritten
     }
 
-    /// The bytes of memory that the waiting requests and answers use.
+    /// The bytes of memory that the queued requests and responses use.
     pub(super) fn held_bytes(&self) -> usize {
         self.event_bytes + self.sizes.held
     }
@@ -289,7 +288,7 @@ impl Exchange {
         is_long && !self.is_unary && !self.is_inside
     }
 
-    /// Measures a further part of that message. Returns the bytes of its line at the end.
+    /// Measures the next part of that message. Once done, returns the length of its JSON line.
     fn measure_line(&mut self) -> Option<usize> {
         let first = self.messages.front()?;
         let (copy, bytes) = self.measuring.get_or_insert_with(|| (first.duplicate(), 0));
@@ -323,12 +322,12 @@ impl Exchange {
         true
     }
 
-    /// Writes the next part of the answer. Returns true at the end of the answer.
+    /// Writes the next part of the response. Returns true at its end.
     pub(super) fn write_next(&mut self, to: &mut impl HttpWriter) -> bool {
         if self.is_unary { self.write_unary(to) } else { self.write_stream(to) }
     }
 
-    /// Writes the next part of a unary answer. Returns true at the end of the answer.
+    /// Writes the next part of a unary response. Returns true at its end.
     fn write_unary(&mut self, to: &mut impl HttpWriter) -> bool {
         if let Some((code, text)) = self.end.as_ref().filter(|(code, _)| *code != Code::Ok) {
             if self.has_begun {
@@ -359,7 +358,7 @@ impl Exchange {
         is_over
     }
 
-    /// Writes the next part of a stream of messages. Returns true at the end of the answer.
+    /// Writes the next part of a stream of messages. Returns true at the end of the response.
     fn write_stream(&mut self, to: &mut impl HttpWriter) -> bool {
         if !self.messages.is_empty() {
             let mut out = Vec::new();
@@ -370,7 +369,7 @@ impl Exchange {
         let Some((code, text)) = &self.end else { return false };
         let has_failed = *code != Code::Ok;
         if !self.has_begun {
-            // An answer without messages has no body, and therefore no content type.
+            // A response without messages has no body, and therefore no content type.
             let (status, more): (_, &[_]) =
                 if has_failed { ((self.writer.status)(*code, text).0, &[CONTENT_TYPE]) } else { (200, &[]) };
             to.begin(status, &self.fields(more));
@@ -417,7 +416,7 @@ impl Http1 {
         if json.is_held { None } else { json.pop_event() }
     }
 
-    /// The RPC on this stream, if the application may still answer it.
+    /// The RPC on this stream, if the application may still respond to it.
     fn exchange(&mut self, stream: StreamId) -> Option<&mut Exchange> {
         self.json.as_deref_mut().filter(|json| json.stream == stream && json.end.is_none())
     }
@@ -471,7 +470,7 @@ impl Http1 {
         }
     }
 
-    /// Ends the answer if its deadline has passed. The application is told.
+    /// Ends the response if its deadline has passed, and notifies the application.
     pub(super) fn check_deadline(&mut self, now: Monotonic) {
         let late = self.json.as_ref().filter(|json| json.deadline().is_some_and(|at| at <= now));
         let Some(stream) = late.map(|json| json.stream) else { return };
@@ -495,7 +494,7 @@ impl Http1 {
         self.long_chunk = bytes.map(|bytes| 0..bytes);
     }
 
-    /// Writes the next part of the answer to the output, if there is one.
+    /// Writes the next part of the response to the output, if there is one.
     pub(super) fn write_json(&mut self) {
         let Some(mut json) = self.json.take_if(|json| json.has_output()) else { return };
         if !json.write_next(self) {
@@ -503,16 +502,15 @@ impl Http1 {
         }
     }
 
-    /// Ends an answer without a status. The connection is closed, which tells the client that the answer is
-    /// incomplete.
+    /// Ends a response without a status. Closing the connection shows the client that the response is incomplete.
     pub(super) fn reset(&mut self, stream: StreamId) {
         if self.json.take_if(|json| json.stream == stream).is_some() {
             self.cut();
         }
     }
 
-    /// The client sends nothing more. A client that waits for a single answer still gets it, but a stream is
-    /// cancelled, because nobody reads it any more. Returns true for a stream.
+    /// Handles the end of the client's input. A unary response is still sent, but a stream is cancelled, because
+    /// it has no reader any more. Returns true for a stream.
     pub(super) fn end_json_stream(&mut self) -> bool {
         let is_stream = self.json.as_ref().is_some_and(|json| !json.is_unary && json.end.is_none());
         if is_stream {
@@ -521,7 +519,7 @@ impl Http1 {
         is_stream
     }
 
-    /// Tells the application that nobody waits for the answer any more.
+    /// Notifies the application that the client no longer waits for the response.
     pub(super) fn cancel_json(&mut self) {
         if let Some(json) = self.json.as_mut().filter(|json| json.end.is_none()) {
             json.events = VecDeque::from([SessionEvent::Cancelled { stream: json.stream }]);
@@ -629,7 +627,7 @@ pub(super) mod tests {
                 response.ends_with(if code == Code::Ok { "\r\n\r\n7*****" } else { "\r\n\r\n{13:no}" }),
                 "{response}"
             );
-            // The RPC is already answered, so this has no effect.
+            // The RPC is already complete, so this has no effect.
             session.send_unary(stream, b"x");
             assert_eq!(sent(&mut session), "");
             session.handle_bytes(NOW, REQUEST);
@@ -656,7 +654,7 @@ pub(super) mod tests {
         assert!(response.contains("\r\nX-Accel-Buffering: no\r\n"), "proxies pass each line on: {response}");
     }
 
-    /// The number of stars that one send takes from the answer, without the framing of chunks.
+    /// The number of stars that one send takes from the response, without the chunk framing.
     fn stars(session: &mut Session, bytes_max: usize) -> usize {
         let mut transmit = Transmit::new(bytes_max, 16);
         session.poll_transmit(&mut transmit);

@@ -1,5 +1,5 @@
-//! Tests of a single member: its effects, their order, and what it refuses. The parts that the engine leaves
-//! to us come first.
+//! Tests of a single member: its effects, their order, and what it rejects. The parts that the engine leaves to us
+//! come first.
 
 use bytes::Bytes;
 
@@ -66,7 +66,7 @@ fn show(effect: &Effect) -> String {
     }
 }
 
-/// Makes a member that was bootstrapped, leads term 2 and has applied its own entry.
+/// Creates a bootstrapped member that leads term 2 and has applied its own entry.
 pub(super) fn leader() -> Raft {
     let mut raft = Raft::bootstrap(config(), vec![(ME, Bytes::from_static(b"{}"))]);
     (0..10).for_each(|_| raft.handle_tick());
@@ -81,7 +81,7 @@ pub(super) fn leader() -> Raft {
     raft
 }
 
-/// Makes one of three members, with two entries of term 1 that are committed and applied.
+/// Creates one of three members, with two entries of term 1 that are committed and applied.
 pub(super) fn one_of_three() -> Raft {
     let entries = vec![entry(1, 1, b"a"), entry(1, 2, b"b")];
     Raft::restart(config(), Start { entries, ..start_of_three() }).unwrap()
@@ -105,7 +105,7 @@ pub(super) fn append(term: u64, log_term: u64, index: u64, entries: Vec<Entry>) 
     Message { log_term, index, entries, ..from_other(MessageKind::Append, term) }
 }
 
-/// Makes the leader of three members in term 2, whose own entry is committed and applied.
+/// Creates the leader of three members in term 2, whose own entry is committed and applied.
 pub(super) fn leader_of_three() -> Raft {
     elected(one_of_three())
 }
@@ -307,7 +307,7 @@ fn what_no_member_sends_is_rejected() {
         append(1, 0, 90, vec![]),
         append(1, 1, 2, vec![entry(1, 4, b"gap")]),
         append(1, 1, 2, vec![entry(2, 3, b"from the future")]),
-        // The engine would stop the process.
+        // The engine would panic.
         Message { kind: MessageKind::Propose, term: Term(0), ..from_other(MessageKind::Propose, 0) },
         Message { entries: vec![entry(0, 0, b"a")], ..from_other(MessageKind::Propose, 3) },
         Message { entries: vec![entry(0, 0, b"a")], ..from_other(MessageKind::ReadIndex, 3) },
@@ -333,7 +333,7 @@ fn what_no_member_sends_is_rejected() {
     assert!(matches!(rejected(raft, beyond), MessageRejected::Impossible(_)));
 }
 
-/// Whatever a peer sends, the process continues.
+/// No peer message causes a panic.
 #[test]
 fn noise_of_peers_stops_nobody() {
     let (mut prng, mut rejected) = (Prng::new(5), 0);
@@ -438,13 +438,13 @@ fn heartbeats(raft: &mut Raft) -> Vec<Bytes> {
     effects.filter_map(context).collect()
 }
 
-/// Makes the answer of [`OTHER`] to a heartbeat of term 2.
+/// Builds the response of [`OTHER`] to a heartbeat of term 2.
 fn response_of(heartbeat: &Bytes) -> Message {
     Message { context: heartbeat.clone(), ..from_other(MessageKind::HeartbeatResponse, 2) }
 }
 
-/// Returns the ticks after which a leader takes its silent disk for stuck. It proposes `payload`, and
-/// then `later_bytes` in each tick.
+/// Returns the ticks after which a leader considers its unresponsive disk stuck. It proposes `payload`, and then
+/// `later_bytes` in each tick.
 fn ticks_until_stuck(payload: Vec<u8>, later_bytes: usize) -> usize {
     let mut raft = elected({
         let config = Config { uncommitted_bytes_max: 100 << 20, ..config() };
@@ -476,13 +476,12 @@ fn a_disk_is_stuck_after_two_election_timeouts_but_large_entries_have_their_time
     assert_eq!(ticks_until_stuck(vec![0; 30 << 20], 1), 52);
 }
 
-/// An etcd repeats a request with the same context until it is answered. Answers to the heartbeats of the
-/// first request must not confirm the second one, because the members that sent them may follow another
-/// leader by now.
+/// etcd retries a request with the same context until it gets a response. Heartbeat responses for the first
+/// attempt must not confirm the second, because their senders may follow another leader by now.
 #[test]
 fn a_late_response_to_a_heartbeat_confirms_no_later_read() {
     let mut raft = leader_of_three();
-    // A member that answers a heartbeat is also sent entries, which are left out here.
+    // A member that responds to a heartbeat is also sent entries, which are filtered out here.
     let responded = |raft: &mut Raft| {
         let is_read = |line: &String| line.starts_with("Read") || line.starts_with("read");
         poll(raft).into_iter().filter(is_read).collect::<Vec<_>>()
@@ -502,7 +501,7 @@ fn a_late_response_to_a_heartbeat_confirms_no_later_read() {
     assert_eq!(responded(&mut raft), ["ReadIndexResponse to 9 term 2 index 3", "read 5 at 3"]);
 }
 
-/// A rejection from before an acknowledgement must not make the leader send again what the member has.
+/// A rejection that predates an acknowledgement must not make the leader resend acknowledged entries.
 #[test]
 fn a_late_rejection_does_not_bring_entries_again() {
     let mut raft = leader_of_three();
@@ -528,7 +527,7 @@ fn a_late_rejection_does_not_bring_entries_again() {
     assert!(appended.iter().all(|message| message.index >= LogIndex(4)), "{appended:?}");
 }
 
-/// The acknowledgement was written before the snapshot arrived, and is received after that.
+/// The acknowledgement was sent before the snapshot arrived, but is received afterwards.
 #[test]
 fn a_late_acknowledgement_does_not_bring_the_snapshot_again() {
     let start = Start { before: (Term(1), LogIndex(2)), ..start_of_three() };
@@ -552,7 +551,7 @@ fn a_read_is_dropped_with_its_leader() {
     poll(&mut raft);
     raft.handle_message(THIRD, Message { from: THIRD, ..from_other(MessageKind::Heartbeat, 3) }).unwrap();
     assert!(poll(&mut raft).contains(&"read 5 dropped".to_owned()));
-    // A late answer of the former leader does not count any more.
+    // A late response for the old leader's read no longer counts.
     raft.read_index(6).unwrap();
     let entries = vec![Entry { payload: Bytes::copy_from_slice(&5u64.to_be_bytes()), ..Entry::default() }];
     let late = Message { from: THIRD, entries, ..from_other(MessageKind::ReadIndexResponse, 3) };
@@ -561,7 +560,7 @@ fn a_read_is_dropped_with_its_leader() {
     assert_eq!(poll(&mut raft), [""; 0]);
 }
 
-/// An index may be written twice in the same term, with another entry in between. Only the last time counts.
+/// The same index and term may be written twice, with another entry in between. Only the last write counts.
 #[test]
 fn a_report_that_is_out_of_date_counts_only_for_what_stays() {
     let mut raft = one_of_three();
@@ -614,7 +613,7 @@ fn one_member_needs_nobody() {
     raft.propose(batch.clone()).unwrap();
     raft.propose(batch).unwrap();
     assert_eq!(poll(&mut raft), ["persist #3 term 2 vote 7 commit 2 [3@2 4@2 5@2 6@2 7@2 8@2]"]);
-    // The log may report a part of a ticket.
+    // The WAL may report a part of a ticket's entries.
     raft.handle_persisted(on_disk(2, 2, 5)).unwrap();
     assert_eq!(poll(&mut raft), ["apply [3@2 4@2 5@2]"]);
     raft.handle_persisted(on_disk(3, 2, 8)).unwrap();
@@ -653,7 +652,7 @@ fn the_tail_of_a_restart_commits_with_the_own_entry() {
 fn reports_of_the_disk_that_can_not_be_are_rejected() {
     let mut raft = leader();
     raft.propose([Bytes::from_static(b"a"), Bytes::from_static(b"b")]).unwrap();
-    // The entry is appended, but the disk was not given it yet.
+    // The entry is appended, but not submitted to the disk yet.
     assert_eq!(raft.handle_persisted(on_disk(2, 2, 3)), Err(PersistedRejected::NotHanded));
     poll(&mut raft);
     assert_eq!(raft.handle_persisted(on_disk(4, 2, 3)), Err(PersistedRejected::NotHanded));
@@ -694,7 +693,7 @@ fn a_start_that_can_not_be_is_rejected() {
     assert_eq!(Raft::restart(config(), start).err(), Some(StartRejected::NoVoter));
 }
 
-/// The expected bytes are those in the log of a real etcd 3.5.1.
+/// The expected bytes come from the WAL of a real etcd 3.5.1.
 #[test]
 fn conf_changes_are_encoded_as_by_etcd() {
     let change = ConfChange {
@@ -723,7 +722,7 @@ fn conf_changes_are_encoded_as_by_etcd() {
     }
 }
 
-/// Returns the next effect, of this turn or of those that follow at once.
+/// Returns the next effect, of this turn or of the turns that follow immediately.
 pub(super) fn next_effect(raft: &mut Raft) -> Option<Effect> {
     loop {
         match raft.poll_effect() {

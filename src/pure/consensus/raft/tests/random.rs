@@ -1,5 +1,4 @@
-//! Clusters with random events, drawn from a seed. `RAFT_SEEDS=A..B` runs other seeds than those of every
-//! commit.
+//! Clusters with random events, drawn from a seed. `RAFT_SEEDS=A..B` overrides the default seeds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -103,7 +102,7 @@ impl Run {
                 self.cluster.drain(id);
             }
             _ => {
-                // The leader may also be alive.
+                // The leader may in fact be alive.
                 if let Some(raft) = self.cluster.raft(id) {
                     raft.leader().into_iter().for_each(|leader| raft.handle_peer_dead(leader));
                 }
@@ -160,7 +159,7 @@ impl Run {
         self.cluster.drain(id);
     }
 
-    /// Ends all failures. Within a few election timeouts, all members have to have applied the same entries.
+    /// Heals all failures. Within a few election timeouts, all members must have applied the same entries.
     fn recover(&mut self) -> Result<(), String> {
         self.cluster.cuts.clear();
         self.cluster.members.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.start(id));

@@ -1,6 +1,6 @@
-//! Runs the clusters described in `tests/scenarios/raft/*.txt`. Each file tells one story, and each line is a
-//! command. After each command, all members work until nothing happens any more, except for what was stopped,
-//! cut or held back. The `README.md` beside the files lists the commands.
+//! Runs the scenarios in `tests/scenarios/raft/*.txt`, one per file, with a command on each line. After each
+//! command, all members run until the cluster is idle, except for what was stopped, cut or held back. The
+//! `README.md` next to the files lists the commands.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -40,7 +40,7 @@ impl Scenario {
                     self.cluster.run();
                 }
             }
-            // Only this member's clock runs until it stands for election. The others' clocks stand still.
+            // Only this member's clock runs, until it campaigns.
             ["campaign", id] => {
                 let raft = self.raft(number(id)?)?;
                 while raft.role() == Role::Follower {
@@ -87,7 +87,7 @@ impl Scenario {
                     self.command(rest)?;
                 }
             }
-            // Carries out one order, even if the disk is stopped.
+            // Completes one write, even if the disk is stopped.
             ["write", id] => cluster.write_some(number(id)?, None),
             [what @ ("stop" | "go"), "disk", id] => {
                 let member = cluster.members.get_mut(&number(id)?).ok_or("no such member")?;
