@@ -101,7 +101,7 @@ impl WatchMessage {
         pb::put_uint_field(out, 7, u64::from(self.fragment));
     }
 
-    /// The encoded events, which follow the head.
+    /// The encoded events, which follow the bytes of [`Encoder::head`].
     pub fn pieces(&self) -> &[Piece] {
         self.events.as_ref().map_or(&[], |batch| &batch.pieces)
     }

@@ -12,7 +12,7 @@
 //!   +-------> Synced --is full--> Blocked --> Waiting --its revision is due--> a sweep --+
 //!   |                              ^   (drained)                                |        |
 //!   |                              +---------------is full----------------------+        |
-//!   +--------------------------------the sweep has reached the head----------------------+
+//!   +--------------------------------the sweep has caught up-----------------------------+
 //! ```
 //!
 //! "Is full" and "drained" refer to the stream's queue. Watchers in the `Resumed` sweep also return to `Waiting`

@@ -1,16 +1,15 @@
-//! One client connection: turns received bytes into requests, and answers into bytes to send.
+//! One client connection: turns received bytes into requests, and responses into bytes to send.
 //!
-//! Owns: the protocol state of the connection (HTTP/2 or HTTP/1, which the first bytes tell apart),
-//! incomplete messages, the deadlines of requests, and events that the application has not taken yet.
-//! Always true: every stream that the application knows ends exactly once, either by the application's last
-//! answer, or by `Cancelled` or `DeadlineExceeded`. Answers to streams that have ended are dropped silently.
-//! Events that are not taken keep the client's flow-control windows small, so the memory for waiting events
-//! is bounded.
+//! Owns: the protocol state of the connection (HTTP/2 or HTTP/1, detected from the first bytes), incomplete
+//! messages, request deadlines, and events that the application has not taken yet.
+//! Always true: every stream that the application knows ends exactly once, either by the application's final
+//! response, or by `Cancelled` or `DeadlineExceeded`. Responses to streams that have ended are dropped silently.
+//! Events that are not taken hold back the client's flow-control windows, so their memory is bounded.
 //! Not here: the meaning of an RPC, sockets and TLS.
 //!
 //! In each turn, the driver calls `handle_bytes` or `handle_timeout`, and then `poll_event` until it returns
-//! None (or until the driver has enough). After None it calls `handle_unread`, and repeats both as long as
-//! that returns true. It calls `poll_transmit` whenever its last write has ended, and then looks at
+//! `None` (or until the driver has enough). After `None` it calls `handle_unread`, and repeats both as long as
+//! that returns true. It calls `poll_transmit` whenever its last write has completed, and then checks
 //! `wants_close`, `wants_read` and `next_timeout`.
 
 mod deadlines;
@@ -53,13 +52,13 @@ pub use socket::{TextReader, Unreadable, Upgrade};
 pub struct Config {
     /// Settings for streams, PINGs and keepalive.
     pub h2: h2::connection::Config,
-    /// The most bytes of a received message: `--max-request-bytes` and the envelope.
+    /// The maximum size of a received message in bytes: `--max-request-bytes` plus the envelope.
     pub message_bytes_max: usize,
-    /// The most bytes of the body of an HTTP request.
+    /// The maximum size of an HTTP request body in bytes.
     pub http_body_bytes_max: usize,
     /// Finds an RPC in the application's table.
     pub resolver: Resolver,
-    /// Chooses the answer to an HTTP request that the session refuses.
+    /// Chooses the response to an HTTP request that the session rejects.
     pub rejection: Rejection,
     /// The protocols that this listener accepts.
     pub protocols: Protocols,
@@ -74,7 +73,7 @@ pub enum Protocols {
     Both,
     /// Only gRPC is accepted.
     Grpc,
-    /// Everything but gRPC is accepted. A gRPC client is told that there are no services.
+    /// Everything but gRPC is accepted. A gRPC client gets an unknown service error.
     Http,
 }
 
@@ -104,7 +103,7 @@ impl Default for Config {
 #[cfg(any(test, feature = "testing"))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Queues {
-    /// Bytes of answers that wait to be sent.
+    /// Response bytes that wait to be sent.
     pub unsent_bytes: usize,
     /// The part of `unsent_bytes` that does not wait for a flow-control window.
     pub output_bytes: usize,
@@ -119,11 +118,11 @@ pub struct Queues {
 /// An event for the application.
 #[derive(Debug)]
 pub enum SessionEvent {
-    /// A request with a single message. For a unary RPC, the event comes as soon as the message is complete;
-    /// for an RPC with many answers, it comes when the request has ended. The application answers with
-    /// `send_unary`, or with `send_message` and `send_status`.
+    /// A request with a single message. For a unary RPC, the event is emitted as soon as the message is complete;
+    /// for a server-streaming RPC, when the request has ended. The application responds with `send_unary`, or with
+    /// `send_message` and `send_status`.
     Call {
-        /// The stream for the answer.
+        /// The stream for the response.
         stream: StreamId,
         /// The number of the RPC in the application's table.
         route: u16,
@@ -132,52 +131,51 @@ pub enum SessionEvent {
         /// The decompressed message.
         message: Bytes,
     },
-    /// A request with many messages begins.
+    /// The start of a client-streaming request.
     Request {
-        /// The stream for the answer.
+        /// The stream for the response.
         stream: StreamId,
         /// The number of the RPC in the application's table.
         route: u16,
         /// The metadata of the request.
         meta: Meta,
     },
-    /// The next message of a request with many messages.
+    /// The next message of a client-streaming request.
     Message {
         /// The stream of the request.
         stream: StreamId,
         /// The decompressed message.
         message: Bytes,
     },
-    /// A request with many messages has ended. No further messages follow.
+    /// The end of a client-streaming request. No further messages follow.
     HalfClosed {
         /// The stream of the request.
         stream: StreamId,
     },
-    /// Nobody waits for the answer any more, because the client reset the stream, violated the protocol or
+    /// The response is no longer wanted, because the client reset the stream, violated the protocol or
     /// disconnected.
     Cancelled {
         /// The stream of the request.
         stream: StreamId,
     },
-    /// The deadline of the request has passed. The client was already told.
+    /// The request's deadline has passed. The client has already been notified.
     DeadlineExceeded {
         /// The stream of the request.
         stream: StreamId,
     },
-    /// A stream has room again, after a call of `want_space`.
+    /// A stream has space again, after a call to `want_space`.
     Writable {
         /// The stream of the request.
         stream: StreamId,
     },
-    /// A message was decompressed for a request that failed then. Its client was already told.
+    /// A message was decompressed for a request that then failed. The client has already been notified.
     Undone {
         /// The approximate number of decompressed bytes.
         bytes: usize,
     },
-    /// A request that is no gRPC. The application answers it with `respond`, or treats it as an RPC with
-    /// `begin_json`.
+    /// A non-gRPC request. The application responds with `respond`, or treats it as an RPC with `begin_json`.
     Http {
-        /// The stream for the answer.
+        /// The stream for the response.
         stream: StreamId,
         /// The complete request.
         request: HttpRequest,
@@ -189,7 +187,7 @@ pub enum SessionEvent {
 pub struct Session {
     config: Config,
     protocol: Protocol,
-    /// The bounds that the client reached before the protocol was known.
+    /// The limits that the client hit before the protocol was known.
     bounds: Bounds,
 }
 
@@ -203,7 +201,7 @@ enum Protocol {
     Sniffing {
         matched: usize,
         deadline: Option<Monotonic>,
-        /// While the server stops: the end of the wait for the first bytes, and the patience for HTTP/2.
+        /// During shutdown: the deadline for the first bytes, and the grace period for HTTP/2.
         drain: Option<(Monotonic, Duration)>,
     },
     Http2(Box<rpc::Rpc>),
@@ -273,7 +271,7 @@ impl Session {
         }
     }
 
-    /// The client has closed its side of the connection, or the socket has failed. Every request is
+    /// Handles a client that has closed its side of the connection, or a failed socket. Every request is
     /// cancelled.
     pub fn handle_disconnect(&mut self) {
         match &mut self.protocol {
@@ -309,7 +307,7 @@ impl Session {
         }
     }
 
-    /// The account of the memory that is held for this client, if it makes RPCs.
+    /// The account of the memory held for this client, once the protocol is known.
     pub fn account(&mut self) -> Option<&mut Account> {
         match &mut self.protocol {
             Protocol::Http2(rpc) => Some(rpc.account()),
@@ -318,7 +316,7 @@ impl Session {
         }
     }
 
-    /// True if requests can continue that had to wait until the client reads answers. `poll_event` returns
+    /// True if requests that were waiting for the client to read responses can continue. `poll_event` returns
     /// them.
     pub fn has_calls(&self) -> bool {
         match &self.protocol {
@@ -327,7 +325,7 @@ impl Session {
         }
     }
 
-    /// True if the client reads so slowly that no further long answers should be made for it.
+    /// True if the client reads so slowly that no more large responses should be built for it.
     pub fn is_backlogged(&self) -> bool {
         match &self.protocol {
             Protocol::Http2(rpc) => rpc.is_backlogged(),
@@ -335,8 +333,8 @@ impl Session {
         }
     }
 
-    /// The next event. An application that takes no events slows the client down. Returns None also while the
-    /// client reads too little of its answers.
+    /// Returns the next event. Not taking events applies backpressure to the client. Also returns `None` while the
+    /// client is behind on reading its responses.
     pub fn poll_event(&mut self) -> Option<SessionEvent> {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.poll_event(),
@@ -345,8 +343,8 @@ impl Session {
         }
     }
 
-    /// The next event, without the calls that have to keep their order. `may_overtake` gets the route,
-    /// metadata and message of a call, and is asked once for each. The other calls stay for `poll_event`.
+    /// Returns the next event, skipping the calls that must keep their order. `may_overtake` gets the route,
+    /// metadata and message of a call, and is called once per call. The skipped calls stay for `poll_event`.
     pub fn poll_overtaking(
         &mut self,
         may_overtake: impl Fn(u16, &Meta, &[u8]) -> bool,
@@ -357,15 +355,15 @@ impl Session {
         }
     }
 
-    /// Lets the client go on sending short messages although waiting calls fill the connection's window. It has
-    /// to be called again after more calls have arrived.
+    /// Lets the client keep sending short messages although waiting calls fill the connection's window. Call it
+    /// again after more calls have arrived.
     pub fn extend_window(&mut self) {
         if let Protocol::Http2(rpc) = &mut self.protocol {
             rpc.extend_window();
         }
     }
 
-    /// What `poll_event` will probably return, so that it can be decided whether that may go first.
+    /// Previews what `poll_event` will probably return, so that the caller can decide whether it may go first.
     pub fn upcoming(&self) -> Upcoming {
         match &self.protocol {
             Protocol::Http2(rpc) => rpc.upcoming(),
@@ -401,13 +399,13 @@ impl Session {
         }
     }
 
-    /// True if `poll_transmit` has to be called again although it has given nothing, because it measures a
-    /// long message in slices.
+    /// True if `poll_transmit` must be called again although it produced nothing, because it is measuring a long
+    /// message in slices.
     pub fn is_measuring(&self) -> bool {
         matches!(&self.protocol, Protocol::Http1(http1) if http1.is_measuring())
     }
 
-    /// False if the socket should not be read now, because the client does not read its answers or sends too
+    /// False if the socket should not be read now, because the client does not read its responses or sends too
     /// many requests at once. Bytes that are passed anyway are kept unparsed.
     pub fn wants_read(&self) -> bool {
         match &self.protocol {
@@ -438,11 +436,11 @@ impl Session {
         self.is_closed() && !self.wants_transmit()
     }
 
-    /// Begins to shut down: new requests are refused, open ones are completed, and then the session closes.
+    /// Begins to shut down: new requests are rejected, open ones are completed, and then the session closes.
     ///
-    /// A client of HTTP/2 has `patience` to confirm that it sends no more. HTTP/1 has no way to warn a
-    /// client, whose next request may be on its way. So an idle connection stays for a moment, and a request
-    /// on it gets an answer that says that it is the last.
+    /// An HTTP/2 client has `timeout` to confirm that it sends no more. HTTP/1 has no way to warn a client, whose
+    /// next request may be in flight. So an idle connection stays open briefly, and a request on it gets a
+    /// response with `Connection: close`.
     pub fn go_away_graceful(&mut self, now: Monotonic, timeout: Duration) {
         let idle_until = now + Duration::from_millis(DRAIN_IDLE_MILLISECONDS);
         match &mut self.protocol {
@@ -453,7 +451,7 @@ impl Session {
         }
     }
 
-    /// Sends the complete answer to a successful unary RPC from contiguous memory. This is the fastest way.
+    /// Sends the complete response to a successful unary RPC from contiguous memory. This is the fastest path.
     pub fn send_unary(&mut self, stream: StreamId, message: &[u8]) {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.send_unary(stream, message),
@@ -465,13 +463,13 @@ impl Session {
         }
     }
 
-    /// Sends the complete answer to a successful unary RPC in pieces. Long pieces are not copied.
+    /// Sends the complete response to a successful unary RPC in pieces. Long pieces are not copied.
     pub fn send_unary_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
         self.send_message_pieces(stream, pieces);
         self.send_status(stream, Code::Ok, "");
     }
 
-    /// Sends the next message of an answer from contiguous memory.
+    /// Sends the next message of a response from contiguous memory.
     pub fn send_message(&mut self, stream: StreamId, message: &[u8]) {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.send_message(stream, message),
@@ -480,7 +478,7 @@ impl Session {
         }
     }
 
-    /// Sends the next message of an answer in pieces.
+    /// Sends the next message of a response in pieces.
     pub fn send_message_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.send_pieces(stream, pieces),
@@ -489,10 +487,9 @@ impl Session {
         }
     }
 
-    /// Begins the only message of an answer. Its `length` bytes have to follow through
-    /// [`Session::append_pieces`] before anything else, and the answer cannot fail any more. Returns false,
-    /// and does nothing, if the client wants a compressed answer. The message has to be passed as a whole
-    /// then.
+    /// Begins the only message of a response. Its `length` bytes must follow through [`Session::append_pieces`]
+    /// before anything else, and the response can no longer fail. Returns false, and does nothing, if the client
+    /// wants a compressed response. The message must then be passed whole.
     pub fn begin_message(&mut self, stream: StreamId, length: usize) -> bool {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.begin_message(stream, length),
@@ -513,7 +510,7 @@ impl Session {
         }
     }
 
-    /// Ends an answer after the queued messages. If there were no messages, only trailers are sent.
+    /// Ends a response after the queued messages. If there were no messages, only trailers are sent.
     pub fn send_status(&mut self, stream: StreamId, code: Code, text: &str) {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.send_status(stream, code, text),
@@ -522,7 +519,7 @@ impl Session {
         }
     }
 
-    /// Ends an answer without a status. The application gets no event for this.
+    /// Ends a response without a status. The application gets no event for this.
     pub fn reset(&mut self, stream: StreamId, code: ResetCode) {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.reset(stream, code),
@@ -531,8 +528,8 @@ impl Session {
         }
     }
 
-    /// The number of bytes that should be queued on a stream at most now. This is not enforced. 0 for a
-    /// stream that has ended.
+    /// How many more bytes should be queued on a stream now, at most. This is not enforced. 0 for a stream that
+    /// has ended.
     pub fn stream_space(&mut self, stream: StreamId) -> usize {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.stream_space(stream),
@@ -559,7 +556,8 @@ impl Session {
         }
     }
 
-    /// A number that changes when the client reads from an HTTP/2 stream. `None` if nothing waits for it.
+    /// A number that changes when the client reads from an HTTP/2 stream. `None` if the stream has nothing to
+    /// send.
     pub fn stream_progress(&mut self, stream: StreamId) -> Option<u64> {
         let Protocol::Http2(rpc) = &mut self.protocol else { return None };
         rpc.stream_progress(stream)
@@ -576,17 +574,17 @@ impl Session {
         }
     }
 
-    /// True if nothing of a stream's answer waits to be sent.
+    /// True if a stream has no unsent response bytes.
     pub fn has_sent(&mut self, stream: StreamId) -> bool {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.stream_unsent(stream) == 0,
-            // An exchange ends when its answer is queued.
+            // An HTTP/1 exchange ends as soon as its response is queued.
             Protocol::Http1(_) | Protocol::Sniffing { .. } | Protocol::Closed => self.unsent_bytes() == 0,
         }
     }
 
-    /// Asks for one `Room` event when half of the stream's queue is free. Returns false if the stream is
-    /// gone, so that no event will come.
+    /// Requests one [`SessionEvent::Writable`] for when half of the stream's queue is free. Returns false if the
+    /// stream has ended, in which case no event follows.
     pub fn want_space(&mut self, stream: StreamId) -> bool {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.want_space(stream),
@@ -595,8 +593,7 @@ impl Session {
         }
     }
 
-    /// Treats an HTTP request as an RPC. The application gets events for it, and answers it like any other
-    /// RPC.
+    /// Treats an HTTP request as an RPC. The application gets events for it, and responds as to any other RPC.
     pub fn begin_json(&mut self, stream: StreamId, call: JsonCall) {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.begin_json(stream, call),
@@ -605,7 +602,7 @@ impl Session {
         }
     }
 
-    /// Treats the current request of an HTTP/1 connection as an RPC whose requests and answers follow over
+    /// Treats the current request of an HTTP/1 connection as an RPC whose requests and responses follow over
     /// WebSocket. `call` has no messages and no fields.
     pub fn begin_socket(&mut self, stream: StreamId, call: JsonCall, upgrade: Upgrade) {
         match &mut self.protocol {
@@ -616,7 +613,7 @@ impl Session {
         }
     }
 
-    /// True if a request is neither answered nor reset.
+    /// True if a request has neither got its final response nor been reset.
     pub fn is_outstanding(&mut self, stream: StreamId) -> bool {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.find_outstanding(stream).is_some(),
@@ -625,7 +622,7 @@ impl Session {
         }
     }
 
-    /// Answers an HTTP request. The session adds the fields that depend on the connection and on the length
+    /// Responds to an HTTP request. The session adds the headers that depend on the connection and on the length
     /// of the body.
     pub fn respond(
         &mut self,
@@ -645,7 +642,7 @@ impl Session {
         }
     }
 
-    /// The bytes of answers that wait to be sent.
+    /// The response bytes that wait to be sent.
     pub fn unsent_bytes(&self) -> usize {
         match &self.protocol {
             Protocol::Http2(rpc) => rpc.unsent_bytes(),
@@ -665,8 +662,7 @@ impl Session {
         }
     }
 
-    /// The approximate number of bytes that are held for the client: requests in progress, messages, and
-    /// unsent answers.
+    /// The approximate number of bytes held for the client: requests in progress, messages, and unsent responses.
     pub fn held_bytes(&self) -> usize {
         match &self.protocol {
             Protocol::Http2(rpc) => rpc.held_bytes(),
@@ -684,7 +680,7 @@ impl Session {
         }
     }
 
-    /// Sets how short memory is. Requests that need more of it while they arrive may be refused then.
+    /// Sets the memory pressure. Under pressure, incoming requests that need more memory may be rejected.
     pub fn set_pressure(&mut self, pressure: Pressure) {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.set_pressure(pressure),
@@ -704,8 +700,8 @@ impl Session {
         }
     }
 
-    /// True from the client's first byte until it has shown that it speaks the protocol, by a preface and
-    /// both SETTINGS frames or by a first HTTP/1 request head.
+    /// True from the client's first byte until it has shown that it speaks the protocol, by a preface and both
+    /// SETTINGS frames or by the headers of a first HTTP/1 request.
     pub fn is_in_handshake(&self) -> bool {
         match &self.protocol {
             Protocol::Sniffing { matched, .. } => *matched > 0,
@@ -715,8 +711,7 @@ impl Session {
         }
     }
 
-    /// Adds the number of times that the client has reached each bound since the last call, in the order of
-    /// [`Bound::ALL`].
+    /// Adds how often the client has hit each limit since the last call, in the order of [`Bound::ALL`].
     pub fn drain_bounds(&mut self, totals: &mut [u64; Bound::ALL.len()]) {
         self.bounds.drain_into(totals);
         match &mut self.protocol {

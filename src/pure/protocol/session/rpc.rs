@@ -40,22 +40,22 @@ pub(super) struct Rpc {
     deadlines: Deadlines,
     /// The events that the driver has not taken yet.
     events: VecDeque<Pending>,
-    /// Requests that wait until the client has read answers, or that others have overtaken.
+    /// Requests that wait for the client to read its responses, or that others have overtaken.
     held_calls: VecDeque<Pending>,
-    /// The number of those, from the first on, that are known not to overtake.
+    /// How many of the first `held_calls` are known not to overtake.
     held_in_order: usize,
     /// The number of streams that have ended since their events were last dropped.
     ended_streams: usize,
     backlog: Backlog,
-    /// Input that was received while none was parsed.
+    /// Input that arrived while parsing was paused.
     unread: VecDeque<Vec<u8>>,
     message_bytes_max: usize,
     http_body_bytes_max: usize,
     rejection: Rejection,
-    /// True if requests that are no gRPC are accepted.
+    /// True if non-gRPC requests are accepted.
     accepts_http: bool,
     long: LongMessages,
-    /// Events are held back until this time, because too many requests of the client came to nothing.
+    /// Events are held back until this time, because too many of the client's requests were reset or failed.
     delayed_until: Option<Monotonic>,
 }
 
@@ -65,26 +65,25 @@ const NEVER: Monotonic = Monotonic(u64::MAX);
 /// How much of a request the application knows.
 ///
 /// ```text
-/// Waiting --message (unary)--------------------> Told
+/// Waiting --message (unary)--------------------> Reported
 ///    +----message (server stream)--> Whole --end--^
-///    +----head (client stream)--------------------^      any --last answer given--> Answered
+///    +----headers (client stream)-----------------^      any --final response--> Responded
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
-    /// Only the request's head was received.
+    /// Only the request's headers were received.
     #[default]
     Waiting,
     /// The only message was received, but not the end of the request.
     Whole,
     /// There is an event for the request.
     Reported,
-    /// The last answer was given by the application or by the session. A part of it may still wait to be
-    /// sent.
+    /// The application or the session has given the final response. Part of it may still be unsent.
     Responded,
 }
 
-/// The state of a stream. There may be ten thousands of them, so fields that few streams need are kept
-/// separately in `rare`.
+/// The state of a stream. There may be tens of thousands, so fields that few streams need are kept separately in
+/// `rare`.
 #[derive(Debug)]
 struct Call {
     route: u16,
@@ -95,7 +94,7 @@ struct Call {
     /// that ended before.
     delivered: bool,
     head_sent: bool,
-    /// True if the answer is a single message that is passed in parts.
+    /// True if the response is a single message that is passed in parts.
     in_parts: bool,
     deadline: Monotonic,
     /// The metadata of the request, until the application takes it.
@@ -132,12 +131,12 @@ struct ColdFields {
     message: Option<Framed>,
     /// True if the application accepts no messages now.
     is_held: bool,
-    /// The input that arrived in the meantime, unparsed, and whether the request has ended then.
+    /// The unparsed input that arrived while held, and whether it ended the request.
     held_input: Vec<u8>,
     held_end: bool,
     /// The bytes of metadata that the application has taken and may keep, if they are too many to be shared.
     taken_meta_bytes: usize,
-    /// Present if the request is no gRPC.
+    /// Present for a non-gRPC request.
     http: Option<Box<Http>>,
 }
 
@@ -259,9 +258,9 @@ impl Rpc {
         }
     }
 
-    /// Drops events of ended streams, which the application would never get, once there are many. They would
-    /// otherwise slow down a client whose requests all come to nothing, and it would not reach the bound for
-    /// such requests. They are also dropped once they may hold much of the connection's window.
+    /// Drops the events of ended streams, which the application would never get, once there are many. They would
+    /// otherwise throttle a client whose requests are all reset, and it would never hit the limit on such
+    /// requests. They are also dropped once they may hold much of the connection's window.
     fn drop_dead_events(&mut self) {
         let live = self.connection.streams_live();
         let are_many =
@@ -385,7 +384,7 @@ impl Rpc {
         self.events.iter().take(KEPT_EVENTS).filter(is_wanted).map(|event| (event.stream, &event.message[..]))
     }
 
-    /// True if the client reads its answers fast enough for new ones to be made.
+    /// True if the client reads its responses fast enough to start new calls.
     fn takes_calls(&self) -> bool {
         let has_space = self.connection.account.has_space(MemoryPurpose::LongRequests)
             && !self.connection.is_backlogged();
@@ -397,8 +396,8 @@ impl Rpc {
         !self.held_calls.is_empty() && self.delayed_until.is_none() && self.takes_calls()
     }
 
-    /// Takes an event from the queue. Returns None if its request ended before the application heard of it,
-    /// so that no work is done for it. A request that the application knows gets all of its events.
+    /// Converts a dequeued event. Returns `None` if its request ended before the application saw it, so that no
+    /// work is done for it. A request that the application knows gets all of its events.
     #[inline(always)]
     fn take(&mut self, pending: Pending) -> Option<SessionEvent> {
         let window_bytes = pending.window_bytes();
@@ -415,8 +414,7 @@ impl Rpc {
             return self.give_http(key, stream, message);
         }
         if what == What::Message {
-            // The window is not given back for the only message of a request, because nothing has to follow
-            // it.
+            // No stream window is returned for the only message of a request, because nothing follows it.
             self.connection.credit_stream(key, window_bytes);
         }
         let call = self.connection.app_mut(key).expect("found alive");
@@ -497,8 +495,8 @@ impl Rpc {
         self.connection.wants_transmit()
     }
 
-    /// Reading continues when the driver has taken events and the socket accepts answers. Neither depends on
-    /// a frame from the client.
+    /// Reading resumes when the driver has taken events and the socket accepts responses. Neither depends on a
+    /// frame from the client.
     pub(super) fn wants_read(&self) -> bool {
         self.connection.wants_read() && self.events.len() < EVENTS_WAITING_MAX
     }
@@ -602,7 +600,7 @@ impl Rpc {
         }
     }
 
-    /// Handles the head of a request. Its message is taken from `input` at once if it follows there.
+    /// Handles the headers of a request. If its message follows in `input`, that is consumed at once.
     fn opened(&mut self, now: Monotonic, stream: StreamId, key: Key, end: bool, input: &mut &[u8]) {
         if self.accepts_http
             && let Some(request) = self.head.take_http()
@@ -648,8 +646,8 @@ impl Rpc {
         }
     }
 
-    /// Takes the message of a unary request without the assembler, if it is all that is left of the request,
-    /// is not compressed, and lies whole at the front of `input`. Most requests arrive like this.
+    /// The fast path that most requests take: reads the message of a unary request without the assembler, if it is
+    /// the rest of the request, is uncompressed, and is complete at the front of `input`.
     fn read_only_message(&mut self, stream: StreamId, key: Key, route: u16, input: &mut &[u8]) {
         let bytes_max = self.message_bytes_max;
         let only = |body| only_message(body).filter(|message| message.len() <= bytes_max);
@@ -687,7 +685,7 @@ impl Rpc {
     /// to the connection's window.
     fn take_data(&mut self, key: Key, bytes: &[u8], end: bool, owed: usize) {
         let mut input = bytes;
-        // The bytes whose memory is free again, less those of events that wait to be taken.
+        // The bytes whose memory is free again, minus those held by queued events.
         let mut owed = owed as i64;
         // The bytes for the stream's window. Those of incomplete messages are not given back yet.
         let mut owed_stream = 0;
@@ -738,7 +736,7 @@ impl Rpc {
         self.open_window(key);
     }
 
-    /// Refuses a request that keeps memory if its connection, its client or the shard holds too much.
+    /// Rejects a request that holds memory if its connection, its client or the shard is over its limit.
     fn bound_request(&mut self, key: Key) {
         let Some(call) = self.connection.app(key) else { return };
         let request_bytes = call.request_bytes();
@@ -755,7 +753,7 @@ impl Rpc {
         }
         match self.connection.pressure.rejects(own, account.unfinished()) {
             None => {}
-            // Keepalives have no limit, and the application refuses the other streams when it takes them.
+            // Keepalives have no limit, and the application rejects the other streams when it takes them.
             Some(Bound::ClientBytes)
                 if call.kind == RpcKind::ClientStream && call.message_bytes() <= STREAM_BYTES_FREE => {}
             Some(Bound::ClientBytes) if call.http().is_some() => self.reject_http(key, Bound::ClientBytes),
@@ -767,7 +765,7 @@ impl Rpc {
         }
     }
 
-    /// Removes what a request has kept from the connection's account.
+    /// Releases a request's memory from the connection's account.
     fn forget(&mut self, call: &Call) {
         self.connection
             .account
@@ -850,7 +848,7 @@ impl Rpc {
             (RpcKind::ServerStream, Phase::Whole) => {
                 let framed = call.rare().message.take().expect("Whole has the message");
                 self.connection.account.release(MemoryPurpose::Requests, framed.bytes.len());
-                // The event may wait for long, so it holds the connection's window from now on.
+                // The event may wait for a long time, so it holds the connection's window from now on.
                 let held = PREFIX_BYTES + framed.bytes.len();
                 self.connection.credit(-(held as i64));
                 self.notify(key, framed);
@@ -875,7 +873,7 @@ impl Rpc {
     /// Resets a request because the connection or the shard holds too much memory for its clients.
     fn overflow(&mut self, key: Key, bound: Bound) {
         let Some(stream) = self.connection.stream_of(key) else { return };
-        // Nothing was done for a request that the application does not know, so the client may send it again.
+        // No work was done for a request that the application has not seen, so the client may retry it.
         let code = match self.connection.app(key).expect("alive").phase {
             Phase::Waiting | Phase::Whole => ResetCode::RefusedStream,
             Phase::Reported | Phase::Responded => ResetCode::EnhanceYourCalm,
@@ -907,8 +905,8 @@ impl Rpc {
         if self.has_json(key) {
             self.end_json(key, Code::DeadlineExceeded, TEXT);
         } else {
-            // This also applies if the answer was given but waits for flow-control windows, because the
-            // client cannot read it in time.
+            // This also applies if the response is complete but blocked by flow control, because the client cannot
+            // read it in time.
             self.cut_response(key, ResetCode::Cancel, Code::DeadlineExceeded, TEXT);
         }
         if reported {

@@ -1,5 +1,5 @@
-//! RPCs over WebSocket, which web pages use for streams. A request over HTTP/1 begins it, and from then on
-//! both sides send frames: the messages of the client are requests in JSON, and each answer is a message.
+//! RPCs over WebSocket, which web pages use for streams. An HTTP/1 request upgrades the connection, and from then
+//! on both sides send frames: the client's messages are JSON requests, and each response is a message.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -32,7 +32,7 @@ pub trait TextReader: fmt::Debug + Send {
     fn held_bytes(&self) -> usize;
 }
 
-/// Why a text is no request. Each variant has the text for the status.
+/// Why a text is not a request. Each variant has the text for the status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unreadable {
     /// It is not valid.
@@ -44,7 +44,7 @@ pub enum Unreadable {
 /// What a WebSocket needs besides its RPC.
 #[derive(Debug)]
 pub struct Upgrade {
-    /// The header fields of the answer with which the connection changes its protocol.
+    /// The headers of the `101 Switching Protocols` response.
     pub fields: Vec<(&'static str, String)>,
     /// Reads the messages of the client.
     pub reader: Box<dyn TextReader>,
@@ -57,9 +57,9 @@ pub(super) struct Socket {
     route: u16,
     /// `None` once the RPC takes no further requests. Later messages are ignored.
     reader: Option<Box<dyn TextReader>>,
-    /// The metadata for an RPC with a single request, until that has come. `None` for other RPCs.
+    /// The metadata for an RPC with a single request, until that request arrives. `None` for other RPCs.
     awaits: Option<Meta>,
-    /// The beginning of a message that comes in several frames.
+    /// The received part of a fragmented message.
     partial: Option<Vec<u8>>,
     /// True if the input has no complete frame.
     pub(super) is_starved: bool,
@@ -80,8 +80,7 @@ impl Socket {
         }
     }
 
-    /// Passes on the next request, or what follows from a text that is none. Returns false if more text is
-    /// needed.
+    /// Passes on the next request, or handles a text that is not one. Returns false if more text is needed.
     fn pass_request(&mut self, json: &mut Exchange) -> bool {
         let Some(next) = self.reader.as_mut().and_then(|reader| reader.take().transpose()) else {
             return false;
@@ -93,7 +92,7 @@ impl Socket {
         match (next, meta) {
             (Ok(message), None) => json.push_event(SessionEvent::Message { stream, message }),
             (Ok(message), Some(meta)) => json.push_event(SessionEvent::Call { stream, route, meta, message }),
-            // As in etcd, such a text ends a stream of requests, and has no answer.
+            // As in etcd, invalid text half-closes a request stream, and gets no response.
             (Err(Unreadable::Invalid(_)), None) => json.push_event(SessionEvent::HalfClosed { stream }),
             (Err(Unreadable::Invalid(text)), Some(_)) => json.set_end(Code::InvalidArgument, &text),
             (Err(Unreadable::Rejected(code, text)), meta) => {
@@ -138,7 +137,7 @@ impl Http1 {
         let Some(mut socket) = self.socket.take() else { return };
         let (mut used, mut closes) = (0, false);
         socket.is_starved = false;
-        // Answers to PINGs must not pile up.
+        // PONGs must not pile up.
         while !closes
             && self.output.len() < FRAME_BYTES_MAX
             && let Some(json) = self.json.as_mut().filter(|json| json.is_idle())
@@ -188,7 +187,7 @@ impl Http1 {
         }
     }
 
-    /// Tells the client why its connection ends.
+    /// Sends a close frame with the reason.
     fn reject_socket(&mut self, bound: Bound, Fault(code, text): Fault) {
         self.bounds().note(bound);
         write_frame(
@@ -232,7 +231,7 @@ impl Http1 {
         write_frame(&mut self.output, kind, is_last, part);
     }
 
-    /// Ends the WebSocket after the last answer.
+    /// Closes the WebSocket after the last response.
     pub(super) fn end_socket(&mut self) {
         if self.socket.as_ref().is_some_and(|socket| socket.is_writing) {
             self.write_text(b"", true);
@@ -252,7 +251,7 @@ mod tests {
 
     const NOW: Monotonic = Monotonic(1);
 
-    /// Takes each word for a request.
+    /// Treats each word as a request.
     #[derive(Debug, Default)]
     struct Words(VecDeque<Bytes>);
 

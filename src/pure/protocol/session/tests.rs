@@ -1,4 +1,4 @@
-//! Tests whole conversations, from the bytes that a client sends to the answers that it sees.
+//! Tests whole conversations, from the bytes that a client sends to the responses that it sees.
 
 mod backlog;
 mod http;
@@ -107,7 +107,7 @@ impl Client {
         }
     }
 
-    /// Everything that was received on streams, in short words.
+    /// A short description of each frame that was received on streams.
     fn words(&mut self) -> Vec<String> {
         self.received().iter().filter_map(word).collect()
     }
@@ -166,8 +166,7 @@ fn a_unary_call_the_short_and_the_long_way() {
     assert_eq!(client.session.requests_live(), 0);
 }
 
-/// A body that follows its head in the same bytes is taken on a short way, unless something about it is
-/// unusual.
+/// A body that follows its headers in the same read takes a fast path, unless something about it is unusual.
 #[test]
 fn a_request_that_arrives_whole_means_what_it_means_in_parts() {
     let message = framed(b"hello");
@@ -449,13 +448,13 @@ fn a_completed_stream_ends_once_even_if_its_bytes_still_wait() {
     assert_eq!(client.session.unsent_bytes(), 0);
 }
 
-/// When a deadline passes while an answer is sent, the client gets a status if it has received only complete
-/// messages or none, and a reset otherwise.
+/// When a deadline passes while a response is being sent, the client gets a status if it has received only
+/// complete messages or none, and a reset otherwise.
 #[test]
 fn a_deadline_never_puts_trailers_behind_half_a_message() {
     let status = "1 [grpc-status: 4, grpc-message: context deadline exceeded] end";
     let whole = ["1 [:status: 200]", "1 15"];
-    /// The window, the RPC, the answer, and what is sent before and after the deadline.
+    /// The window, the RPC, the response, and what is sent before and after the deadline.
     type Case<'a> = (u32, &'a str, &'a dyn Fn(&mut Session), &'a [&'a str], &'a str);
     let cases: [Case; 6] = [
         (0, "Unary", &|session| session.send_unary(StreamId(1), b"0123456789"), &whole[..1], status),
@@ -758,8 +757,8 @@ fn bad_http1_is_rejected() {
     }
 }
 
-/// Many clients read the answer only after they have sent everything. They would lose it if the connection
-/// were closed before.
+/// Many clients read the response only after they have sent everything. They would lose it if the connection were
+/// closed earlier.
 #[test]
 fn a_rejected_body_is_read_to_its_end() {
     const BODY_BYTES: usize = HTTP_BODY_BYTES_MAX + 1;
@@ -838,8 +837,7 @@ fn random_conversations_never_panic_and_agree_byte_by_byte() {
             for chunk in bytes.chunks(step) {
                 client.send(chunk);
             }
-            // The parts of a faulty request that were understood may change resets and acknowledgements, but
-            // not answers.
+            // The parsed parts of a malformed request may change resets and acknowledgements, but not responses.
             let heads: Vec<Frame> =
                 client.received().into_iter().filter(|f| f.kind == kind::HEADERS).collect();
             let reported = (client.events(), heads);
@@ -855,7 +853,7 @@ fn random_conversations_never_panic_and_agree_byte_by_byte() {
     }
 }
 
-/// The number of times that a bound was reached.
+/// The number of times that a limit was hit.
 fn reached(client: &mut Client, bound: Bound) -> u64 {
     let mut totals = [0; Bound::ALL.len()];
     client.session.drain_bounds(&mut totals);
@@ -928,7 +926,7 @@ fn many_resets_delay_what_follows_and_more_end_the_connection() {
     client.now = until;
     client.session.handle_timeout(until);
     assert!(matches!(client.session.poll_event(), Some(SessionEvent::Call { .. })), "that has passed");
-    // Each answer makes up for a reset, so a client that gets as many answers may reset requests forever.
+    // Each response offsets one reset, so a client that gets as many responses may reset requests forever.
     client.send(&window_update(0, 1 << 30));
     client.session.send_unary(StreamId(next), b"");
     let mut stream = next + 2;
@@ -949,7 +947,7 @@ fn many_resets_delay_what_follows_and_more_end_the_connection() {
     assert_eq!(reached(&mut client, Bound::Resets), 1);
 }
 
-/// During an outage a client gives up all its calls. Its keepalives and its next calls must not suffer for
+/// During an outage a client cancels all its calls. Its keepalives and its next calls must not be penalized for
 /// that.
 #[test]
 fn giving_up_calls_that_have_waited_delays_nothing() {
@@ -1000,8 +998,8 @@ fn closing_completed_streams_delays_nothing() {
     assert!(events[0].starts_with("cancelled") && events[STREAMS as usize].starts_with("call"));
 }
 
-/// A client makes as many requests at once as the server advertises, with long messages. It obeys its
-/// windows, and reads little at a time. No request is refused; those without room wait on the client's side.
+/// A client sends as many concurrent requests as the server advertises, with long messages. It obeys its windows,
+/// and reads little at a time. No request is rejected; those that do not fit wait on the client's side.
 #[test]
 fn a_burst_within_what_is_advertised_is_served_whole() {
     const MESSAGE: [u8; 1_000] = [7; 1_000];
@@ -1046,8 +1044,8 @@ fn a_burst_within_what_is_advertised_is_served_whole() {
     assert!(held < 8 << 20, "{held}");
 }
 
-/// A client exceeds the advertised number of streams. Their messages arrive after the streams were refused,
-/// and must not end the connection.
+/// A client exceeds the advertised number of streams. Their messages arrive after the streams were rejected, and
+/// must not end the connection.
 #[test]
 fn messages_of_rejected_streams_end_no_connection() {
     const STREAMS: u32 = 60_000;
@@ -1110,7 +1108,7 @@ fn long_messages_take_turns() {
     uploads_at_once(2_000, 100_000);
 }
 
-/// Only the bounds of the client and of the shard refuse incomplete messages.
+/// Only the client's and the shard's limits reject incomplete messages.
 #[test]
 fn a_connection_takes_thousands_of_long_messages_at_once() {
     const PUTS: usize = 2_700;
@@ -1140,7 +1138,7 @@ fn a_connection_takes_a_message_of_any_length_that_is_allowed() {
     assert_eq!(client.events(), [format!("call 1 1 {BYTES}")]);
 }
 
-/// Go's client sends the heads of a burst before its messages.
+/// Go's client sends the headers of a burst before its messages.
 #[test]
 fn a_connection_takes_thousands_of_calls_with_long_tokens() {
     const CALLS: u32 = 3_000;
@@ -1261,7 +1259,7 @@ fn who_speaks_tls_where_there_is_none_is_counted() {
     }
 }
 
-/// Where etcd serves only HTTP/1, it tells gRPC clients that there are no services. Without an answer they
+/// Where etcd serves only HTTP/1, it responds to gRPC clients that there are no services. Without a response they
 /// would keep waiting.
 #[test]
 fn an_http1_listener_responds_to_grpc() {

@@ -10,7 +10,7 @@ use etchd_stdx::limits::http2::{CONNECTION_WINDOW_BYTES, EXTRA_WINDOW_BYTES_MAX}
 
 /// Waiting messages may hold this much of the window before anything is done about it.
 const HELD_BYTES_MAX: usize = CONNECTION_WINDOW_BYTES as usize / 2;
-/// The events that may be searched for each ended stream, so that the searches take linear time in total.
+/// How many events may be scanned per ended stream, which keeps the total scan time linear.
 const SEARCHED_EVENTS_PER_STREAM: usize = 16;
 
 /// The share of the connection's window that waiting events account for.
@@ -56,7 +56,7 @@ impl Rpc {
         }
     }
 
-    /// True if expired and cancelled calls may hold enough of the window to be worth a search.
+    /// True if expired and cancelled calls may hold enough of the window to be worth a scan.
     pub(super) fn may_reclaim_window(&self) -> bool {
         self.backlog.bytes > HELD_BYTES_MAX
             && self.events.len() + self.held_calls.len() <= self.ended_streams * SEARCHED_EVENTS_PER_STREAM

@@ -1,4 +1,4 @@
-//! HTTP requests that are no gRPC: the JSON gateway, health checks and metrics.
+//! Non-gRPC requests over HTTP/2: the JSON gateway, health checks and metrics.
 
 use std::borrow::Cow;
 use std::mem;
@@ -20,11 +20,11 @@ use crate::wire::http::Request;
 use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, JSON_PART_BYTES, STREAM_SEND_BYTES_MAX};
 use etchd_stdx::slab::Key;
 
-/// Bytes of JSON that are written before the client takes them. The rest of an answer stays in the form in
-/// which the application has passed it.
+/// The bytes of JSON that are written ahead of the client. The rest of a response stays in the form in which the
+/// application passed it.
 const WRITTEN_BYTES_MAX: usize = 2 * JSON_PART_BYTES;
 
-/// What a stream knows of a request that is no gRPC.
+/// The state of a non-gRPC request.
 #[derive(Debug)]
 pub(super) struct Http {
     /// The request without its body, until the application takes it.
@@ -34,9 +34,9 @@ pub(super) struct Http {
     body: Vec<u8>,
     /// The length of the body, if the client has announced it.
     body_bytes: Option<usize>,
-    /// True if the answer has no body, because the method is HEAD.
+    /// True if the response has no body, because the method is HEAD.
     is_bodyless: bool,
-    /// The RPC for which the application has taken the request.
+    /// The RPC as which the application treats the request.
     json: Option<Exchange>,
     /// The memory that `json` is charged for, and its purpose.
     charged: (MemoryPurpose, usize),
@@ -55,8 +55,8 @@ impl Http {
         self.charged
     }
 
-    /// Bytes of the body that are still to come. `window` is what the client may send without our help. If
-    /// the length is not known, the body may need `bytes_max` bytes once the window is used up.
+    /// The body bytes that are still expected. `window` is what the client may send without a window update. If
+    /// the length is unknown, the body may need `bytes_max` bytes once the window is used up.
     pub(super) fn missing_bytes(&self, window: usize, bytes_max: usize) -> usize {
         match self.body_bytes {
             _ if self.request.is_none() => 0,
@@ -82,7 +82,7 @@ impl Call {
 }
 
 impl Rpc {
-    /// Begins a request whose head was received.
+    /// Begins a request whose headers have arrived.
     pub(super) fn open_http(&mut self, key: Key, request: Request, end: bool) {
         let length = request.field("content-length").and_then(|value| std::str::from_utf8(value).ok());
         let length = length.and_then(|length| length.parse().ok());
@@ -103,7 +103,8 @@ impl Rpc {
         if length.is_some_and(|length| length > self.http_body_bytes_max) {
             self.reject_http(key, Bound::MessageBytes);
         } else if end {
-            // A few bytes of a header block can stand for a long list, so even a complete request needs room.
+            // A few bytes of HPACK can expand to a long header list, so even a complete request is checked against
+            // the memory limits.
             self.bound_request(key);
             self.end_http(key);
         } else {
@@ -170,7 +171,7 @@ impl Rpc {
         Some(SessionEvent::Http { stream, request })
     }
 
-    /// Answers a request whose body is too long, or whose client holds too much memory.
+    /// Rejects a request whose body is too long, or whose client holds too much memory.
     pub(super) fn reject_http(&mut self, key: Key, bound: Bound) {
         self.connection.bounds.note(bound);
         let status = if bound == Bound::ClientBytes { 429 } else { 413 };
@@ -193,8 +194,8 @@ impl Rpc {
         HttpStream { connection: &mut self.connection, key, is_bodyless }.respond(status, fields, body);
     }
 
-    /// Notes that the application has given its last answer, and frees what the request has kept. Returns
-    /// what the stream knew of the request.
+    /// Records that the application has given its final response, and releases the request's memory. Returns the
+    /// request's HTTP state.
     fn settle_http(&mut self, key: Key) -> Option<Box<Http>> {
         let call = self.connection.app_mut(key)?;
         let http = call.rare().http.take();
@@ -239,13 +240,13 @@ impl Rpc {
         self.push(stream, What::HalfClosed);
     }
 
-    /// True if the stream belongs to an RPC that came as JSON.
+    /// True if the stream belongs to a JSON RPC.
     pub(super) fn has_json(&self, key: Key) -> bool {
         self.connection.app(key).and_then(Call::http).is_some_and(|http| http.json.is_some())
     }
 
-    /// Changes the answer to an RPC that came as JSON, and writes what the client can take of it. Returns
-    /// false, and does nothing, if the stream belongs to gRPC.
+    /// Applies `change` to the response of a JSON RPC, and writes as much as the client can take. Returns false,
+    /// and does nothing, for a gRPC stream.
     pub(super) fn respond_json(&mut self, key: Key, change: impl FnOnce(&mut Exchange)) -> bool {
         let Some(json) = self.connection.app_mut(key).and_then(Call::json_mut) else { return false };
         change(json);
@@ -253,7 +254,7 @@ impl Rpc {
         true
     }
 
-    /// Ends the answer to such an RPC after its messages.
+    /// Ends the response of a JSON RPC after its messages.
     pub(super) fn end_json(&mut self, key: Key, code: Code, text: &str) {
         // The exchange goes on until the client has taken everything.
         let http = self.settle_http(key);
@@ -261,7 +262,7 @@ impl Rpc {
         self.respond_json(key, |json| json.set_end(code, text));
     }
 
-    /// Ends the answer to a request that is no gRPC before everything of it was sent.
+    /// Aborts the response to a non-gRPC request before all of it was sent.
     pub(super) fn cut_http(&mut self, key: Key, reset: ResetCode, code: Code, text: &str) {
         let json = self.connection.app_mut(key).and_then(Call::json_mut);
         if json.is_some_and(|json| !json.has_begun()) {
@@ -272,7 +273,7 @@ impl Rpc {
         }
     }
 
-    /// Writes as much of an answer in JSON as may wait for the client.
+    /// Writes more of a JSON response, until `WRITTEN_BYTES_MAX` are unsent.
     fn write_json(&mut self, key: Key) {
         let Some(http) = self.connection.app_mut(key).and_then(Call::http_mut) else { return };
         let Some(mut json) = http.json.take() else { return };
@@ -295,8 +296,8 @@ impl Rpc {
         http.charged = (purpose, charged);
     }
 
-    /// Goes on with an answer in JSON after the client has taken a part of it. Returns false if the
-    /// application does not have to know of the room.
+    /// Continues a JSON response after the client has read part of it. Returns false if the application needs no
+    /// `Writable` event.
     pub(super) fn pass_space(&mut self, stream: StreamId) -> bool {
         let Some(key) = self.connection.find(stream) else { return true };
         if self.connection.app(key).and_then(Call::http).is_none() {
@@ -308,14 +309,14 @@ impl Rpc {
         unsent <= STREAM_SEND_BYTES_MAX / 2 && mem::take(&mut json.wants_space)
     }
 
-    /// Bytes of an answer in JSON that are not written yet.
+    /// The bytes of a JSON response that are not written yet.
     pub(super) fn json_unwritten(&self, key: Key) -> usize {
         let http = self.connection.app(key).and_then(Call::http);
         http.and_then(|http| http.json.as_ref()).map_or(0, Exchange::unwritten_bytes)
     }
 }
 
-/// Writes an answer to a stream of HTTP/2.
+/// Writes a response to an HTTP/2 stream.
 struct HttpStream<'a> {
     connection: &'a mut Connection<Call>,
     key: Key,
@@ -352,7 +353,7 @@ impl HttpWriter for HttpStream<'_> {
     }
 }
 
-/// The header block of an answer.
+/// The header block of a response.
 fn head_block(status: u16, fields: &[(&str, &str)], body_bytes: Option<usize>) -> Vec<u8> {
     let mut block = Vec::with_capacity(256);
     encoder::field(&mut block, b":status", status.to_string().as_bytes());

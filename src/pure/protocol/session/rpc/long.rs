@@ -1,9 +1,9 @@
 //! Admits messages that are longer than a stream's window one after the other, so that many incomplete ones
 //! need little memory.
 //!
-//! Not every client can follow that order. A proxy passes frames on as it has received them, so the rest of
-//! an admitted message may lie behind a frame of one that waits. A connection therefore admits more at a time
-//! whenever its admitted messages stand still, and every message that has begun can finish.
+//! Not every client can follow that order. A proxy forwards frames in the order it received them, so the rest of
+//! an admitted message may be stuck behind a frame of a waiting one. A connection therefore admits more at a time
+//! whenever its admitted messages stall, and every message that has begun can finish.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -18,7 +18,7 @@ use etchd_stdx::time::Monotonic;
 /// Milliseconds for which a client may send nothing of the admitted messages while others wait. After that
 /// its connection admits twice as many bytes, and allows twice as long a pause.
 const LONG_MESSAGE_PAUSE_MILLISECONDS: u64 = 25;
-/// Such doublings after which all messages are admitted. Their pauses take less than two seconds.
+/// The number of doublings after which all messages are admitted. Their pauses total less than two seconds.
 const LONG_MESSAGE_DOUBLINGS_MAX: u32 = 6;
 
 /// The state of a message that is longer than its stream's window.
@@ -42,9 +42,9 @@ pub(super) struct LongMessages {
     admitted_bytes: usize,
     /// The streams whose messages wait to be admitted. Some of the streams may have ended.
     waiting: VecDeque<Key>,
-    /// How often the admitted messages have stood still.
+    /// How often the admitted messages have stalled.
     doublings: u32,
-    /// While messages wait, the time of the next check whether the admitted ones stand still.
+    /// While messages wait, the time of the next check for a stall.
     pub(super) check_at: Option<Monotonic>,
     /// True if an admitted message has grown since the last check, or if the client could not send then.
     is_excused: bool,
@@ -99,7 +99,7 @@ impl Rpc {
         }
     }
 
-    /// Bytes of a message, or of the body of an HTTP request, that are still to come.
+    /// The bytes of a message, or of an HTTP request body, that are still expected.
     fn missing_bytes(&self, call: &Call, window: usize) -> usize {
         match call.http() {
             Some(http) => http.missing_bytes(window, self.http_body_bytes_max),
@@ -132,7 +132,7 @@ impl Rpc {
         self.long.check_at = None;
     }
 
-    /// Admits more at a time if the admitted messages have stood still while others wait.
+    /// Admits more at a time if the admitted messages have stalled while others wait.
     pub(super) fn check_long(&mut self, now: Monotonic) {
         if self.long.check_at.is_none_or(|at| at > now) {
             return;
@@ -150,7 +150,7 @@ impl Rpc {
         self.admit_long();
     }
 
-    /// Gives back what a long message was admitted for, when it is complete or its stream has ended.
+    /// Releases a long message's admitted bytes when it is complete or its stream has ended.
     pub(super) fn release_long(&mut self, long: Long) {
         if let Long::Admitted(bytes) = long {
             self.long.admitted_bytes -= bytes as usize;

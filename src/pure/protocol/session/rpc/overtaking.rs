@@ -1,4 +1,4 @@
-//! Takes events past the calls that wait.
+//! Lets some events overtake the calls that wait.
 
 use super::super::Meta;
 use super::super::events::{What, pop};
@@ -12,8 +12,8 @@ impl Rpc {
         if let Some(stream) = self.poll_space() {
             return Some(SessionEvent::Writable { stream });
         }
-        // A list that overtakes may have to wait for its turn. Such requests get as much memory again as
-        // those before them.
+        // A list request that overtakes may still have to wait for its turn. Such requests get an extra budget as
+        // large as that of the requests before them.
         let account = &self.connection.account;
         let has_space =
             account.held(MemoryPurpose::LongRequests) / 2 <= account.bytes_max(MemoryPurpose::LongRequests);
@@ -42,7 +42,7 @@ impl Rpc {
         }
     }
 
-    /// Whether the first held call that was not looked at yet may overtake, or `None` if there is none.
+    /// Whether the first unchecked held call may overtake, or `None` if there is none.
     fn next_held_overtakes(&mut self, may_overtake: impl Fn(u16, &Meta, &[u8]) -> bool) -> Option<bool> {
         let held = self.held_calls.get(self.held_in_order)?;
         if held.what != What::Call || held.is_compressed {

@@ -1,4 +1,4 @@
-//! The answers to requests: heads, messages, and the status at the end.
+//! Responses: headers, messages, and the final status.
 
 use std::mem;
 
@@ -58,7 +58,7 @@ impl Rpc {
         self.queue_pieces(key, pieces);
     }
 
-    /// Returns false, and does nothing, if the answer has to be compressed.
+    /// Returns false, and does nothing, if the response must be compressed.
     pub(crate) fn begin_message(&mut self, stream: StreamId, length: usize) -> bool {
         let Some(key) = self.find_outstanding(stream) else { return true };
         if self.respond_json(key, |json| json.begin_message(length)) {
@@ -82,7 +82,7 @@ impl Rpc {
         }
     }
 
-    /// Queues pieces of a message. Short ones are copied into common memory.
+    /// Queues pieces of a message. Short ones are copied into one buffer.
     fn queue_pieces(&mut self, key: Key, pieces: Vec<Piece>) {
         for piece in pieces {
             let copied_max = match piece {
@@ -119,14 +119,13 @@ impl Rpc {
         }
     }
 
-    /// Finds a live stream whose last answer was not given yet.
+    /// Finds a live stream that has no final response yet.
     pub(in super::super) fn find_outstanding(&mut self, stream: StreamId) -> Option<Key> {
         let key = self.connection.find(stream)?;
         self.connection.app(key).filter(|call| call.phase != Phase::Responded).map(|_| key)
     }
 
-    /// Sends the head of an answer if that was not done yet. Returns true if its messages have to be
-    /// compressed.
+    /// Sends the response headers if they were not sent yet. Returns true if the messages must be compressed.
     fn begin_response(&mut self, key: Key) -> bool {
         let call = self.connection.app_mut(key).expect("found alive");
         let gzip = call.encoding == Encoding::Gzip;
@@ -142,7 +141,7 @@ impl Rpc {
             return self.end_json(key, code, text);
         }
         let call = self.connection.app_mut(key).expect("called for a live stream");
-        // What the request has kept is not needed any more.
+        // The request's memory is no longer needed.
         let ended = Call {
             phase: Phase::Responded,
             route: call.route,
@@ -164,9 +163,9 @@ impl Rpc {
         }
     }
 
-    /// Ends an answer, and drops what is queued of it. If a part of a message was already sent, the stream is
-    /// reset, as in grpc-go, because trailers in the middle of a message would look like a fault of the
-    /// server. Otherwise the status is sent.
+    /// Aborts a response and drops its queued data. If part of a message was already sent, the stream is reset, as
+    /// in grpc-go, because trailers in the middle of a message would look like a server error. Otherwise the
+    /// status is sent.
     pub(super) fn cut_response(&mut self, key: Key, reset: ResetCode, code: Code, text: &str) {
         let call = self.connection.app(key).expect("called for a live stream");
         if call.http().is_some() {
@@ -191,7 +190,7 @@ impl Rpc {
         let (reported, delivered) = (call.phase == Phase::Reported, call.delivered);
         self.cut_response(key, ResetCode::Internal, status.code, &status.text);
         if reported {
-            // This counts like a reset by the client, because work was begun in vain.
+            // This counts as a reset by the client, because work was wasted.
             self.connection.charge_reset();
         }
         if delivered && reported {
