@@ -1,15 +1,15 @@
-//! A request as a value, which is the same for all versions of HTTP.
+//! An HTTP request, represented the same way for all HTTP versions.
 
 use bytes::Bytes;
 
 /// The version of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
-    /// HTTP/1.0: a connection ends after one request unless the client asks to keep it.
+    /// HTTP/1.0: a connection closes after one request unless the client requests keep-alive.
     Http10,
-    /// HTTP/1.1: connections are kept.
+    /// HTTP/1.1: connections are persistent by default.
     Http11,
-    /// HTTP/2: requests do not decide about their connection.
+    /// HTTP/2: requests have no say in whether the connection stays open.
     Http2,
 }
 
@@ -27,7 +27,7 @@ pub struct Request {
     pub query: String,
     /// The header fields.
     pub fields: Fields,
-    /// The body without the framing of chunks. It is empty until the reader of the body stores it here.
+    /// The body, without chunk framing. It is empty until the body reader stores it here.
     pub body: Bytes,
     /// The version of the protocol.
     pub version: Version,
@@ -41,18 +41,18 @@ impl Request {
 
     /// Approximate bytes of memory that the request takes without its body.
     pub fn head_memory(&self) -> usize {
-        /// What a field takes in addition to its name and value: its place in the list, and two allocations.
+        /// The overhead per field: its slot in the list, and two allocations.
         const FIELD_BYTES: usize = size_of::<(String, Bytes)>() + 32;
         let fields = self.fields.iter().map(|(name, value)| name.len() + value.len() + FIELD_BYTES);
         self.method.len() + self.path.len() + self.query.len() + fields.sum::<usize>()
     }
 
-    /// True if a field says that a proxy has passed the request on.
+    /// True if a field shows that a proxy forwarded the request.
     pub fn is_forwarded(&self) -> bool {
         self.fields.iter().any(|(name, _)| names_proxy(name.as_bytes()))
     }
 
-    /// The path alone. In requests through a proxy, the host comes before it.
+    /// The path without the scheme and host that precede it in requests through a proxy.
     pub fn origin_path(&self) -> &str {
         match self.path.split_once("://") {
             Some((scheme, rest)) if !scheme.contains('/') => rest.find('/').map_or("/", |at| &rest[at..]),
@@ -60,7 +60,7 @@ impl Request {
         }
     }
 
-    /// True if the connection continues after the answer (RFC 9112, section 9.3).
+    /// True if the connection stays open after the response (RFC 9112, section 9.3).
     pub fn keeps_connection(&self) -> bool {
         keeps_connection(&self.fields, self.version)
     }

@@ -1,4 +1,4 @@
-//! Tests of the connection's window while the application takes no calls.
+//! Tests of the connection window while the application accepts no calls.
 
 use super::*;
 use etchd_stdx::limits::http2::EXTRA_WINDOW_BYTES_MAX;
@@ -28,7 +28,7 @@ impl Uploader {
         self.upload();
     }
 
-    /// Sends all that the windows allow.
+    /// Sends as much as the windows allow.
     fn upload(&mut self) {
         loop {
             if self.keeps_window_open {

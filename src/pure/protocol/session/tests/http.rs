@@ -1,4 +1,4 @@
-//! Tests of requests over HTTP/2 that are no gRPC.
+//! Tests of non-gRPC requests over HTTP/2.
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ fn requested(stream: u32, end: bool, method: &str, path: &str, more: &[(&str, &s
     headers(stream, end, &[&base[..], more].concat())
 }
 
-/// The deadline of all RPCs that come as JSON.
+/// The deadline of all JSON RPCs.
 const DEADLINE: Monotonic = Monotonic(9_000);
 
 /// Takes the next event, which has to be an HTTP request.
@@ -24,7 +24,7 @@ fn taken(client: &mut Client) -> (StreamId, HttpRequest) {
     }
 }
 
-/// The bytes that the session holds for purposes of requests and answers.
+/// The bytes that the session holds for requests and responses.
 fn kept(client: &mut Client) -> usize {
     client.session.account().expect("it is open").total()
 }
@@ -55,7 +55,7 @@ fn a_request_without_grpc_is_the_same_value_as_over_http1() {
     assert_eq!(client.words(), ["1 [:status: 503, content-type: text/plain, content-length: 4]", "1 4 end"]);
     assert_eq!(kept(&mut client), idle);
 
-    // The body arrives in parts, beside a call of gRPC.
+    // The body arrives in parts, interleaved with a gRPC call.
     client.send(&requested(3, false, "POST", "/v3/kv/range", &[("content-type", "application/json")]));
     client.send(&data(3, false, b"{\"a\""));
     client.send(&[head(5, "Unary", &[]), body(5, true, b"x")].concat());
@@ -207,7 +207,7 @@ fn a_listener_of_grpc_rejects_other_requests() {
     assert_eq!(client.events(), [""; 0]);
 }
 
-/// Browsers send the cookies of all programs on a host. A real etcd 3.7.4 takes these heads, too.
+/// Browsers send the cookies of all programs on a host. etcd 3.7.4 accepts these headers, too.
 #[test]
 fn a_megabyte_of_header_fields_is_taken_over_both_versions() {
     let cookie = "c".repeat(900_000);
@@ -236,7 +236,7 @@ fn a_megabyte_of_header_fields_is_taken_over_both_versions() {
 fn short_blocks_that_stand_for_long_lists_are_bounded() {
     let mut client = Client::greeted(&[]);
     let base = block(&[(":method", "GET"), (":authority", "a"), (":scheme", "http"), (":path", "/")]);
-    // An entry of the table with 4,000 bytes, and 200 references to it.
+    // A 4,000-byte HPACK table entry, and 200 references to it.
     let long = [&base[..], &[0x40, 1, b'a', 0x7f, 0xa1, 0x1e], &[b'v'; 4_000], &[0xbe; 200]].concat();
     for stream in (1..40).step_by(2) {
         client.send(&raw(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, stream, &long));

@@ -1,12 +1,11 @@
-//! Tests of long messages from clients that can send only in their own order, as proxies do.
+//! Tests of large messages from clients that, like proxies, can only send frames in a fixed order.
 
 use super::*;
 
-/// A client that has one frame of each upload in turn to send, and can send none before the earlier ones.
+/// A client that interleaves the frames of its uploads round-robin, and cannot skip a blocked frame.
 struct Proxy {
     client: Client,
-    /// The frames that are left, the next one last: the number of its upload, and the offset and length of
-    /// its bytes.
+    /// The remaining frames in reverse order, as (upload number, offset, length).
     frames: Vec<(usize, usize, usize)>,
     message: Vec<u8>,
     windows: Vec<usize>,
@@ -27,7 +26,7 @@ impl Proxy {
         Proxy { client, frames, message, windows, window }
     }
 
-    /// Sends frames until the next one has no window. Returns the number of calls that this has completed.
+    /// Sends frames until flow control blocks the next one. Returns the number of calls completed.
     fn send(&mut self) -> usize {
         let mut calls = 0;
         loop {
@@ -58,7 +57,7 @@ impl Proxy {
 
 #[test]
 fn every_message_finishes_in_the_order_of_its_client() {
-    // A doubling takes up to three pauses, because the messages that one check admits excuse the next check.
+    // A doubling takes up to three check intervals: if one check admits messages, the next sees no stall.
     for (uploads, bytes_each, milliseconds) in
         [(6, 1_000_000, 50), (40, 200_000, 75), (140, 1_000_000, 4_725)]
     {

@@ -1,5 +1,4 @@
-//! Replays the recorded traffic of real clients (tests/traffic) in virtual time. None of them may reach a
-//! bound.
+//! Replays the recorded traffic of real clients (tests/traffic) in virtual time. None of them may hit a limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -64,7 +63,7 @@ impl FieldSink for ListBytes {
     }
 }
 
-/// Knows only which of etcd's RPCs have streams.
+/// A resolver that only knows which of etcd's RPCs are streaming.
 fn resolve(path: &[u8]) -> Resolved {
     let kind = match path.rsplit(|byte| *byte == b'/').next() {
         Some(b"Watch" | b"LeaseKeepAlive") => RpcKind::ClientStream,
@@ -74,11 +73,11 @@ fn resolve(path: &[u8]) -> Resolved {
     Resolved::Rpc { route: 0, kind }
 }
 
-/// Replays one connection, and notes how close it came to each bound.
+/// Replays one connection, and records how close it came to each limit.
 struct Replay {
     session: Session,
     transmit: Transmit,
-    /// Bytes of the client that do not form a complete frame yet.
+    /// Client bytes that do not form a complete frame yet.
     rest: Vec<u8>,
     decoder: Decoder,
     block: Vec<u8>,
@@ -103,8 +102,8 @@ impl Replay {
         }
     }
 
-    /// Passes the client's bytes to the session frame by frame, so that the highest levels are seen. The
-    /// answers are sent after all of them.
+    /// Feeds the client's bytes to the session frame by frame, to observe peak usage. Responses are sent only
+    /// after the last frame.
     fn client(&mut self, now: Monotonic, bytes: &[u8]) {
         self.rest.extend_from_slice(bytes);
         let mut rest = std::mem::take(&mut self.rest);
@@ -126,7 +125,7 @@ impl Replay {
         self.settle();
     }
 
-    /// Lets the time pass until `now`.
+    /// Advances time to `now`.
     fn wait(&mut self, now: Monotonic) {
         while let Some(at) = self.session.next_timeout().filter(|at| *at <= now) {
             self.session.handle_timeout(at);
@@ -135,7 +134,7 @@ impl Replay {
         }
     }
 
-    /// Answers as the server did in the recording.
+    /// Responds as the server did in the recording.
     fn server(&mut self, kind: u8, flags: u8, stream: u32, length: usize) {
         if kind == kind::DATA && length >= 5 {
             self.session.send_message(StreamId(stream), &vec![0; length - 5]);
@@ -196,7 +195,7 @@ impl Replay {
     }
 }
 
-/// Replays a recording, and returns the highest use of each bound. `expected` are the bounds that the client
+/// Replays a recording, and returns the peak usage of each limit. `expected` lists the limits that the client
 /// exceeded on purpose.
 fn replay(name: &str, compressed: &[u8], expected: &[Bound]) -> BTreeMap<&'static str, (usize, usize)> {
     let mut bytes = Vec::new();
@@ -238,9 +237,9 @@ fn replay(name: &str, compressed: &[u8], expected: &[Bound]) -> BTreeMap<&'stati
             "{name}: {bound_name} was reached {count} times; used at most: {peaks:?}"
         );
     }
-    // If one client comes close to a bound, another will reach it.
+    // If one client comes close to a limit, another will hit it.
     for (bound, (used, max)) in &peaks {
-        // A delay refuses nothing. Clients that time out together in an outage are supposed to be delayed.
+        // A delay rejects nothing. Clients that time out together in an outage are supposed to be delayed.
         assert!(
             *bound == "resets undelayed" || used * 2 <= *max,
             "{name}: {bound} is used by {used} of {max}: {peaks:?}"

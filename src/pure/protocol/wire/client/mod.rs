@@ -1,10 +1,9 @@
-//! The client's side of gRPC over HTTP/2. It makes one call after the other on a connection, each with one
-//! request, and with one answer or a stream of them.
+//! A gRPC client over HTTP/2. It makes one call at a time on a connection. Each call has one request, and one
+//! response or a stream of them.
 //!
-//! Owns: the HPACK table of the responses, the answer that is being received, and the windows in which the
-//! server accepts data.
-//! Always true: the size of an answer is bounded. Whatever a server sends leads to an answer or to an error,
-//! and after an error the connection cannot be used any more.
+//! Owns: the HPACK table for responses, the response being received, and the send windows.
+//! Always true: response size is bounded. Any input from the server leads to a response or an error, and after an
+//! error the connection is unusable.
 //! Not here: sockets and time, and the meaning of a message.
 
 use std::collections::VecDeque;
@@ -18,25 +17,25 @@ use crate::wire::hpack::{Decoder, FieldSink, encoder};
 use etchd_stdx::limits::discovery::RESPONSE_BYTES_MAX;
 use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX};
 
-/// Bytes that the server may send before it has to wait for the client, on the connection and on a stream.
+/// The receive window in bytes, for the connection and for each stream.
 const WINDOW_BYTES: u32 = 4 << 20;
 
-/// The result of a call: a message, or the status which says why there is none.
+/// The result of a call: a message or an error status.
 pub type CallResult = Result<Box<[u8]>, Rejection>;
 
 /// A status other than OK.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// The code. It can be a number that gRPC does not define, if the server has sent one.
+    /// The status code. A server may send one that gRPC does not define.
     pub code: u32,
-    /// The text that belongs to the code.
+    /// The status message.
     pub text: String,
 }
 
-/// The reason why the connection cannot be used any more.
+/// Why the connection is no longer usable.
 pub type ConnectionError = &'static str;
 
-/// The error for an answer that is longer than the client accepts.
+/// The error for a response that exceeds the client's size limit.
 pub const TOO_LONG: ConnectionError = "the server's response is too large";
 
 /// One connection to a server.
@@ -48,35 +47,34 @@ pub struct Client {
     input: Vec<u8>,
     /// The stream of the last call; 0 before the first call.
     stream: u32,
-    /// True until the last call is answered. Only then do frames on its stream count, because a server may
-    /// reset the stream after its answer (RFC 9113, section 8.1).
+    /// True until the last call completes. Later frames on its stream are ignored, because a server may reset the
+    /// stream after its response (RFC 9113, section 8.1).
     is_waiting: bool,
-    /// True if the last call has a stream of answers.
+    /// True if the last call has a response stream.
     is_streaming: bool,
-    /// False if the server has to expect further requests of the last call.
+    /// False if the last call leaves its request stream open.
     ends_requests: bool,
-    /// Bytes that the server accepts: on the connection, and on the stream of the last call.
+    /// The send windows in bytes: of the connection, and of the last call's stream.
     windows: [i64; 2],
-    /// Bytes that the server accepts on a new stream.
+    /// The send window of a new stream.
     initial_window: i64,
-    /// The part of the request that waits for room in the windows.
+    /// The part of the request that is blocked by flow control.
     unsent: VecDeque<u8>,
-    /// Bytes that were received, and for which the server has got no new room yet: on the connection, and on
-    /// the stream.
+    /// Bytes received but not yet credited with a WINDOW_UPDATE: on the connection, and on the stream.
     unreturned: [u32; 2],
     response_bytes_max: usize,
-    /// The answers that are complete, and that the caller has not got yet.
+    /// Complete responses not yet returned to the caller.
     responses: VecDeque<CallResult>,
     /// True from a ping until the server sends anything.
     is_silent: bool,
-    /// True if the server will not answer further calls.
+    /// True if the server has sent GOAWAY and accepts no further calls.
     is_leaving: bool,
     reading: Reading,
-    /// The field `grpc-status-details-bin` of the last answer.
+    /// The `grpc-status-details-bin` field of the last response.
     details: Vec<u8>,
 }
 
-/// The answer that is being received.
+/// The response being received.
 #[derive(Default)]
 struct Reading {
     body: Assembler,
@@ -86,7 +84,7 @@ struct Reading {
     fields: Fields,
 }
 
-/// The fields of heads and trailers that are needed.
+/// The header and trailer fields that the client uses.
 #[derive(Default)]
 struct Fields {
     http_status: Vec<u8>,
@@ -145,12 +143,12 @@ impl Client {
         }
     }
 
-    /// Changes the bound on the bytes of an answer, which is [`RESPONSE_BYTES_MAX`] at first.
+    /// Sets the response size limit. The default is [`RESPONSE_BYTES_MAX`].
     pub fn set_response_bytes_max(&mut self, bytes_max: usize) {
         self.response_bytes_max = bytes_max;
     }
 
-    /// Starts a call. The call before it must have got its answer.
+    /// Starts a call. The previous call must have completed.
     ///
     /// # Errors
     /// The connection accepts no further calls, but a new connection will.
@@ -163,8 +161,8 @@ impl Client {
         self.start(path, metadata, message, false)
     }
 
-    /// Starts a call that has a stream of answers, and is the last one on the connection. A refusal is its
-    /// last answer. With `ends_requests`, the server is told that no further request follows.
+    /// Starts a call with a response stream, which must be the last call on the connection. An error status ends
+    /// the stream. With `ends_requests`, the client half-closes after the request.
     ///
     /// # Errors
     /// The connection accepts no further calls, but a new connection will.
@@ -216,7 +214,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sends as much of the request as the windows allow, unless the server has answered without the rest.
+    /// Sends as much of the request as the windows allow, unless the server has already responded.
     fn send(&mut self) {
         while self.is_waiting {
             let space = usize::try_from(self.windows[0].min(self.windows[1])).unwrap_or(0);
@@ -231,7 +229,7 @@ impl Client {
         }
     }
 
-    /// Asks the server for a sign of life.
+    /// Sends a PING to check that the server is alive.
     pub fn ping(&mut self) {
         frame::write_ping(&mut self.output, [0; 8]);
         self.is_silent = true;
@@ -242,8 +240,7 @@ impl Client {
         self.is_silent
     }
 
-    /// The message `google.rpc.Status` that came with the last refusal. It is empty if there was none that
-    /// can be read.
+    /// The `google.rpc.Status` message of the last error status. Empty if it was missing or not valid base64.
     pub fn details(&self) -> Vec<u8> {
         // Servers may pad the value or not.
         let digits = self.details.split(|byte| *byte == b'=').next().unwrap_or_default();
@@ -255,11 +252,11 @@ impl Client {
         std::mem::take(&mut self.output)
     }
 
-    /// Handles received bytes. Gives the next answer that is complete. The bytes may have completed several
-    /// answers of a stream, so call this without bytes until there is none, before more are read.
+    /// Handles received bytes and returns the next complete response. The bytes may complete several responses of
+    /// a stream, so call this with an empty slice until it returns `None` before reading more.
     ///
     /// # Errors
-    /// The server breaks the protocol, or gives up the call.
+    /// The server violates the protocol or aborts the call.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<Option<CallResult>, ConnectionError> {
         self.is_silent &= bytes.is_empty();
         self.input.extend_from_slice(bytes);
@@ -277,7 +274,7 @@ impl Client {
             let last = self.handle(head, payload)?;
             self.responses.extend(last);
             rest = after;
-            // A later frame may end the connection, and the caller must get the answers before that error.
+            // A later frame may end the connection, and the caller must get the responses before that error.
             if self.is_streaming && !self.responses.is_empty() {
                 break;
             }
@@ -312,7 +309,7 @@ impl Client {
                 let window = &mut self.windows[usize::from(head.stream != 0)];
                 *window = window.saturating_add(i64::from(number(payload).ok_or(MALFORMED)?));
             }
-            // Calls that the server has already received may still be answered.
+            // The server may still respond to calls that it has already received.
             kind::GOAWAY if number(payload).is_some_and(|last| last & 0x7fff_ffff >= self.stream) => {
                 self.is_leaving = true;
             }
@@ -347,8 +344,8 @@ impl Client {
         Ok(None)
     }
 
-    /// Lets the server send these bytes again, on the connection (0) or on the stream. Few updates do for
-    /// many frames.
+    /// Credits `bytes` to the receive window of the connection (0) or the stream. Updates are batched over many
+    /// frames.
     fn make_space(&mut self, stream: u32, bytes: u32) {
         let unreturned = &mut self.unreturned[usize::from(stream != 0)];
         *unreturned += bytes;
@@ -412,12 +409,12 @@ impl Client {
     }
 }
 
-/// The value of metadata whose name ends with `-bin`, as it is sent.
+/// Encodes the value of a `-bin` metadata field for the wire.
 pub fn binary_value(bytes: &[u8]) -> String {
     STANDARD_NO_PAD.encode(bytes)
 }
 
-/// Decodes gRPC's percent-encoding of a text.
+/// Decodes gRPC's percent-encoding.
 pub fn plain(encoded: &[u8]) -> String {
     String::from_utf8_lossy(&etchd_stdx::percent::decode_lenient(encoded)).into_owned()
 }

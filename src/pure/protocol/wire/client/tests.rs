@@ -1,4 +1,4 @@
-//! Tests the client with the server side of this project, and with a server that breaks the rules.
+//! Tests the client against etchd's own server, and against a server that violates the protocol.
 
 use super::{CallResult, Client, ConnectionError};
 use crate::session::{Code, Config, ResetCode, RpcKind, Session, SessionEvent, Transmit};
@@ -17,7 +17,7 @@ fn resolve(path: &[u8]) -> Resolved {
     }
 }
 
-/// A server that receives and sends this many bytes at a time.
+/// A server that receives and sends in chunks of `bytes`.
 struct Server {
     session: Session,
     bytes: usize,
@@ -74,7 +74,7 @@ fn calls_one_after_the_other() {
     }
 }
 
-/// The result of a call that is answered with these frames.
+/// The result of a call to which the server responds with `frames`.
 fn after_call(frames: &[&[u8]]) -> Result<Option<CallResult>, ConnectionError> {
     let mut client = Client::new("x:1".to_owned(), true);
     client.call("/t.S/Echo", &[], b"").expect("there is room");

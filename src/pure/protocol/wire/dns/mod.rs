@@ -1,8 +1,8 @@
-//! Questions to name servers about SRV records (RFC 2782) and PTR records, and their answers.
+//! Encodes DNS queries for SRV (RFC 2782) and PTR records, and decodes the responses.
 //!
 //! Owns: nothing.
-//! Always true: an answer is accepted only if it has the number and the name of the question. The library
-//! `simple-dns` reads and writes the messages.
+//! Always true: a response is accepted only if its id and name match the query. The `simple-dns` crate reads and
+//! writes the messages.
 //! Not here: sockets and time, and what a service is used for (`cluster`).
 
 mod settings;
@@ -19,35 +19,35 @@ use etchd_stdx::limits::discovery::DATAGRAM_BYTES_MAX;
 pub struct Service {
     /// The priority. Instances with smaller numbers come first.
     pub priority: u16,
-    /// The name of the host, without a dot at its end.
+    /// The host name, without a trailing dot.
     pub host: String,
     /// The port.
     pub port: u16,
 }
 
-/// The meaning of a message that came after a question.
+/// The interpretation of a message received after a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The SRV records that were asked for. There is at least one.
+    /// The requested SRV records. There is at least one.
     Services(Vec<Service>),
-    /// The host names of the PTR records that were asked for, without trailing dots. There is at least one.
+    /// The host names of the requested PTR records, without trailing dots. There is at least one.
     Hosts(Vec<String>),
     /// There are no such records. Other servers will not have any, either.
     None,
-    /// The answer did not fit into a datagram, so it has to be requested by TCP.
+    /// The response did not fit into a datagram, so the query must be repeated over TCP.
     Truncated,
-    /// This server cannot answer, but another one may be able to.
+    /// This server failed to resolve the name, but another may succeed.
     Failed(&'static str),
-    /// The message belongs to another question, or is no answer.
+    /// The message belongs to another query, or is not a response.
     Foreign,
 }
 
-/// Encodes a question for the SRV records of a name; `None` if the name is invalid.
+/// Encodes a query for the SRV records of a name; `None` if the name is invalid.
 pub fn query(number: u16, name: &str) -> Option<Vec<u8>> {
     encode_question(number, name, TYPE::SRV)
 }
 
-/// Encodes a question for the PTR records of a name; `None` if the name is invalid.
+/// Encodes a query for the PTR records of a name; `None` if the name is invalid.
 pub fn query_reverse(number: u16, name: &str) -> Option<Vec<u8>> {
     encode_question(number, name, TYPE::PTR)
 }
@@ -62,15 +62,15 @@ fn encode_question(number: u16, name: &str, kind: TYPE) -> Option<Vec<u8>> {
     question.build_bytes_vec().ok()
 }
 
-/// Reads a message that came after that question. `by_datagram` is true if a truncated answer can be
-/// requested again by TCP.
+/// Decodes a message received after the query with id `number` for `name`. `by_datagram` is true if the query can
+/// be repeated over TCP when the response is truncated.
 pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -> Answer {
     let is_answer = header_buffer::id(message) == Ok(number)
         && header_buffer::has_flags(message, PacketFlag::RESPONSE) == Ok(true);
     if !is_answer {
         return Answer::Foreign;
     }
-    // This has to be checked before the rest is read, which may end in the middle of a record.
+    // Check this before parsing the rest, which may end in the middle of a record.
     if by_datagram && header_buffer::has_flags(message, PacketFlag::TRUNCATION) == Ok(true) {
         return Answer::Truncated;
     }
@@ -96,7 +96,7 @@ pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -
         }
     }
     let mut services = Vec::new();
-    // The answer also contains the aliases that lead to the records.
+    // The answer section also contains the CNAMEs that lead to the records.
     for record in &answer.answers {
         let RData::SRV(service) = &record.rdata else { continue };
         if !is_host(&service.target) {
@@ -136,7 +136,7 @@ mod tests {
         RData::SRV(SRV { priority, weight: 0, port: 2380, target: Name::new_unchecked(host) })
     }
 
-    /// The answer of a server to question number 7.
+    /// A server's response to the query with id 7.
     fn answer(records: Vec<RData<'_>>, change: impl FnOnce(&mut Packet<'_>)) -> Vec<u8> {
         let question = query(7, NAME).expect("it is a name");
         let mut answer = Packet::parse(&question).expect("it is a question").into_reply();
@@ -157,7 +157,7 @@ mod tests {
         let expected =
             b"\0\x07\x01\0\0\x01\0\0\0\0\0\x01\x0c_etcd-server\x04_tcp\x07example\x03com\0\0\x21\0\x01";
         assert_eq!(question[..expected.len()], expected[..]);
-        // The number of bytes that an answer may have (RFC 6891).
+        // The maximum response size (RFC 6891).
         assert_eq!(question[expected.len()..], *b"\0\0\x29\x04\xd0\0\0\0\0\0\0");
         assert_eq!(query(7, &"x".repeat(64)), None);
     }

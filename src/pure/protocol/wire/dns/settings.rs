@@ -1,26 +1,26 @@
-//! Reads those parts of `/etc/resolv.conf` (see resolv.conf(5)) that are needed to ask name servers.
+//! Parses the parts of `/etc/resolv.conf` (see resolv.conf(5)) that are needed to query name servers.
 
 use std::time::Duration;
 
 /// The number of name servers that are used from the file, as in every resolver.
 const SERVERS_MAX: usize = 3;
-/// The number of characters that a name may have, without a dot at its end (RFC 1035, section 2.3.4).
+/// The maximum length of a name, without a trailing dot (RFC 1035, section 2.3.4).
 const NAME_CHARACTERS_MAX: usize = 253;
 
-/// The settings for questions to name servers.
+/// The resolver settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// The addresses of the name servers. There is at least one.
     pub servers: Vec<String>,
-    /// The time that a server has for one answer.
+    /// The timeout for one query to one server.
     pub timeout: Duration,
     /// How often the list of servers is tried.
     pub attempts: u32,
-    /// True if questions are always sent by TCP.
+    /// True if queries always use TCP.
     pub uses_tcp: bool,
-    /// Domains that are appended to incomplete names.
+    /// Domains that are appended to relative names.
     search: Vec<String>,
-    /// The number of dots from which on a name is first tried without an additional domain.
+    /// `ndots`: a name with at least this many dots is first tried without a search domain.
     dots: usize,
 }
 
@@ -67,7 +67,7 @@ impl Settings {
         }
     }
 
-    /// The complete names for which a name may stand, in the order in which they are tried.
+    /// The fully qualified candidates for `name`, in the order in which they are tried.
     pub fn names(&self, name: &str) -> Vec<String> {
         let whole = name.trim_end_matches('.');
         if whole != name {

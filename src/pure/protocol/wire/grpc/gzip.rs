@@ -9,8 +9,8 @@ use flate2::write::GzEncoder;
 
 use super::status::{Code, Status};
 
-/// Inflates a message. The error is the status with which grpc-go would answer.
-// The decoder takes more than 40 KiB of the stack, which the caller would touch for every request.
+/// Inflates a message. The error is the status that grpc-go would return.
+// Not inlined: the decoder needs over 40 KiB of stack, which the caller would touch on every request.
 #[inline(never)]
 pub fn inflate(compressed: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
     check_head(compressed)?;
@@ -38,8 +38,8 @@ pub fn inflate(compressed: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
     Ok(Bytes::from(inflated))
 }
 
-/// Checks the header of the gzip member (RFC 1952, section 2.3). Go reads it first and has other texts for
-/// its faults.
+/// Checks the header of the gzip member (RFC 1952, section 2.3). Go reads it first, and uses different error texts
+/// for it.
 fn check_head(compressed: &[u8]) -> Result<(), Status> {
     let reason = match compressed {
         [0x1f, 0x8b, 8, _, _, _, _, _, _, _, ..] => return Ok(()),

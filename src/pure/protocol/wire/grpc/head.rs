@@ -1,5 +1,5 @@
-//! Reads the head of a gRPC request and decides whether it is accepted. The checks have the order of grpc-go
-//! 1.83 (`operateHeaders` and `handleStream`).
+//! Reads and validates the headers of a gRPC request. The checks run in the same order as in grpc-go 1.83
+//! (`operateHeaders` and `handleStream`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,9 +32,9 @@ pub enum RpcKind {
 /// The result of looking up a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resolved {
-    /// An RPC, with the number that the application uses for it.
+    /// A known RPC.
     Rpc {
-        /// The number, which is part of the events for the application.
+        /// The application's number for the RPC, which is passed back in events.
         route: u16,
         /// How many messages each side sends.
         kind: RpcKind,
@@ -54,21 +54,19 @@ pub type Resolver = fn(path: &[u8]) -> Resolved;
 pub struct Meta {
     /// True if `hasleader` is `true`.
     pub require_leader: bool,
-    /// True if there is a field `grpcgateway-accept`. Then the names in the client's certificate do
-    /// not count.
+    /// True if there is a `grpcgateway-accept` field. The names in the client's certificate are then ignored.
     pub via_gateway: bool,
     /// True if the request came as JSON, and the gateway has translated it.
     pub is_json: bool,
-    /// True if a field says that a proxy has passed the request on (see [`names_proxy`]).
+    /// True if a field shows that a proxy forwarded the request (see [`names_proxy`]).
     pub is_forwarded: bool,
     /// The values of further fields; `None` if the request has none of them.
     pub texts: Option<Arc<Texts>>,
-    /// The client's span that the request belongs to. `None` if the client has named none, or if requests are
-    /// not traced.
+    /// The client's parent span. `None` if the client sent none, or if tracing is off.
     pub trace: Option<Box<TraceContext>>,
 }
 
-/// Values of metadata.
+/// Metadata values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Texts {
     /// The value of `client-api-version` as it was received.
@@ -107,11 +105,11 @@ pub enum Encoding {
     /// The messages are not compressed.
     #[default]
     Identity,
-    /// The messages are compressed with gzip, and so are the answers.
+    /// The messages are compressed with gzip, and so are the responses.
     Gzip,
 }
 
-/// A head that was accepted.
+/// Accepted request headers.
 #[derive(Debug)]
 pub struct Accepted {
     /// The number of the RPC.
@@ -120,8 +118,7 @@ pub struct Accepted {
     pub kind: RpcKind,
     /// How the messages of the request are encoded.
     pub encoding: Encoding,
-    /// The text after `application/grpc+` in `content-type`, which the answer has to repeat. It is
-    /// usually empty.
+    /// The text after `application/grpc+` in `content-type`, which the response must echo. Usually empty.
     pub subtype: Box<[u8]>,
     /// The deadline from `grpc-timeout`.
     pub deadline: Option<Monotonic>,
@@ -129,7 +126,7 @@ pub struct Accepted {
     pub meta: Meta,
 }
 
-/// An accepted head that can be repeated: it has neither a subtype nor a trace.
+/// Accepted headers that can be cached, because they have neither a subtype nor a trace context.
 #[derive(Clone, Debug)]
 struct Plain {
     route: u16,
@@ -139,19 +136,18 @@ struct Plain {
     meta: Meta,
 }
 
-/// The answer to a head that was refused.
+/// The response to rejected request headers.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Rejected {
     /// The value of `:status`.
     pub http_status: u16,
     /// The values of `grpc-status` and `grpc-message`.
     pub status: Status,
-    /// The text after `application/grpc+` in `content-type`, which the answer has to repeat.
+    /// The text after `application/grpc+` in `content-type`, which the response must echo.
     pub subtype: Box<[u8]>,
 }
 
-/// The meaning of a field for gRPC. Together with data from the field's value it forms the application's tag
-/// of 24 bits.
+/// What a field means to gRPC. A mark and data from the field's value form the application's 24-bit tag.
 mod mark {
     pub(crate) const NONE: u32 = 0;
     pub(crate) const PATH: u32 = 1;
@@ -192,16 +188,16 @@ enum Target {
     Malformed,
 }
 
-/// Reads the heads of one connection's requests one after the other.
+/// Reads the request headers of one connection, one request at a time.
 #[derive(Debug)]
 pub struct HeadReader {
     resolver: Resolver,
-    /// True if the fields of traces are read.
+    /// True if trace context fields are read.
     is_traced: bool,
     known: KnownHeads<Plain>,
-    /// Set if the head is one of the known ones. The other fields of the head have no meaning then.
+    /// Set on a hit in `known`. The per-request fields below are then meaningless.
     repeated: Option<Plain>,
-    // These fields belong to the head that is being read.
+    // Per-request state.
     outline: Option<Box<[u64]>>,
     target: Target,
     post: bool,
@@ -217,14 +213,13 @@ pub struct HeadReader {
     fault: Option<Status>,
     /// The values of `traceparent` and `tracestate`, if they are read.
     trace: [Option<Box<[u8]>>; 2],
-    /// Texts that are needed only for refusals and for rare requests.
+    /// Values needed only for error responses and rare requests.
     path: Vec<u8>,
     method: Vec<u8>,
     content_type: Vec<u8>,
     subtype: Vec<u8>,
     encoding_name: Vec<u8>,
-    /// What else a request has that is no gRPC. Nothing is kept here once the path is known to be that of an
-    /// RPC.
+    /// The remaining headers of a non-gRPC request. Nothing is stored here once the path resolves to an RPC.
     authority: Vec<u8>,
     fields: Fields,
     // The values of the last request that had them. A client usually sends the same ones each time.
@@ -235,8 +230,7 @@ pub struct HeadReader {
 }
 
 impl HeadReader {
-    /// A reader that finds the RPCs with `resolver`. If `is_traced` is false, it passes over the fields of
-    /// traces.
+    /// Creates a reader that looks up RPCs with `resolver`. It skips trace context fields unless `is_traced`.
     pub fn new(resolver: Resolver, is_traced: bool) -> HeadReader {
         HeadReader {
             resolver,
@@ -271,8 +265,8 @@ impl HeadReader {
         }
     }
 
-    /// Takes the head that was read as one of a request that is no gRPC: neither its path nor its content
-    /// type belongs to gRPC. Returns `None` otherwise, and [`HeadReader::finish`] has to decide then.
+    /// Takes the headers just read as a plain HTTP request, if neither the path nor the content type is gRPC's.
+    /// Otherwise returns `None`, and the caller must use [`HeadReader::finish`].
     pub fn take_http(&mut self) -> Option<Request> {
         let names_grpc = || self.content_type.windows(GRPC.len()).any(|part| part == GRPC);
         let is_rpc = self.repeated.is_some() || matches!(self.target, Target::Rpc { .. });
@@ -299,7 +293,7 @@ impl HeadReader {
         Some(request)
     }
 
-    /// Decides about the head whose fields were read.
+    /// Accepts or rejects the headers just read.
     #[inline]
     pub fn finish(&mut self, now: Monotonic) -> Result<Accepted, Rejected> {
         let Some(Plain { route, kind, encoding, timeout, meta }) = self.repeated.take() else {
@@ -344,7 +338,7 @@ impl HeadReader {
         }
     }
 
-    /// The texts of this head. They share the memory of the last head's texts if they are equal.
+    /// Takes this request's metadata values, sharing the previous request's allocation if they are equal.
     fn share_texts(&mut self) -> Arc<Texts> {
         let texts = std::mem::take(&mut self.texts);
         match &self.texts_last {
@@ -353,7 +347,7 @@ impl HeadReader {
         }
     }
 
-    /// Frees the memory of unusually long values, because it may take long until the next head comes.
+    /// Frees unusually long values, because the next request may not arrive for a long time.
     fn trim(&mut self) {
         self.fields = Fields::new();
         let texts = [
@@ -467,7 +461,7 @@ impl FieldSink for HeadReader {
         let timeout = match timeout.map(parse_timeout) {
             None => known.timeout,
             Some(Ok(timeout)) if !timeout.is_zero() => Some(timeout),
-            // The request is refused, for which all of its fields are needed.
+            // The request will be rejected, which needs all of its fields decoded.
             Some(_) => return false,
         };
         self.repeated = Some(Plain { timeout, ..known.clone() });
@@ -545,7 +539,7 @@ impl FieldSink for HeadReader {
     }
 
     fn field(&mut self, tag: u32, name: &[u8], value: &[u8]) {
-        // Pseudo-fields, which come first, are kept below.
+        // Pseudo-headers, which come first, are stored below.
         if !matches!(self.target, Target::Rpc { .. }) && !name.starts_with(b":") {
             let name = String::from_utf8_lossy(name).into_owned();
             self.fields.push((name, Bytes::copy_from_slice(value)));
@@ -565,7 +559,7 @@ impl FieldSink for HeadReader {
             mark::ENCODING_GZIP => self.encoding(Some(Encoding::Gzip), value),
             mark::ENCODING_OTHER => self.encoding(None, value),
             mark::TIMEOUT => self.timeout(value),
-            // If a field comes more than once, its first value counts, as in etcd's interceptors.
+            // If a field is repeated, the first value wins, as in etcd's interceptors.
             mark::REQUIRE_LEADER | mark::REQUIRE_LEADER_OTHER => {
                 let first = !std::mem::replace(&mut self.leader_seen, true);
                 self.meta.require_leader |= first && tag >> DATA_BITS == mark::REQUIRE_LEADER;
@@ -628,7 +622,7 @@ fn unpack_rpc(tag: u32) -> Target {
     Target::Rpc { route: tag as u16, kind }
 }
 
-/// Keeps the first value of a field. It shares the memory of the last request's value if they are equal.
+/// Keeps the first value of a field, sharing the previous request's allocation if they are equal.
 fn keep_first(target: &mut Option<Arc<[u8]>>, last: &mut Option<Arc<[u8]>>, value: &[u8]) {
     if target.is_some() {
         return;

@@ -1,19 +1,18 @@
-//! The last few heads that a connection has accepted, which are found by their outlines.
+//! A cache of the last few header blocks that a connection accepted, keyed by their outlines.
 
 use crate::wire::hpack::Outline;
 
-/// Heads of requests that a connection remembers, so that they are not decoded again. A further one replaces
-/// the oldest.
+/// The number of header blocks that a connection caches to avoid decoding them again. The oldest is evicted.
 const KNOWN_HEADS_MAX: usize = 4;
 
-/// What was read from a head with this outline.
+/// The decoded form of a header block with this outline.
 #[derive(Debug)]
 pub(super) struct KnownHead<T> {
     pub(super) outline: Box<[u64]>,
     pub(super) head: T,
 }
 
-/// At most [`KNOWN_HEADS_MAX`] heads, the newest one first.
+/// At most [`KNOWN_HEADS_MAX`] entries, newest first.
 #[derive(Debug)]
 pub(super) struct KnownHeads<T>(Vec<KnownHead<T>>);
 

@@ -20,7 +20,7 @@ pub fn only_message(body: &[u8]) -> Option<&[u8]> {
 /// A complete message as it was received.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Framed {
-    /// 0 for a plain message, 1 for a compressed one. Other values are faults.
+    /// 0 for a plain message, 1 for a compressed one. Other values are errors.
     pub flag: u8,
     /// The payload.
     pub bytes: Box<[u8]>,
@@ -30,8 +30,8 @@ pub struct Framed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooLong(pub u32);
 
-/// Assembles the messages of one stream. There may be tens of thousands of streams, so it takes only a
-/// pointer while no message is incomplete.
+/// Assembles the messages of one stream. There may be tens of thousands of streams, so between messages it is only
+/// the size of a pointer.
 #[derive(Debug, Default)]
 pub struct Assembler {
     inside: Option<Box<Unfinished>>,
@@ -42,8 +42,8 @@ pub struct Assembler {
 struct Unfinished {
     prefix: [u8; PREFIX_BYTES],
     prefix_have: u8,
-    /// The payload so far. The buffer grows with the bytes that arrive, to less than four times as many, so
-    /// that a prefix alone takes no memory.
+    /// The payload so far. The capacity stays below four times the bytes received, so a prefix alone allocates
+    /// nothing.
     buffer: Vec<u8>,
 }
 
@@ -75,7 +75,7 @@ impl Assembler {
         self.inside.as_ref().map_or(0, |message| message.buffer.capacity())
     }
 
-    /// Bytes that are missing to the current message; 0 while its length is not known.
+    /// Bytes still missing from the current message; 0 while its length is unknown.
     pub fn missing_bytes(&self) -> usize {
         match &self.inside {
             Some(message) if usize::from(message.prefix_have) == PREFIX_BYTES => {
@@ -110,8 +110,7 @@ impl Unfinished {
         let (part, rest) = input.split_at(count);
         *input = rest;
         if self.buffer.capacity() - self.buffer.len() < count {
-            // Each growth may copy the buffer, so the last and largest one is made together with the one
-            // before it.
+            // Each reallocation may copy the buffer, so merge the last and largest one with the one before it.
             let doubled = (self.buffer.len() + count).next_power_of_two();
             let capacity = if 2 * doubled >= length { length } else { doubled };
             self.buffer.reserve_exact(capacity - self.buffer.len());

@@ -1,8 +1,8 @@
 //! The server's side of gRPC over HTTP/2. It behaves like the newest grpc-go.
 //!
-//! Owns: the message that is being assembled, and the fields of the head that is being read.
-//! Always true: a message above the limit is refused as soon as its prefix is known, before its bytes are
-//! stored. Inflating stops at the limit, too.
+//! Owns: the message being assembled, and the header fields being read.
+//! Always true: a message above the limit is rejected as soon as its prefix is known, before its bytes are stored.
+//! Inflating stops at the limit, too.
 //! Not here: windows and streams (`h2`), the list of RPCs (a resolver provides it), and protobuf.
 
 pub mod gzip;

@@ -1,4 +1,4 @@
-//! Tests that a repeated head means what it would mean if it were decoded.
+//! Tests that cached request headers give the same result as decoding them.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use etchd_stdx::time::Monotonic;
 const NOW: Monotonic = Monotonic(1_000);
 const STATIC_ENTRIES: usize = 61;
 
-/// A server's connection, whose reader repeats heads or does not.
+/// A server connection, with or without the header cache.
 struct Server {
     connection: Connection<()>,
     reader: Reader,
@@ -22,7 +22,7 @@ struct Server {
 
 struct Reader {
     heads: HeadReader,
-    /// The number of repeated heads, or `None` if each has to be decoded.
+    /// The number of cache hits, or `None` if the cache is off.
     repeated: Option<usize>,
 }
 
@@ -65,7 +65,7 @@ impl Server {
         server
     }
 
-    /// Returns all that the server has understood, and all that it sends.
+    /// Returns a dump of everything that the server parsed and sent.
     fn read(&mut self, mut bytes: &[u8]) -> String {
         let mut reported = String::new();
         while let Some(received) = self.connection.handle_bytes(NOW, &mut bytes, &mut self.reader) {
@@ -85,7 +85,7 @@ impl Server {
 
 /// A client's side of HPACK.
 struct Client {
-    /// The newest entry is the first one. Evicted entries stay, so that the client can name them by mistake.
+    /// Newest entry first. Evicted entries stay, so that the client can reference them by mistake.
     table: VecDeque<(String, String)>,
     table_bytes_max: usize,
     /// The names of the fields that never enter the table.
@@ -113,7 +113,7 @@ impl Client {
     }
 }
 
-/// The fields of a request. Most are usual ones, and some are refused by gRPC or by HTTP/2.
+/// Random request headers. Most are ordinary, and some are invalid in gRPC or HTTP/2.
 fn random_head(random: &mut Prng, has_deadlines: bool) -> Vec<(&'static str, String)> {
     let mut rare = |values: &[&str]| {
         let nth = if random.chance(1, 25) { random.below(values.len() as u64) } else { 0 };

@@ -1,4 +1,4 @@
-//! Statuses of gRPC, and the header blocks that contain them.
+//! gRPC statuses, and the header blocks that carry them.
 
 use std::borrow::Cow;
 
@@ -46,13 +46,12 @@ impl Status {
     }
 }
 
-/// The head of an ordinary answer: `:status 200` and `content-type application/grpc`.
+/// The headers of an ordinary response: `:status 200` and `content-type application/grpc`.
 pub const HEAD: &[u8] = b"\x88\x0f\x10\x10application/grpc";
-/// The trailers of an answer that succeeded. Like grpc-go, we send the empty message, too.
+/// The trailers of a successful response. As in grpc-go, they include an empty `grpc-message`.
 pub const TRAILERS_OK: &[u8] = b"\x00\x0bgrpc-status\x010\x00\x0cgrpc-message\x00";
 
-/// The head of an answer. It has the content subtype of the request, and names gzip if the answer
-/// is compressed.
+/// The response headers. They echo the request's content subtype, and name gzip if the response is compressed.
 pub fn head_block(subtype: &[u8], gzip: bool) -> Cow<'static, [u8]> {
     if subtype.is_empty() && !gzip {
         return Cow::Borrowed(HEAD);
@@ -65,7 +64,7 @@ pub fn head_block(subtype: &[u8], gzip: bool) -> Cow<'static, [u8]> {
     Cow::Owned(block)
 }
 
-/// The trailers that follow the messages of an answer.
+/// The trailers that follow the messages of a response.
 pub fn trailers_block(code: Code, text: &str) -> Cow<'static, [u8]> {
     if code == Code::Ok && text.is_empty() {
         return Cow::Borrowed(TRAILERS_OK);
@@ -75,7 +74,7 @@ pub fn trailers_block(code: Code, text: &str) -> Cow<'static, [u8]> {
     Cow::Owned(block)
 }
 
-/// The head and the trailers in one block, for an answer without messages.
+/// Headers and trailers in one block, for a response without messages.
 pub fn trailers_only_block(http_status: u16, subtype: &[u8], code: Code, text: &str) -> Vec<u8> {
     let mut block = Vec::with_capacity(96 + text.len());
     write_head(&mut block, http_status, subtype);
@@ -98,8 +97,7 @@ fn write_status(block: &mut Vec<u8>, code: Code, text: &str) {
     encoder::field(block, b"grpc-message", &percent_encode(text));
 }
 
-/// Encodes a text with gRPC's percent-encoding: `%` and all bytes outside of 0x20 to 0x7e become `%XX`. A
-/// long text is cut.
+/// Applies gRPC's percent-encoding: `%` and all bytes outside 0x20 to 0x7e become `%XX`. Long text is truncated.
 fn percent_encode(text: &str) -> Cow<'_, [u8]> {
     let mut end = text.len().min(STATUS_TEXT_BYTES_MAX);
     while !text.is_char_boundary(end) {
@@ -121,7 +119,7 @@ fn percent_encode(text: &str) -> Cow<'_, [u8]> {
     Cow::Owned(encoded)
 }
 
-/// Quotes text in the way of Go's `%q`, so that error messages are the same.
+/// Quotes text like Go's `%q`, so that error messages match.
 pub fn quote(bytes: &[u8]) -> String {
     let mut quoted = String::with_capacity(bytes.len() + 2);
     quoted.push('"');

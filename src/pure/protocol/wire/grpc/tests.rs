@@ -1,4 +1,4 @@
-//! Tests the parts of gRPC: messages from pieces, gzip with its bounds, heads and statuses.
+//! Tests gRPC message assembly, gzip and its limits, headers and statuses.
 
 use std::time::Duration;
 
@@ -109,7 +109,7 @@ fn read_with(reader: &mut HeadReader, fields: &[(&str, &str)]) -> Result<Accepte
     reader.finish(Monotonic(1_000))
 }
 
-/// Reads the head of a PUT in which fields are added or replaced. A field with the value `-` is left out.
+/// Reads the headers of a `Put` with fields added or replaced. A field with the value `-` is left out.
 fn read(changes: &[(&str, &str)]) -> Result<Accepted, Rejected> {
     let changed = |name: &str| changes.iter().any(|(n, _)| *n == name);
     let mut fields: Vec<_> = PUT.iter().copied().filter(|(n, _)| !changed(n)).collect();

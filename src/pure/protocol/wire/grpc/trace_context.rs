@@ -1,6 +1,5 @@
-//! The fields `traceparent` and `tracestate`, by which a client says which of its spans a request belongs to
-//! (W3C Trace Context). What is accepted is what OpenTelemetry's library for Go accepts, because etcd uses
-//! that.
+//! Parses `traceparent` and `tracestate` (W3C Trace Context), which name the client span that a request belongs
+//! to. Accepts the same input as OpenTelemetry's Go library, which etcd uses.
 
 use etchd_stdx::limits::traces::{STATE_BYTES_MAX, STATE_MEMBERS_MAX};
 
@@ -13,8 +12,7 @@ pub struct TraceContext {
     pub span_id: [u8; 8],
     /// The flags [`SAMPLED`] and [`RANDOM`].
     pub flags: u8,
-    /// What tracing systems note about the trace, in the form of `tracestate`; empty if the client has sent
-    /// nothing valid.
+    /// Vendor-specific trace data in `tracestate` format; empty if the client sent nothing valid.
     pub state: Box<str>,
 }
 
@@ -24,8 +22,8 @@ pub const SAMPLED: u8 = 1;
 pub const RANDOM: u8 = 2;
 
 impl TraceContext {
-    /// Reads the value of `traceparent`, and that of `tracestate`, which may be empty. Returns `None` if the
-    /// first one is not valid. The request then begins a trace of its own.
+    /// Parses the values of `traceparent` and `tracestate`, which may be empty. Returns `None` if `parent` is
+    /// invalid. The request then starts a new trace.
     pub fn parse(parent: &[u8], state: &[u8]) -> Option<TraceContext> {
         let mut parts = parent.split(|byte| *byte == b'-');
         let [version] = hex(parts.next()?)?;
@@ -59,8 +57,7 @@ fn hex<const N: usize>(digits: &[u8]) -> Option<[u8; N]> {
     Some(bytes)
 }
 
-/// Checks the list in `tracestate` and removes the spaces around its members. If one of them is not valid,
-/// none counts.
+/// Validates the `tracestate` list and trims its members. One invalid member invalidates the whole list.
 fn parse_state(state: &[u8]) -> Option<String> {
     if state.len() > STATE_BYTES_MAX {
         return None;

@@ -28,8 +28,7 @@ use receive::{Block, Reading, Step};
 /// The options that an operator can set.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// The number of live streams, `--max-concurrent-streams`. It is never more than
-    /// `STREAMS_ADVERTISED_MAX`.
+    /// The limit on live streams, `--max-concurrent-streams`. It is capped at `STREAMS_ADVERTISED_MAX`.
     pub concurrent_streams_max: u32,
     /// The rules for a client's PINGs. With `None` they only count as frames without effect.
     pub ping_policy: Option<PingPolicy>,
@@ -37,20 +36,20 @@ pub struct Config {
     pub keepalive_idle: Duration,
     /// Time without input after that PING until the connection is closed, `--grpc-keepalive-timeout`.
     pub keepalive_timeout: Duration,
-    /// The seed for the index of the streams.
+    /// The hash seed for the stream index.
     pub seed: u64,
-    /// How much may wait to be sent.
+    /// The limits on queued output.
     pub send: SendLimits,
 }
 
 impl Config {
-    /// The number of live streams that is advertised at first.
+    /// The initially advertised limit on live streams.
     fn streams_max(&self) -> u32 {
         self.concurrent_streams_max.min(STREAMS_LIVE_MAX as u32)
     }
 }
 
-/// Bytes that may wait to be sent before producers have to wait.
+/// Limits on bytes queued for sending, above which producers get backpressure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SendLimits {
     /// The limit for each stream.
@@ -59,11 +58,10 @@ pub struct SendLimits {
     pub stream_min: usize,
     /// The limit for the connection.
     pub connection: usize,
-    /// The limit for the connection when all but `connection` bytes wait for the windows of their
-    /// own streams.
+    /// The higher limit for the connection that applies when all but `connection` bytes are blocked on stream
+    /// windows.
     pub stalled: usize,
-    /// The limit for the memory that is held only for the connection's answers, without those that wait for
-    /// the windows of their own streams.
+    /// The limit on memory held only for the connection's responses, excluding those blocked on stream windows.
     pub responses: usize,
 }
 
@@ -92,10 +90,10 @@ impl Default for Config {
     }
 }
 
-/// What was found in a peer's bytes.
+/// An event parsed from the peer's bytes.
 #[derive(Debug)]
 pub enum Received<'a, T> {
-    /// The head of a request. Its fields were passed to the sink.
+    /// Request headers. Their fields were passed to the sink.
     Head {
         /// The id of the new stream.
         stream: StreamId,
@@ -108,7 +106,7 @@ pub enum Received<'a, T> {
     Data {
         /// The handle of the stream.
         key: Key,
-        /// The bytes. They have to be returned with `credit` when they need no memory any more.
+        /// The bytes. Return them to the window with `credit` once they no longer occupy memory.
         bytes: &'a [u8],
         /// True if the request ends here.
         end: bool,
@@ -118,7 +116,7 @@ pub enum Received<'a, T> {
         /// The handle of the stream.
         key: Key,
     },
-    /// A stream ended early. The client reset it, or we did because of a fault of the client.
+    /// A stream was reset, by the client or by us because of a client error.
     Gone {
         /// The id of the stream.
         stream: StreamId,
@@ -134,13 +132,13 @@ pub struct Counters {
     pub frames_received: u64,
     /// Requests that got a stream.
     pub streams_opened: u64,
-    /// Requests that were refused because there were too many streams or too little memory.
+    /// Requests rejected because of too many streams or too little memory.
     pub streams_refused: u64,
-    /// RST_STREAM frames of the client for live streams.
+    /// RST_STREAM frames received for live streams.
     pub resets_received: u64,
-    /// RST_STREAM frames that we sent because of a fault or for the application.
+    /// RST_STREAM frames sent because of an error or at the application's request.
     pub resets_sent: u64,
-    /// PING frames of the client.
+    /// PING frames received.
     pub pings_received: u64,
     /// Bytes of received DATA payloads, including padding.
     pub data_bytes_received: u64,
@@ -151,8 +149,8 @@ pub struct Counters {
 /// The phases of a connection.
 ///
 /// ```text
-/// Open --go_away_graceful--> Warned --ack or patience--> Draining --no stream left--> Closed
-///   +------------------------- fault of the connection ------------------------------^
+/// Open --go_away_graceful--> Warned --ack or timeout--> Draining --no stream left--> Closed
+///   +---------------------------- connection error ----------------------------------^
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -177,12 +175,12 @@ pub struct Connection<T> {
     settings_seen: bool,
     /// True if the client has acknowledged our SETTINGS.
     settings_acked: bool,
-    /// The time until which the client's SETTINGS and its acknowledgement have to come. It has no meaning
-    /// before the client's first byte.
+    /// The deadline for the client's SETTINGS and its acknowledgement of ours. Meaningless before the client's
+    /// first byte.
     handshake_until: Monotonic,
-    /// The beginning of an incomplete frame head or payload.
+    /// The beginning of an incomplete frame header or payload.
     partial: Vec<u8>,
-    /// The time at which that frame head or payload began.
+    /// When that frame header or payload began.
     partial_at: Monotonic,
     block: Option<Block>,
     decoder: Decoder,
@@ -191,48 +189,46 @@ pub struct Connection<T> {
     /// The highest stream id that the client has used.
     stream_last: u32,
     receive_window: i64,
-    /// Bytes that we have to return to the client for the whole connection. The number is negative while
-    /// messages wait.
+    /// Connection window credit not yet sent to the client, in bytes. Negative while messages are waiting.
     credit: i64,
     pub(super) send_window: i64,
-    /// Frames that are ready to be sent, in their order. They go out before everything in the queues of
-    /// the streams.
+    /// Encoded frames ready to be sent, in order. They precede everything in the stream queues.
     pub(super) output: Vec<u8>,
-    /// The capacity with which `output` begins again after it was taken. A client usually asks for as much as
-    /// before, and growing would copy it several times.
+    /// The initial capacity of `output` after it was taken. A client usually requests as much as last time, and
+    /// growing the buffer would copy it several times.
     pub(super) output_space: usize,
     /// The number of acknowledgements and resets in `output`.
     pub(super) control_replies: usize,
-    /// Streams that have something to send and a window for it, in the order of their turns.
+    /// Streams with data to send and window for it, in round-robin order.
     pub(super) ready: VecDeque<Key>,
     /// The sum of `queue_bytes` of all streams.
     pub(super) queued_bytes: usize,
-    /// The part of that sum on streams whose answers do not follow requests.
+    /// The part of that sum on endless streams, whose responses are not driven by requests.
     pub(super) endless_queued_bytes: usize,
     /// The memory that is held for the client, here and in the layers above.
     pub account: Account,
-    /// Streams whose producers asked for room and now have it.
+    /// Streams whose producers were waiting for queue space and now have it.
     pub(super) spaces: VecDeque<StreamId>,
     pub(super) ping_guard: PingGuard,
     pub(super) cheap_frames: Bucket,
     late_frames: LateFrames,
     pub(super) returns: Returns,
     settings_frames: Bucket,
-    /// Tokens for streams that end early. An answered request gives one back.
+    /// Tokens for streams that end early. Each completed request refunds one.
     pub(super) resets: Bucket,
     waits: Waits,
-    /// The number of live streams that was advertised last, and how many of the live ones are endless.
+    /// The last advertised stream limit, and the number of live streams that are endless.
     streams_max: u32,
     endless_streams: u32,
-    /// True if input waits unread because we chose so.
+    /// True while we deliberately leave input unread.
     is_held: bool,
-    /// How short memory is. While the shard is full, new streams are refused.
+    /// The memory pressure. While the shard is full, new streams are rejected.
     pub pressure: Pressure,
     received_at: Monotonic,
     keepalive_ping_at: Option<Monotonic>,
     /// Numbers for the metrics.
     pub counters: Counters,
-    /// Counts the bounds that the client has reached.
+    /// Counts how often the client hit each limit.
     pub bounds: Bounds,
 }
 
@@ -296,8 +292,8 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Reads bytes from the front of `input` until there is something to report, or until the input is used
-    /// up. It has to be called again until it returns `None`.
+    /// Consumes bytes from `input` until there is an event or the input is exhausted. Call it until it returns
+    /// `None`.
     pub fn handle_bytes<'a>(
         &mut self,
         now: Monotonic,
@@ -380,8 +376,8 @@ impl<T: Default> Connection<T> {
         [Some(keepalive), warned, handshake, self.unfinished_until()].into_iter().flatten().min()
     }
 
-    /// The time until which a frame or header block that has begun has to be complete. There is no limit for
-    /// DATA, which is not buffered here.
+    /// The deadline for completing a partial frame or header block. DATA has none, because it is not buffered
+    /// here.
     fn unfinished_until(&self) -> Option<Monotonic> {
         if self.is_held {
             return None;
@@ -395,8 +391,8 @@ impl<T: Default> Connection<T> {
         Some(begun_at + Duration::from_secs(UNFINISHED_FRAME_SECONDS))
     }
 
-    /// Ends the connection gracefully: the client is told, and open streams can finish. New ones are served
-    /// until the client has confirmed this, or until `until`.
+    /// Starts a graceful shutdown: sends GOAWAY and lets open streams finish. New streams are served until the
+    /// client acknowledges the PING that follows, or until `until`.
     pub fn go_away_graceful(&mut self, until: Monotonic) {
         if self.phase != Phase::Open {
             return;
@@ -414,7 +410,7 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Ends the connection at once because the client has reached a bound.
+    /// Closes the connection at once because the client has hit a limit.
     pub fn close_for(&mut self, bound: Bound, text: &str) {
         if self.phase != Phase::Closed {
             self.bounds.note(bound);
@@ -422,8 +418,8 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Tells whether input waits that was not passed on yet. While it does, no time limit runs for an
-    /// incomplete frame, and the full time starts again afterwards.
+    /// Sets whether the caller is holding back input. The timeout for an incomplete frame is suspended meanwhile,
+    /// and restarts in full afterwards.
     pub fn hold(&mut self, now: Monotonic, is_held: bool) {
         if std::mem::replace(&mut self.is_held, is_held) && !is_held {
             self.partial_at = now;
@@ -433,8 +429,8 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Counts work that was dropped because of the client, although the client sent no RST_STREAM. False if
-    /// that happened too often, and the connection was closed.
+    /// Charges a reset for work that was dropped because of the client, although it sent no RST_STREAM. Returns
+    /// false, and closes the connection, if that has happened too often.
     pub fn charge_reset(&mut self) -> bool {
         let admitted = self.resets.take(self.received_at);
         if !admitted {
@@ -449,12 +445,12 @@ impl<T: Default> Connection<T> {
         delayed.then(|| self.resets.refilled_until(RESETS_UNDELAYED_MAX))
     }
 
-    /// The time at which input came last.
+    /// When input last arrived.
     pub fn received_at(&self) -> Monotonic {
         self.received_at
     }
 
-    /// True when no more input is read. `poll_transmit` may still give the last bytes to send.
+    /// True when no more input is read. `poll_transmit` may still yield final bytes to send.
     pub fn is_closed(&self) -> bool {
         self.phase == Phase::Closed
     }
@@ -464,14 +460,13 @@ impl<T: Default> Connection<T> {
         matches!(self.reading, Reading::Preface { matched: 0 })
     }
 
-    /// True from the client's first byte until its preface, its first SETTINGS and its acknowledgement of
-    /// ours have come.
+    /// True from the client's first byte until its preface, its first SETTINGS and its acknowledgement of ours
+    /// have arrived.
     pub fn is_in_handshake(&self) -> bool {
         (!self.settings_seen || !self.settings_acked) && !self.is_silent()
     }
 
-    /// False while the client does not take what it caused us to send. Reading more input would only add
-    /// to it.
+    /// False while the client is not reading the output that it caused. Reading more input would only add to it.
     pub fn wants_read(&self) -> bool {
         self.output.len() < OUTPUT_BYTES_MAX / 4
     }
@@ -482,7 +477,7 @@ impl<T: Default> Connection<T> {
         (self.output.len(), self.control_replies)
     }
 
-    /// How close the client is to its bounds at this moment: for each its name, what is used, and the bound.
+    /// The current usage of each limit, as (name, used, limit).
     #[cfg(test)]
     pub(crate) fn levels(&mut self, now: Monotonic) -> Vec<(&'static str, usize, usize)> {
         vec![
@@ -531,9 +526,9 @@ impl<T: Default> Connection<T> {
         taken.map(|stream| (StreamId(stream.id), stream.app)).collect()
     }
 
-    /// Returns bytes of received data to the connection's window, because they need no memory any more.
-    /// With a negative number they are taken back. A WINDOW_UPDATE is sent once an eighth of the window has
-    /// to be returned, so that a distant client can keep most of the window in flight.
+    /// Credits received bytes that no longer occupy memory to the connection window. A negative number takes
+    /// credit back. A WINDOW_UPDATE is sent once the credit reaches an eighth of the window, so that a distant
+    /// client can keep most of the window in flight.
     pub fn credit(&mut self, bytes: i64) {
         self.credit += bytes;
         if self.credit >= i64::from(CONNECTION_WINDOW_BYTES / 8) {
@@ -543,8 +538,8 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Returns bytes of received data to the window of a stream. A WINDOW_UPDATE is sent once half of the
-    /// window has to be returned.
+    /// Credits received bytes to a stream's window. A WINDOW_UPDATE is sent once the credit reaches half of the
+    /// window.
     pub fn credit_stream(&mut self, key: Key, bytes: usize) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         stream.credit += window_bytes(bytes);
@@ -561,7 +556,8 @@ impl<T: Default> Connection<T> {
         self.streams.get(key).map_or(0, |stream| usize::try_from(stream.receive_window).unwrap_or(0))
     }
 
-    /// Opens the window of a stream in advance. The bytes that come are returned later like all others.
+    /// Extends a stream's window in advance. The bytes that then arrive are credited as usual, which repays the
+    /// loan.
     pub fn lend_window(&mut self, key: Key, bytes: usize) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         if bytes > 0 && stream.state == State::Open {
@@ -571,7 +567,7 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Starts the second phase of a graceful end.
+    /// Starts the second phase of a graceful shutdown.
     fn drain(&mut self) {
         frame::write_goaway(&mut self.output, self.stream_last, Code::NoError, b"graceful_stop");
         self.phase = Phase::Draining { last: self.stream_last };
@@ -599,7 +595,7 @@ impl<T: Default> Connection<T> {
         self.account.release(MemoryPurpose::Streams, Streams::<T>::BYTES_EACH);
         self.account.release(stream.responses_use(), stream.queue_memory());
         if self.streams.len() == 0 {
-            // A connection that was busy earlier does not keep the memory for it.
+            // Release the capacity left over from a busy period.
             self.streams.trim();
         }
         self.close_if_drained();
@@ -617,7 +613,7 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Notes that we refused a stream before it became live. The client does not know that yet.
+    /// Records that we rejected a stream before it became live. The client does not know that yet.
     fn remember_early(&mut self, id: u32) {
         self.streams.remember(id, Finish::Early);
         self.late_frames.stream_ended();

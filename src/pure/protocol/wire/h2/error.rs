@@ -1,4 +1,4 @@
-//! The error codes of RFC 9113, section 7, and the faults of a peer.
+//! The error codes of RFC 9113, section 7, and the errors that a peer can cause.
 
 /// An HTTP/2 error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -8,17 +8,17 @@ pub enum Code {
     NoError = 0,
     /// The peer broke a rule that has no code of its own.
     Protocol = 1,
-    /// The fault is ours.
+    /// An internal error on our side.
     Internal = 2,
     /// The peer sent more bytes than its window allowed.
     FlowControl = 3,
     /// The peer did not acknowledge SETTINGS in time.
     SettingsTimeout = 4,
-    /// The peer sent a frame for a stream that is over.
+    /// The peer sent a frame for a closed stream.
     StreamClosed = 5,
     /// The peer sent a frame with an invalid length.
     FrameSize = 6,
-    /// Nothing was done for the stream, so the request can be sent again.
+    /// The stream was not processed, so the request can be retried.
     RefusedStream = 7,
     /// The result of the stream is not needed any more.
     Cancel = 8,
@@ -28,18 +28,18 @@ pub enum Code {
     EnhanceYourCalm = 11,
 }
 
-/// A bound that a client can reach, for the counters in the metrics. The constants are described in `limits`.
+/// A limit that a client can hit, for the counters in the metrics. The constants are described in `limits`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bound {
     /// `FRAMES_WITHOUT_EFFECT_BURST`: too many frames without effect.
     CheapFrames,
-    /// `--client-max-bytes`: an unfinished request was refused because its client holds too much memory.
+    /// `--client-max-bytes`: an unfinished request was rejected because its client holds too much memory.
     ClientBytes,
-    /// `CONTROL_REPLIES_MAX`: too many control replies that the client does not take.
+    /// `CONTROL_REPLIES_MAX`: too many control replies that the client has not read.
     ControlReplies,
-    /// `SPARE_DESCRIPTORS_DIVISOR`: a silent connection has made room for other clients.
+    /// `SPARE_DESCRIPTORS_DIVISOR`: a silent connection was closed to free a descriptor for other clients.
     Descriptors,
-    /// `HANDSHAKE_SECONDS`: the preface, SETTINGS, their acknowledgement or an HTTP/1 head came too late.
+    /// `HANDSHAKE_SECONDS`: the preface, SETTINGS, their acknowledgement or HTTP/1 headers arrived too late.
     Handshake,
     /// `HANDSHAKES_MAX`: too many connections that have not finished their handshake.
     Handshakes,
@@ -52,15 +52,15 @@ pub enum Bound {
     /// A request is not valid HTTP/1, or exceeds `HTTP1_HEAD_BYTES_MAX`, `HTTP1_FIELDS_MAX`
     /// or `HTTP_BODY_BYTES_MAX`.
     Http1,
-    /// `REQUESTS_BYTES_MAX`: heads of HTTP, or messages whose requests do not end, take too much memory.
+    /// `REQUESTS_BYTES_MAX`: HTTP headers, or messages of unfinished requests, take too much memory.
     KeptBytes,
     /// `SHARD_HELD_BYTES_MAX`: the sessions of the shard take too much memory.
     Memory,
-    /// A message is longer than the longest one that is accepted.
+    /// A message exceeds the size limit.
     MessageBytes,
-    /// `OUTPUT_BYTES_MAX`: the client does not take what it causes us to send.
+    /// `OUTPUT_BYTES_MAX`: the client does not read the output that it causes.
     Output,
-    /// Too many keepalive PINGs came too early.
+    /// Too many keepalive PINGs arrived too early.
     Pings,
     /// An unread response or a snapshot download held too much memory or disk space.
     Pinned,
@@ -72,7 +72,7 @@ pub enum Bound {
     Settings,
     /// `UNFINISHED_FRAME_SECONDS`: a frame or header block was not completed in time.
     SlowFrame,
-    /// `STALLED_SECONDS_UNDER_MEMORY_PRESSURE`: the client took nothing for too long while memory was short.
+    /// `STALLED_SECONDS_UNDER_MEMORY_PRESSURE`: the client read nothing for too long while memory was short.
     Stalled,
     /// The client has as many live streams as were advertised to it, at first `STREAMS_LIVE_MAX`.
     Streams,
@@ -83,7 +83,7 @@ pub enum Bound {
 }
 
 impl Bound {
-    /// All bounds with their names in the metrics, in the order of their numbers.
+    /// All limits with their metric names, in discriminant order.
     pub const ALL: [(Bound, &'static str); 24] = [
         (Bound::CheapFrames, "cheap_frames"),
         (Bound::ClientBytes, "client_bytes"),
@@ -112,7 +112,7 @@ impl Bound {
     ];
 }
 
-/// Counts how often each bound was reached.
+/// Counts how often each limit was hit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bounds {
     counts: [u32; Bound::ALL.len()],
@@ -120,14 +120,14 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// Notes that a bound was reached.
+    /// Records that a limit was hit.
     pub fn note(&mut self, bound: Bound) {
         let count = &mut self.counts[bound as usize];
         *count = count.saturating_add(1);
         self.any = true;
     }
 
-    /// Adds the counts to `totals`, in the order of [`Bound::ALL`], and starts again at zero.
+    /// Adds the counts to `totals`, in the order of [`Bound::ALL`], and resets them.
     pub fn drain_into(&mut self, totals: &mut [u64; Bound::ALL.len()]) {
         if !self.any {
             return;
@@ -137,19 +137,19 @@ impl Bounds {
     }
 }
 
-/// A fault of the peer, and how far its consequences reach.
+/// An error caused by the peer, with its scope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// Ends the connection with GOAWAY, whose debug data contains the text.
     Connection(Code, &'static str),
-    /// Ends the connection because a bound was reached, with the code `ENHANCE_YOUR_CALM`.
+    /// Ends the connection with `ENHANCE_YOUR_CALM`, because a limit was hit.
     Bound(Bound, &'static str),
     /// Ends one stream with RST_STREAM.
     Stream(u32, Code),
 }
 
 impl Fault {
-    /// A fault with the code PROTOCOL_ERROR that ends the connection.
+    /// A connection error with the code PROTOCOL_ERROR.
     pub(super) fn protocol(text: &'static str) -> Fault {
         Fault::Connection(Code::Protocol, text)
     }

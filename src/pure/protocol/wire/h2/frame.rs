@@ -1,4 +1,4 @@
-//! Parses the heads of frames and writes frames (RFC 9113, sections 4 and 6).
+//! Parses frame headers and writes frames (RFC 9113, sections 4 and 6).
 
 use super::error::{Code, Fault};
 use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
@@ -6,15 +6,15 @@ use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 /// The first bytes that a client sends (section 3.4).
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// True if the first bytes of a client may be those of a TLS handshake. They would be the type and the major
-/// version of a TLS record (RFC 8446, section 5.1).
+/// True if a client's first bytes could start a TLS handshake, that is, if they match the type and major version
+/// of a TLS record (RFC 8446, section 5.1).
 pub fn looks_like_tls(input: &[u8]) -> bool {
     const HANDSHAKE: u8 = 22;
     const MAJOR_VERSION: u8 = 3;
     input[0] == HANDSHAKE && input.get(1).is_none_or(|version| *version == MAJOR_VERSION)
 }
 
-/// Bytes of a frame's head.
+/// The size of a frame header.
 pub const HEAD_BYTES: usize = 9;
 /// The largest window. Windows and stream ids have 31 bits.
 pub const WINDOW_MAX: i64 = 0x7fff_ffff;
@@ -57,7 +57,7 @@ pub mod setting {
     pub const MAX_HEADER_LIST_SIZE: u16 = 6;
 }
 
-/// The head of a frame, nine bytes before its payload.
+/// A frame header: the nine bytes before the payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHead {
     /// Bytes of the payload. The field has 24 bits.
@@ -71,7 +71,7 @@ pub struct FrameHead {
 }
 
 impl FrameHead {
-    /// Parses a head. The reserved bit of the stream id is ignored.
+    /// Parses a frame header. The reserved bit of the stream id is ignored.
     pub fn parse(bytes: &[u8; HEAD_BYTES]) -> FrameHead {
         let [a, b, c, kind, flags, s0, s1, s2, s3] = *bytes;
         FrameHead {
@@ -82,7 +82,7 @@ impl FrameHead {
         }
     }
 
-    /// Encodes the head.
+    /// Encodes the frame header.
     pub fn to_bytes(self) -> [u8; HEAD_BYTES] {
         debug_assert!(self.length < 1 << 24);
         let [_, a, b, c] = self.length.to_be_bytes();
@@ -124,7 +124,7 @@ pub fn write_ping(target: &mut Vec<u8>, payload: [u8; 8]) {
     frame(target, kind::PING, 0, 0, &payload);
 }
 
-/// Appends the answer to a PING.
+/// Appends a PING acknowledgement.
 pub fn write_ping_ack(target: &mut Vec<u8>, payload: [u8; 8]) {
     frame(target, kind::PING, flag::ACK, 0, &payload);
 }
@@ -170,7 +170,7 @@ pub fn write_short_headers(target: &mut Vec<u8>, stream: u32, block: &[u8], end_
     frame(target, kind::HEADERS, flag::END_HEADERS | end, stream, block);
 }
 
-/// Appends the head of a DATA frame, whose payload has to follow.
+/// Appends the header of a DATA frame, whose payload has to follow.
 #[inline]
 pub fn write_data_head(target: &mut Vec<u8>, stream: u32, length: usize, end_stream: bool) {
     let length = u32::try_from(length).expect("at most the peer's frame size");

@@ -1,4 +1,4 @@
-//! Limits what a peer can cause with cheap means: frames without effect, resets, late frames, WINDOW_UPDATEs
+//! Rate limits for what is cheap for a peer to send: frames without effect, resets, late frames, WINDOW_UPDATEs
 //! and keepalive PINGs.
 
 use std::time::Duration;
@@ -8,7 +8,7 @@ use etchd_stdx::limits::http2::{
 };
 use etchd_stdx::time::Monotonic;
 
-/// A token bucket. Tokens come back with time and with useful work, so they run out only under abuse.
+/// A token bucket. It refills with time and with useful work, so it runs out only under abuse.
 #[derive(Debug)]
 pub struct Bucket {
     tokens: u32,
@@ -32,7 +32,7 @@ impl Bucket {
         taken
     }
 
-    /// Gives tokens back for useful work.
+    /// Refunds tokens for useful work.
     pub fn earn(&mut self, tokens: u32) {
         self.tokens = self.tokens.saturating_add(tokens).min(self.tokens_max);
     }
@@ -60,7 +60,7 @@ impl Bucket {
         let elapsed = now.since(self.refilled_at);
         let per_token = self.per_token();
         let earned = u32::try_from(elapsed.as_nanos() / per_token.as_nanos()).unwrap_or(u32::MAX);
-        // The remaining part of a token's time counts for the next token, unless the bucket is full.
+        // Carry a fractional token over, unless the bucket is full.
         if earned >= self.tokens_max - self.tokens {
             self.tokens = self.tokens_max;
             self.refilled_at = now;
@@ -71,8 +71,8 @@ impl Bucket {
     }
 }
 
-/// Excuses the resets of streams for which the client has waited. Stream ids grow with time, so no stream
-/// needs a time of its own.
+/// Exempts resets of streams that have been open for a while. Stream ids increase with time, so no per-stream
+/// timestamp is needed.
 #[derive(Debug, Default)]
 pub struct Waits {
     /// Streams up to this id are old enough.
@@ -83,7 +83,7 @@ pub struct Waits {
 }
 
 impl Waits {
-    /// Notes that input comes. The input before it came at `before`, and has opened the streams up to
+    /// Records that input has arrived. The previous input arrived at `before`, and opened the streams up to
     /// `stream_last`.
     #[inline]
     pub fn note_input(&mut self, now: Monotonic, before: Monotonic, stream_last: u32) {
@@ -101,8 +101,8 @@ impl Waits {
     }
 }
 
-/// Excuses frames that the client sent before it could know that we had ended their stream. Each stream that
-/// we end excuses a few frames, and the number of all excused frames is bounded.
+/// Exempts frames that the client sent before it could know that we had ended their stream. Each stream that we
+/// end allows a few such frames, up to a total limit.
 #[derive(Debug, Default)]
 pub struct LateFrames {
     expected: u32,
@@ -114,7 +114,7 @@ impl LateFrames {
         self.expected = (self.expected + LATE_FRAMES_PER_STREAM).min(LATE_FRAMES_MAX);
     }
 
-    /// Notes a frame for a stream that is over. False if no more late frames are excused.
+    /// Counts a frame for a closed stream. False if the allowance is used up.
     #[must_use]
     pub fn admit(&mut self) -> bool {
         let admitted = self.expected > 0;
@@ -123,11 +123,11 @@ impl LateFrames {
     }
 }
 
-/// Excuses WINDOW_UPDATEs that return the window for data which was sent. Some clients return each message
-/// separately when their application reads it, even if many messages came in one frame and long ago.
+/// Exempts WINDOW_UPDATEs that return window for data we sent. Some clients send one update per message when their
+/// application reads it, even if many messages arrived in one frame long ago.
 #[derive(Debug, Default)]
 pub struct Returns {
-    /// Bytes that were sent and are not yet used up by updates.
+    /// Bytes sent that no update has been charged against yet.
     bytes: u64,
 }
 
@@ -137,7 +137,7 @@ impl Returns {
         self.bytes += bytes as u64;
     }
 
-    /// Notes a WINDOW_UPDATE. False if there was nothing left that it could return.
+    /// Counts a WINDOW_UPDATE. False if no sent bytes are left to justify it.
     #[must_use]
     pub fn admit(&mut self) -> bool {
         let left = self.bytes.checked_sub(RETURNED_BYTES_PER_UPDATE);
@@ -149,16 +149,15 @@ impl Returns {
 /// The rules for a client's PINGs.
 #[derive(Clone, Copy, Debug)]
 pub struct PingPolicy {
-    /// The shortest time between two PINGs, `--grpc-keepalive-min-time`. It also holds while no stream is
-    /// open, where etcd demands two hours.
+    /// The minimum time between two PINGs, `--grpc-keepalive-min-time`. It also applies while no stream is open,
+    /// where etcd requires two hours.
     pub interval_min: Duration,
 }
 
 /// The number of PINGs that may come too early before the connection is closed.
 const STRIKES_MAX: u32 = 2;
 
-/// Counts PINGs that come too early, as grpc-go does. When the server has sent something, they are
-/// all forgiven.
+/// Counts PINGs that arrive too early, as grpc-go does. The count resets when the server sends HEADERS or DATA.
 #[derive(Debug, Default)]
 pub struct PingGuard {
     strikes: u32,
@@ -178,7 +177,7 @@ impl PingGuard {
         self.responded_since = true;
     }
 
-    /// Notes a PING that is no acknowledgement. False if too many came too early.
+    /// Counts a PING that is not an acknowledgement. False if too many arrived too early.
     #[must_use]
     pub fn admit(&mut self, now: Monotonic, policy: &PingPolicy) -> bool {
         let previous = self.last.replace(now);

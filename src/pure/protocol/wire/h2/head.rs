@@ -1,8 +1,7 @@
-//! Checks which fields a request has (RFC 9113, sections 8.2 and 8.3).
+//! Validates the header fields of a request (RFC 9113, sections 8.2 and 8.3).
 //!
-//! The rule for a single field depends only on that field. Therefore it is found once, when the field enters
-//! the HPACK table, and is stored in the upper eight bits of the field's tag. The lower 24 bits belong to
-//! the application.
+//! The rule for a field depends only on that field, so it is determined once, when the field enters the HPACK
+//! table, and stored in the upper eight bits of the field's tag. The lower 24 bits belong to the application.
 
 use crate::wire::hpack::FieldSink;
 
@@ -54,7 +53,7 @@ impl<'a, S: FieldSink> HeaderValidator<'a, S> {
         HeaderValidator { sink, part, seen: 0, regular_seen: false, malformed: false, content_length: None }
     }
 
-    /// Checks the block as a whole after its last field. Gives the request's content-length if it has one.
+    /// Checks the block as a whole after its last field. Returns the request's content-length, if any.
     pub(super) fn finish(self) -> Result<Option<u64>, Malformed> {
         const SCHEME_AND_PATH: u8 = 1 << rule::SCHEME | 1 << rule::PATH;
         let complete = match self.part {
@@ -71,8 +70,8 @@ impl<'a, S: FieldSink> HeaderValidator<'a, S> {
         Ok(self.content_length)
     }
 
-    /// Checks a pseudo-field. It may come only once, before the regular fields, and never in trailers
-    /// (sections 8.1 and 8.3).
+    /// Checks a pseudo-header. It may appear only once, before the regular fields, and never in trailers (sections
+    /// 8.1 and 8.3).
     fn pseudo(&mut self, rule: u8) {
         let methods: u8 = 1 << rule::METHOD | 1 << rule::METHOD_CONNECT;
         let bit = 1_u8 << rule;
@@ -124,7 +123,7 @@ fn rule_of(name: &[u8], value: &[u8]) -> u8 {
         // Section 8.3.1: the path must not be empty.
         b":path" if !value.is_empty() => rule::PATH,
         b":authority" => rule::AUTHORITY,
-        // Section 8.2.2: fields that are about the connection have no meaning in HTTP/2.
+        // Section 8.2.2: connection-specific fields are not allowed in HTTP/2.
         b"connection" | b"proxy-connection" | b"keep-alive" | b"transfer-encoding" | b"upgrade" => {
             rule::FORBIDDEN
         }
@@ -135,8 +134,8 @@ fn rule_of(name: &[u8], value: &[u8]) -> u8 {
     }
 }
 
-/// True if the name is a token of RFC 9110 in lower case (section 8.2.1). It cannot contain a colon, so that
-/// no unknown pseudo-field is valid.
+/// True if the name is a lower-case token of RFC 9110 (section 8.2.1). A token has no colon, so this also rejects
+/// unknown pseudo-headers.
 fn valid_name(name: &[u8]) -> bool {
     let valid = |b: &u8| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'!' | b'#'..=b'\'' | b'*' | b'+' | b'^' | b'`' | b'|' | b'~');
     !name.is_empty() && name.iter().all(valid)

@@ -2,10 +2,10 @@
 //!
 //! Owns: the frame reader, the HPACK decoder, the streams with their windows and send queues, control
 //! replies, and the account of the memory that is held for the client.
-//! Always true: `queued_bytes` is the sum of the bytes in the streams' queues. A stream in the ready list has
-//! something to send and a window to send it in, or the entry is outdated and is skipped. For each stream and
-//! for the connection, the advertised window equals the bytes that the peer may still send plus those that
-//! still have to be returned to it. A hostile peer gets RST_STREAM or GOAWAY and never causes a panic.
+//! Always true: `queued_bytes` is the sum of the bytes in the streams' queues. A stream in the ready list has data
+//! to send and window for it, or the entry is stale and is skipped. For each stream and for the connection, the
+//! advertised window equals the bytes that the peer may still send plus those not yet credited back to it. A
+//! hostile peer gets RST_STREAM or GOAWAY and never causes a panic.
 //! Not here: gRPC, the meaning of a path, and sockets.
 
 pub mod account;

@@ -1,4 +1,4 @@
-//! Sends answers: their heads, their queued pieces and their trailers. It also decides which stream is next.
+//! Sends responses (headers, queued pieces and trailers), and schedules the streams.
 
 use std::borrow::Cow;
 
@@ -12,17 +12,17 @@ use crate::wire::hpack::encoder;
 use etchd_stdx::limits::http2::{COPIED_PIECE_BYTES_MAX, DIRECT_OUTPUT_BYTES_MAX, FRAME_BYTES_MAX};
 use etchd_stdx::slab::Key;
 
-/// Tokens for frames without effect that one sent DATA frame gives back, because clients measure their
+/// Tokens that one sent DATA frame refunds to the budget for frames without effect, because clients measure their
 /// bandwidth with PINGs.
 const FRAMES_WITHOUT_EFFECT_EARNED: u32 = 2;
-/// The least capacity of the output in bytes. It has room for several short answers, so that the output
-/// does not grow with each of them.
+/// The minimum capacity of the output buffer in bytes. It fits several short responses, so that the buffer does
+/// not grow with each of them.
 const OUTPUT_SPACE_MIN: usize = 2_048;
-/// The number of ready streams up to which their queues are added up to see how much could be sent.
+/// The most ready streams whose queues `is_backlogged` sums to see how much could be sent.
 const READY_STREAMS_COUNTED_MAX: usize = 1_024;
 
 impl<T: Default> Connection<T> {
-    /// Sends the head of an answer. With `end` the answer is complete.
+    /// Sends the response headers. With `end`, they complete the response.
     pub fn send_head(&mut self, key: Key, block: &[u8], end: bool) {
         let Some(stream) = self.streams.get(key) else { return };
         let id = stream.id;
@@ -32,7 +32,7 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Queues a piece of the answer.
+    /// Queues a piece of the response.
     pub fn send_piece(&mut self, key: Key, piece: Piece) {
         if piece.is_empty() {
             return;
@@ -54,8 +54,8 @@ impl<T: Default> Connection<T> {
         self.queue_copied(key, false, write);
     }
 
-    /// Like [`Self::send_copied`], for the beginning of a message. No frame has parts of two messages, as
-    /// with etcd, because some clients decode only one message for each frame.
+    /// Like [`Self::send_copied`], for the beginning of a message. As in etcd, no frame holds parts of two
+    /// messages, because some clients decode only one message per frame.
     pub fn begin_message(&mut self, key: Key, write: impl FnOnce(&mut Vec<u8>)) {
         self.queue_copied(key, true, write);
     }
@@ -79,7 +79,7 @@ impl<T: Default> Connection<T> {
         self.note_queued(key, length, length);
     }
 
-    /// Lets `queue` add to the queue of a live stream.
+    /// Calls `queue` with the send queue of a live stream.
     fn with_outbound<R>(&mut self, key: Key, queue: impl FnOnce(&mut Outbound) -> R) -> Option<R> {
         let stream = self.streams.get_mut(key)?;
         if stream.out.is_none() {
@@ -104,8 +104,8 @@ impl<T: Default> Connection<T> {
         self.endless_queued_bytes -= if is_endless { length } else { 0 };
     }
 
-    /// Marks a stream whose answers do not follow requests. Its producer has to limit what it queues, and new
-    /// requests do not wait for it. This has to be called before anything is queued.
+    /// Marks a stream whose responses are not driven by requests, such as a watch. Its producer must limit what it
+    /// queues, and new requests do not wait for it. Call this before anything is queued.
     pub fn set_endless(&mut self, key: Key) {
         if let Some(stream) = self.streams.get_mut(key) {
             debug_assert!(stream.out.is_none());
@@ -115,7 +115,7 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Ends the answer after everything that is queued. Without trailers, the last DATA frame has END_STREAM.
+    /// Ends the response after everything that is queued. Without trailers, the last DATA frame has END_STREAM.
     pub fn send_end(&mut self, key: Key, trailers: Option<Cow<'static, [u8]>>) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         let end = trailers.map_or(End::WithData, End::Trailers);
@@ -125,9 +125,9 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Sends a complete answer at once, if that is possible: the head, one DATA frame with `prefix` and
-    /// `body`, and the trailers. Head and trailers have to fit into a frame each. False if the windows, the
-    /// output or a change of the HPACK table do not allow it; then nothing was done.
+    /// Tries to send a complete response at once: the headers, one DATA frame with `prefix` and `body`, and the
+    /// trailers. Headers and trailers must each fit into one frame. Returns false, having done nothing, if flow
+    /// control, a full output buffer or a pending HPACK table size update prevents it.
     #[inline]
     pub fn send_whole(
         &mut self,
@@ -152,9 +152,9 @@ impl<T: Default> Connection<T> {
         true
     }
 
-    /// Sends one DATA frame with `prefix` and `body` at once, which costs far less than its way through the
-    /// queue. False if the windows or the output do not allow it, or if it would overtake another stream;
-    /// then nothing was done.
+    /// Tries to send one DATA frame with `prefix` and `body` at once, which is far cheaper than queuing it.
+    /// Returns false, having done nothing, if flow control or a full output buffer prevents it, or if it would
+    /// overtake another stream.
     #[inline]
     pub fn send_frame(&mut self, key: Key, prefix: &[u8], body: &[u8]) -> bool {
         let length = prefix.len() + body.len();
@@ -186,7 +186,7 @@ impl<T: Default> Connection<T> {
         Some(id)
     }
 
-    /// Drops everything that is queued on a stream, because its answer will end without it.
+    /// Drops everything that is queued on a stream, because its response will end without it.
     pub fn drop_queue(&mut self, key: Key) {
         if let Some(stream) = self.streams.get_mut(key) {
             let (is_endless, bytes) = (stream.is_endless, stream.queue_bytes());
@@ -210,8 +210,8 @@ impl<T: Default> Connection<T> {
         let limits = self.config.send;
         let stream_space = limits.stream.saturating_sub(stream.queue_bytes());
         let shared = stream_space.min(limits.connection.saturating_sub(self.queued_bytes));
-        // With this minimum, a stream without room always has queued bytes of its own. When they are sent,
-        // its producer learns that there is room.
+        // With this minimum, a stream without space always has queued bytes of its own, and sending them notifies
+        // its producer.
         shared.max(limits.stream_min.saturating_sub(stream.queue_bytes()))
     }
 
@@ -239,14 +239,14 @@ impl<T: Default> Connection<T> {
         out.map(|out| out.queue.make_contiguous()).unwrap_or_default()
     }
 
-    /// Asks for a report by [`Connection::poll_space`] when half of the stream's queue is free.
+    /// Requests a notification from [`Connection::poll_space`] once half of the stream's queue is free.
     pub fn want_space(&mut self, key: Key) {
         if let Some(stream) = self.streams.get_mut(key) {
             stream.space_wanted = true;
         }
     }
 
-    /// The next stream that has room again after its producer asked for it.
+    /// The next stream that has queue space again after [`Connection::want_space`].
     pub fn poll_space(&mut self) -> Option<StreamId> {
         self.spaces.pop_front()
     }
@@ -266,9 +266,9 @@ impl<T: Default> Connection<T> {
         self.streams.get(key).is_some_and(|stream| stream.sent_bytes > 0)
     }
 
-    /// True when the client takes too little for more answers to be made. Answers that wait for the windows
-    /// of their own streams have a far greater bound than the others, because a program may pause a stream
-    /// and make calls meanwhile.
+    /// True if the client reads too slowly for more responses to be produced. Responses blocked on their own
+    /// stream's window have a far higher limit than the others, because a program may pause one stream and make
+    /// calls meanwhile.
     pub fn is_backlogged(&self) -> bool {
         let (unsent, limits) = (self.unsent_bytes(), self.config.send);
         let ready_bytes_max = if self.account.has_space(MemoryPurpose::Responses) {
@@ -282,7 +282,7 @@ impl<T: Default> Connection<T> {
             return true;
         };
         let only_streams_wait = self.send_window > 0 && self.ready.len() <= READY_STREAMS_COUNTED_MAX;
-        // Holding calls back would not shorten what watchers have left unread.
+        // Holding calls back would not reduce the watchers' unread backlog.
         let of_watchers = if self.has_memory_for_paused_streams() { self.endless_queued_bytes } else { 0 };
         if !only_streams_wait || unsent - of_watchers > limits.stalled {
             return true;
@@ -291,21 +291,21 @@ impl<T: Default> Connection<T> {
         self.output.len() + ready.map(Stream::queue_bytes).sum::<usize>() > ready_bytes_max
     }
 
-    /// True if streams that the client has paused may hold more than the bound for answers. A client whose
-    /// streams begin without a window for one frame has paused nothing: it takes no answers at all.
+    /// True if streams that the client has paused may exceed the memory limit for responses. A client whose
+    /// initial window is smaller than one frame has not paused anything: it is not reading responses at all.
     fn has_memory_for_paused_streams(&self) -> bool {
         self.pressure == Pressure::default()
             && self.peer.initial_window as usize >= FRAME_BYTES_MAX
             && self.account.held(MemoryPurpose::Responses) <= self.config.send.stalled
     }
 
-    /// True if `poll_transmit` would give something.
+    /// True if `poll_transmit` has something to send.
     pub fn wants_transmit(&self) -> bool {
         !self.output.is_empty() || self.send_window > 0 && !self.ready.is_empty()
     }
 
-    /// Appends the next bytes to send: first control replies and heads, then as much data of each ready
-    /// stream in turn as one frame may have.
+    /// Appends the next bytes to send: first control replies and headers, then up to one frame's worth of data
+    /// from each ready stream, round-robin.
     pub fn poll_transmit(&mut self, transmit: &mut Transmit) {
         self.flush_output(transmit);
         while transmit.has_space() && self.send_window > 0 {
@@ -315,7 +315,7 @@ impl<T: Default> Connection<T> {
             let window = usize::try_from(i64::from(stream.send_window).min(self.send_window)).unwrap_or(0);
             let wanted = stream.queue_bytes().min(window).min(self.peer.frame_bytes_max);
             if wanted > 0 && !self.send_data(key, wanted, transmit) {
-                // The transmit has no room for another part. This stream will be the first one next time.
+                // The transmit cannot take another part. This stream goes first next time.
                 self.streams.get_mut(key).expect("still alive").in_ready = true;
                 self.ready.push_front(key);
                 break;
@@ -343,8 +343,7 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Sends at most `wanted` bytes, with one DATA frame for each message. False if the transmit takes no
-    /// more parts.
+    /// Sends at most `wanted` bytes, with one DATA frame per message. False if the transmit is out of parts.
     fn send_data(&mut self, key: Key, wanted: usize, transmit: &mut Transmit) -> bool {
         // Frames that wait in the output have to be sent before this data.
         self.flush_output(transmit);
@@ -366,7 +365,7 @@ impl<T: Default> Connection<T> {
         }
         let (mut left, mut frames, mut freed) = (length, 0, 0);
         let ends_with_data = matches!(out.end, End::WithData);
-        // A later message that does not fit waits for the next time, so that it is not cut without need.
+        // A later message that does not fit waits for the next turn, so that it is not split needlessly.
         while left > 0 && (frames == 0 || out.message_bytes() <= left) {
             let bytes = out.message_bytes().min(left);
             freed += out.send_frame(stream.id, bytes, ends_with_data && bytes == out.bytes, transmit);
@@ -410,7 +409,7 @@ impl<T: Default> Connection<T> {
         self.cheap_frames.earn(frames * FRAMES_WITHOUT_EFFECT_EARNED);
     }
 
-    /// Ends an answer whose queue is empty.
+    /// Ends a response whose queue is empty.
     fn write_end(&mut self, key: Key, end: End) {
         let id = self.streams.get(key).expect("called for a live stream").id;
         match end {
@@ -422,7 +421,7 @@ impl<T: Default> Connection<T> {
         self.finish_local(key);
     }
 
-    /// Finishes a stream after our side has ended. A client that still sends is told to stop (RFC 9113,
+    /// Finishes a stream after our side has ended. If the client is still sending, the stream is reset (RFC 9113,
     /// section 8.1).
     fn finish_local(&mut self, key: Key) {
         let Some(stream) = self.streams.get(key) else { return };

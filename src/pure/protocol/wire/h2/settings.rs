@@ -8,7 +8,7 @@ use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PeerSettings {
     pub(super) initial_window: u32,
-    /// Bytes of payload that we send in one frame: the limit of the peer, but never more than our own.
+    /// The largest frame payload that we send: the peer's limit, capped at our own.
     pub(super) frame_bytes_max: usize,
     header_table_bytes: u32,
     /// True after the peer has lowered the size of its HPACK table. The next header block has to begin with

@@ -12,11 +12,11 @@ use super::transmit::{Piece, Transmit};
 use etchd_stdx::limits::http2::{COPIED_PIECE_BYTES_MAX, FRAME_BYTES_MAX};
 use etchd_stdx::slab::{Key, SLOTS_KEPT, Slab};
 
-/// Finished streams that a connection remembers, so that it still understands their late frames. DATA for
-/// older ones is skipped, and HEADERS for them end the connection.
+/// The number of finished streams that a connection remembers, to classify their late frames. DATA for older ones
+/// is skipped, and HEADERS for them end the connection.
 const FINISHED_STREAMS_REMEMBERED: usize = 256;
 
-/// The id of a stream. Streams of clients have odd ids, which only grow.
+/// A stream id. Client streams have odd, increasing ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u32);
 
@@ -28,15 +28,15 @@ pub struct StreamId(pub u32);
 ///                       +---- our end, RST ----+--> (finished)
 /// ```
 ///
-/// There is no state "half-closed (local)". If an answer ends before its request, we send
-/// RST_STREAM(NO_ERROR), as RFC 9113, section 8.1, allows, and the stream is finished.
+/// There is no "half-closed (local)" state. If a response ends before its request, we send RST_STREAM(NO_ERROR),
+/// as RFC 9113, section 8.1, allows, and the stream is finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Open,
     HalfClosed,
 }
 
-/// How an answer ends once its queue is empty.
+/// How a response ends once its queue is empty.
 #[derive(Debug)]
 pub(super) enum End {
     /// The end is not known yet.
@@ -47,18 +47,18 @@ pub(super) enum End {
     Trailers(Cow<'static, [u8]>),
 }
 
-/// The part of an answer that waits to be sent: first the pieces in `queue`, then `tail`.
+/// The unsent part of a response: first the pieces in `queue`, then `tail`.
 #[derive(Debug)]
 pub(super) struct Outbound {
     /// The number of unsent bytes.
     pub(super) bytes: usize,
     pub(super) queue: VecDeque<Piece>,
-    /// Short messages are copied together here, so that they do not need a piece each.
+    /// Short messages are coalesced here, so that they do not need a piece each.
     pub(super) tail: Vec<u8>,
     /// Bytes of the first piece that were already sent. If there is no piece, they belong to the tail.
     pub(super) front_sent: usize,
-    /// The number of bytes that were sent, and the numbers at which the waiting messages begin, except for
-    /// the first one.
+    /// The number of bytes sent. `message_starts` has the offsets, on the same scale, of all queued messages but
+    /// the first.
     pub(super) sent: usize,
     pub(super) message_starts: VecDeque<usize>,
     pub(super) end: End,
@@ -66,7 +66,7 @@ pub(super) struct Outbound {
 
 /// Approximate bytes of memory that an [`Outbound`] takes in addition to its contents.
 pub(super) const OUTBOUND_BYTES: usize = 256;
-/// Bytes of memory that a piece takes if somebody else holds its contents.
+/// The memory charged for a piece whose contents are owned elsewhere.
 const SHARED_PIECE_BYTES: usize = 64;
 
 /// Bytes of memory that a piece takes until it is sent.
@@ -159,21 +159,21 @@ pub(super) struct Stream<T> {
     pub(super) state: State,
     /// True if the stream is in the ready list of the connection.
     pub(super) in_ready: bool,
-    /// True if the producer waits for room in the queue.
+    /// True if the producer is waiting for queue space.
     pub(super) space_wanted: bool,
-    /// True if the answers of this stream do not follow requests. Other requests do not wait for them.
+    /// True if this stream's responses are not driven by requests. Other requests do not wait for them.
     pub(super) is_endless: bool,
-    /// Bytes of the answer's body that were sent; `u32::MAX` if there were more.
+    /// Response body bytes sent, saturating at `u32::MAX`.
     pub(super) sent_bytes: u32,
     /// Bytes that the client may still send.
     pub(super) receive_window: i32,
-    /// Bytes that we have to return to the client by WINDOW_UPDATE. The number is negative while messages
-    /// wait for the application.
+    /// Credit not yet sent to the client by WINDOW_UPDATE, in bytes. Negative while messages wait for the
+    /// application.
     pub(super) credit: i32,
     /// Bytes that we may still send. The number can be negative after the peer has lowered its
     /// initial window.
     pub(super) send_window: i32,
-    /// Bytes that are missing to the content-length. Few clients send that field.
+    /// Body bytes still expected according to `content-length`. Few clients send that field.
     pub(super) body_left: Option<Box<u64>>,
     /// Present only while something is queued.
     pub(super) out: Option<Box<Outbound>>,
@@ -200,7 +200,7 @@ impl<T: Default> Stream<T> {
 }
 
 impl<T> Stream<T> {
-    /// Takes bytes that were sent out of the window. They are at most those of one frame.
+    /// Subtracts sent bytes, at most one frame's worth, from the send window.
     #[inline]
     pub(super) fn note_sent(&mut self, bytes: usize) {
         let bytes = i32::try_from(bytes).expect("a frame is short");
@@ -208,12 +208,12 @@ impl<T> Stream<T> {
         self.sent_bytes = self.sent_bytes.saturating_add(bytes.unsigned_abs());
     }
 
-    /// Bytes of the answer that wait to be sent.
+    /// Response bytes queued for sending.
     pub(super) fn queue_bytes(&self) -> usize {
         self.out.as_ref().map_or(0, |out| out.bytes)
     }
 
-    /// Changes the window in which we may send. False if it would exceed the largest possible window.
+    /// Adjusts the send window. False if it would overflow.
     #[must_use]
     pub(super) fn move_send_window(&mut self, change: i64) -> bool {
         let moved = i32::try_from(i64::from(self.send_window) + change);
@@ -221,7 +221,7 @@ impl<T> Stream<T> {
         moved.is_ok()
     }
 
-    /// The purpose for which the memory of its answers is counted.
+    /// The purpose to which the memory of its responses is charged.
     pub(super) fn responses_use(&self) -> MemoryPurpose {
         if self.is_endless { MemoryPurpose::Watches } else { MemoryPurpose::Responses }
     }
@@ -231,8 +231,8 @@ impl<T> Stream<T> {
         self.out.as_ref().map_or(0, |out| out.memory())
     }
 
-    /// True if the client has taken its share of the answer: at least as much was sent as still waits, or as
-    /// fits into one frame. A client that opens its window by a single byte has taken nothing.
+    /// True if the client has read a fair share of the response: at least as much was sent as is still queued, or
+    /// a full frame. Opening the window by a single byte does not count.
     pub(super) fn is_response_taken(&self) -> bool {
         self.sent_bytes > 0 && self.sent_bytes as usize >= self.queue_bytes().min(FRAME_BYTES_MAX)
     }
@@ -241,11 +241,11 @@ impl<T> Stream<T> {
 /// How a stream was finished, which determines the meaning of further frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Finish {
-    /// Both sides ended the stream. Further frames are a fault.
+    /// Both sides ended the stream. Further frames are an error.
     Complete,
-    /// We ended the stream before the client did. Frames that were under way are ignored.
+    /// We ended the stream before the client did. Frames that were in flight are ignored.
     Early,
-    /// The client reset the stream. Further frames are a fault.
+    /// The client reset the stream. Further frames are an error.
     ByPeer,
 }
 
@@ -257,7 +257,7 @@ const INDEX_BYTES: usize = 2 * (size_of::<(u32, Key)>() + 1);
 pub(super) struct Streams<T> {
     slab: Slab<Stream<T>>,
     index: HashMap<u32, Key, FixedState>,
-    /// The result of the last lookup, because the frames of a request usually come one after the other.
+    /// The result of the last lookup, because the frames of a request usually arrive consecutively.
     last: Option<(u32, Key)>,
     finished: VecDeque<(u32, Finish)>,
 }

@@ -1,4 +1,4 @@
-//! The part of a client that tests need: it makes frames and reads frames.
+//! A minimal client for tests: it builds and parses frames.
 #![allow(missing_docs, reason = "the names are those of HTTP/2")]
 
 use super::frame::{FrameHead, HEAD_BYTES, PREFACE, flag, kind};
@@ -94,8 +94,7 @@ impl FieldSink for Texts {
     }
 }
 
-/// The fields of a HEADERS frame of the server, one text `name: value` for each. The server never uses the
-/// dynamic table.
+/// The fields of a server's HEADERS frame, as `name: value` strings. The server never uses the dynamic table.
 pub fn fields(frame: &Frame) -> Vec<String> {
     assert_eq!(frame.kind, kind::HEADERS);
     let mut texts = Texts::default();

@@ -41,7 +41,7 @@ impl Server {
         Server { connection, reported: Vec::new(), keys: Vec::new(), now: Monotonic(0) }
     }
 
-    /// A connection after the handshake, whose first frames were taken.
+    /// A connection after the handshake, with its initial output discarded.
     fn greeted(settings: &[(u16, u32)]) -> Server {
         let mut server = Server::new(Config::default());
         server.feed(&hello(settings));
@@ -82,7 +82,7 @@ impl Server {
         }
     }
 
-    /// The last message of the connection, if it has ended.
+    /// The GOAWAY and RST_STREAM frames that the server has sent.
     fn verdict(&mut self) -> String {
         let frames = self.sent();
         let word = |f: &Frame| match f.kind {
@@ -300,8 +300,7 @@ fn data_beyond_a_window_is_a_flow_control_error() {
     assert_eq!(server.verdict(), "reset 1 3");
 }
 
-/// Sends one answer of each of these lengths on the streams 1, 3, 5 and so on. Gives the bytes of DATA with
-/// their streams, in the order of the frames.
+/// Queues one response of each of these lengths on the streams 1, 3, 5 and so on.
 fn respond(server: &mut Server, lengths: &[usize]) {
     for (i, length) in lengths.iter().enumerate() {
         server.feed(&headers(2 * i as u32 + 1, true, &GET));
@@ -411,7 +410,7 @@ fn a_response_before_the_requests_end_stops_the_client_without_a_fault() {
     server.feed(&headers(1, false, &GET));
     server.connection.send_head(server.keys[0], &[0x88], true);
     assert_eq!(server.verdict(), "reset 1 0");
-    // Frames that were under way are ignored, and their window is returned.
+    // Frames that were in flight are ignored, and their window is returned.
     server.feed(&data(1, false, &[0; 1000]));
     server.feed(&headers(1, true, &[("trailer", "x")]));
     assert_eq!(server.verdict(), "");
@@ -431,8 +430,8 @@ fn a_lowered_header_table_is_acknowledged_in_the_next_block() {
 #[test]
 fn pings_that_come_too_early_are_struck() {
     let ping = raw(kind::PING, 0, 0, &[9; 8]);
-    // The columns are: milliseconds between PINGs, whether a stream is open, whether an answer is sent in
-    // between, and the number of PINGs (of 10) until GOAWAY.
+    // Columns: milliseconds between PINGs, whether a stream is open, whether a response is sent in between, and
+    // the number of PINGs (of 10) until GOAWAY.
     let cases = [
         (100, true, false, Some(4)),
         (5_001, true, false, None),
@@ -475,7 +474,7 @@ fn a_response_forgives_all_strikes() {
     server.feed(&headers(1, false, &GET));
     let key = server.keys[0];
     for _ in 0..4 {
-        // Two of the three PINGs come too early. The one after an answer is free.
+        // Two of the three PINGs are too early. The one after a response is free.
         (0..3).for_each(|_| server.feed(&raw(kind::PING, 0, 0, &[0; 8])));
         server.connection.send_head(key, &[0x88], false);
     }
@@ -562,7 +561,7 @@ fn floods_end_the_connection() {
         assert!(ended, "{what}");
         assert_eq!(server.verdict(), "goaway 11", "{what}");
     }
-    // The client does not take the replies.
+    // The client does not read the replies.
     let mut server = Server::greeted(&[]);
     (0..=CONTROL_REPLIES_MAX as u32).for_each(|i| server.feed(&joined(&[headers(2 * i + 1, true, &[])])));
     assert!(server.connection.is_closed());
@@ -572,7 +571,7 @@ fn reset(stream: u32) -> Vec<u8> {
     raw(kind::RST_STREAM, 0, stream, &[0; 4])
 }
 
-/// A server that refuses all streams, and has already refused this many.
+/// A server that rejects all streams, and has already rejected `streams` of them.
 fn rejecting(streams: u32) -> Server {
     let mut server = Server::greeted(&[]);
     server.connection.pressure.is_shard_full = true;
@@ -583,7 +582,7 @@ fn rejecting(streams: u32) -> Server {
     server
 }
 
-/// What the client has used of a bound.
+/// How much of a limit the client has used.
 fn used(server: &mut Server, bound: &str) -> usize {
     let levels = server.connection.levels(server.now);
     levels.iter().find(|(name, ..)| *name == bound).expect("a bound's name").1
@@ -644,7 +643,7 @@ fn each_end_of_ours_stands_for_a_few_late_frames() {
         let late = if number < 4 { LATE_FRAMES_PER_STREAM } else { 0 };
         for frame in [data(1, false, b"x"), window_update(1, 1), reset(1), headers(1, true, &[("a", "b")])] {
             if late == 0 && matches!(frame[3], kind::DATA | kind::HEADERS) {
-                // Such a frame is a fault then, and does not only count as late.
+                // Here such a frame is an error, not merely late.
                 continue;
             }
             let mut server = Server::greeted(&[]);
@@ -662,11 +661,11 @@ fn each_end_of_ours_stands_for_a_few_late_frames() {
 
 #[test]
 fn late_frames_are_bounded_whatever_was_rejected() {
-    // Late frames of many streams are bounded together.
+    // The late frames of all streams share one limit.
     let mut server = rejecting(LATE_FRAMES_MAX);
     assert_eq!(taken(&mut server, &data(1, false, b"x")), LATE_FRAMES_MAX + FRAMES_WITHOUT_EFFECT_BURST);
-    // The limits also stop a client that has one stream after the other refused and sends more late frames
-    // for each than are excused.
+    // The limits also stop a client that keeps opening streams that are rejected, and sends more late frames for
+    // each than are allowed.
     let mut server = rejecting(0);
     let frames_each = LATE_FRAMES_PER_STREAM + 10;
     let ended = (0..).find(|i| {
@@ -686,8 +685,8 @@ fn late_frames_are_bounded_whatever_was_rejected() {
 
 #[test]
 fn a_reset_costs_nothing_once_the_response_is_taken() {
-    // The columns are: window of the stream, bytes that were sent, bytes that follow and are not taken, and
-    // the cost of the reset.
+    // Columns: the stream's window, bytes queued before the client reads, bytes queued afterwards, and the cost of
+    // the reset.
     let cases = [
         ("nothing", 1 << 20, None, 0, 1),
         ("the head", 1 << 20, Some(0), 0, 1),
@@ -716,8 +715,7 @@ fn a_reset_costs_nothing_once_the_response_is_taken() {
 
 #[test]
 fn useful_work_pays_for_window_updates() {
-    // A busy client sends one WINDOW_UPDATE for each answer, far more than the tokens that come back
-    // each second.
+    // A busy client sends one WINDOW_UPDATE per response, far more than the bucket's refill rate.
     let mut server = Server::greeted(&[]);
     server.feed(&window_update(0, 1 << 30));
     for i in 0..50_000 {
@@ -730,8 +728,8 @@ fn useful_work_pays_for_window_updates() {
     assert!(!server.connection.is_closed());
 }
 
-/// Messages that wait at the client were sent together. The client returns each of them separately, to its
-/// stream and to the connection, when its application reads it. Nothing waits here at that time.
+/// Many messages were sent together and are buffered at the client. It credits each one separately, to its stream
+/// and to the connection, when its application reads it. The server has nothing queued by then.
 #[test]
 fn returning_messages_one_by_one_is_legal() {
     const MESSAGES: usize = 40_000;
@@ -753,8 +751,8 @@ fn returning_messages_one_by_one_is_legal() {
         }
         assert_eq!((used(&mut server, "cheap_frames"), server.verdict()), (0, String::new()), "{ends}");
     }
-    // No bytes can be returned twice. But each of the shortest messages leaves one byte over, and
-    // two such bytes excuse one update.
+    // No bytes can be credited twice. But each of the shortest messages leaves one byte over, and two such bytes
+    // pay for one update.
     assert_eq!(taken(&mut server, &window_update(0, 1)), FRAMES_WITHOUT_EFFECT_BURST + MESSAGES as u32);
 }
 
@@ -770,11 +768,11 @@ fn streams_above_the_bound_are_rejected_and_can_be_tried_again() {
     const { assert!(STREAMS_LIVE_MAX >= 1_000) };
 }
 
-/// Some clients open a stream for each watch. Their other calls would wait for ever for one of those to end.
+/// Some clients open a stream for each watch. Their other calls would wait forever for one of those to end.
 #[test]
 fn endless_streams_leave_space_for_calls() {
-    // The columns are: the operator's limit, the endless streams, whether they end, and the last limit that
-    // is advertised.
+    // Columns: the operator's limit, the number of endless streams, whether they end, and the last advertised
+    // limit.
     for (limit, streams, end, expected) in
         [(u32::MAX, 17_000, false, 32_768), (17_000, 16_999, false, 17_000), (u32::MAX, 17_000, true, 0)]
     {

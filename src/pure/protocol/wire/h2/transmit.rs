@@ -15,7 +15,7 @@ pub trait SharedMemory: AsRef<[u8]> + Any + Send + Sync {}
 
 impl<T: AsRef<[u8]> + Any + Send + Sync> SharedMemory for T {}
 
-/// A part of an answer.
+/// A part of a response.
 #[derive(Clone)]
 pub enum Piece {
     /// Bytes that the piece owns.
@@ -80,11 +80,11 @@ impl From<Vec<u8>> for Piece {
 pub enum Part {
     /// A range of the bytes that the transmit has copied.
     Copied(Range<usize>),
-    /// A piece that is sent from where its bytes are stored.
+    /// A piece that is sent without copying.
     Piece(Piece),
 }
 
-/// The bytes for one gathering write. The value is reused, because `clear` keeps its memory.
+/// The bytes for one vectored write. It can be reused: `clear` keeps its memory.
 #[derive(Debug)]
 pub struct Transmit {
     copied: Vec<u8>,
@@ -95,12 +95,13 @@ pub struct Transmit {
 }
 
 impl Transmit {
-    /// Takes about `bytes_max` bytes, which one frame may exceed, in at most `parts_max` parts.
+    /// Creates a transmit for at most `parts_max` parts and `bytes_max` bytes. The last frame may exceed
+    /// `bytes_max`.
     pub fn new(bytes_max: usize, parts_max: usize) -> Transmit {
         Transmit { copied: Vec::new(), parts: Vec::new(), bytes: 0, bytes_max, parts_max }
     }
 
-    /// Changes the number of bytes that it takes.
+    /// Changes the byte limit.
     pub fn set_bytes_max(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max;
     }
@@ -159,7 +160,7 @@ impl Transmit {
         parts <= self.parts_max || self.parts.len() <= 1 && pieces <= 1
     }
 
-    /// Takes all bytes of `source`. The buffers are exchanged if nothing was copied before.
+    /// Moves all bytes out of `source`. Swaps the buffers if nothing was copied before.
     pub(crate) fn take_copied(&mut self, source: &mut Vec<u8>) {
         if self.copied.is_empty() {
             std::mem::swap(&mut self.copied, source);

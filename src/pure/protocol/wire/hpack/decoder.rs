@@ -20,8 +20,8 @@ pub trait FieldSink {
     /// decoder stores it with a table entry and passes it on each time the entry is used.
     fn classify(&self, name: &[u8], value: &[u8]) -> u32;
 
-    /// Starts a new request. The fields of the last one have to be forgotten, because it may have been
-    /// refused in the middle.
+    /// Starts a new request. The sink must discard the previous request's fields, because that may have been
+    /// rejected halfway.
     fn begin(&mut self);
 
     /// Receives the next field of the block, with the result of `classify`.
@@ -30,21 +30,21 @@ pub trait FieldSink {
     /// The name of the field whose value may differ between two requests with the same [`Outline`].
     const VARYING: &'static [u8] = b"";
 
-    /// Starts a new request whose head has this outline, and this value of the varying field. Returns false
-    /// if it does not remember such a head. [`FieldSink::begin`] and the fields follow then.
+    /// Starts a new request from cached headers with this outline, and this value of the varying field. Returns
+    /// false on a cache miss. [`FieldSink::begin`] and the fields then follow.
     fn repeat(&mut self, _outline: &Outline, _varying: Option<&[u8]>) -> bool {
         false
     }
 
-    /// Tells the outline of the head whose fields were just received, if it may be repeated without them.
+    /// Reports the outline of the headers just received, if they may be cached.
     fn remember(&mut self, _outline: &Outline) {}
 }
 
-/// What [`Decoder::outline`] has found out about a block besides its outline.
+/// What [`Decoder::outline`] learned about a block besides its outline.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Outlined {
-    /// The bytes of the name of the varying field, if the block has it as a literal. The field is in the
-    /// decoder's buffer.
+    /// The length of the varying field's name, if the block has that field as a literal. The field is in the
+    /// decoder's `scratch`.
     varying_name_bytes: Option<usize>,
     /// True if that field enters the dynamic table.
     is_kept: bool,
@@ -55,8 +55,7 @@ pub struct Outlined {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
-/// Bytes that the rest of a header list may have. `None` once the list was longer than
-/// `HEADER_LIST_BYTES_MAX`.
+/// The remaining size budget of a header list. `None` once the list has exceeded `HEADER_LIST_BYTES_MAX`.
 type Left = Option<usize>;
 
 /// The decoder of one connection.
@@ -75,7 +74,7 @@ pub struct Decoder {
     scratch: Vec<u8>,
     /// The outline of the block that was outlined last.
     outline: Outline,
-    /// The bytes of that block, if the same bytes would still mean the same. Otherwise it is empty.
+    /// The bytes of that block, as long as they would still decode to the same fields. Otherwise empty.
     repeatable: Vec<u8>,
 }
 
@@ -110,9 +109,9 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// Decodes a complete block and passes its fields to `sink`. The result is false if the fields exceed
-    /// `HEADER_LIST_BYTES_MAX`. `sink` then gets only the first ones, and only the dynamic table knows the
-    /// others.
+    /// Decodes a complete block and passes its fields to `sink`. Returns false if the fields exceed
+    /// `HEADER_LIST_BYTES_MAX`. Fields past the limit still update the dynamic table, but `sink` does not get
+    /// them.
     ///
     /// # Errors
     /// After an error the decoder must not be used any more.
@@ -143,9 +142,9 @@ impl Decoder {
         Ok(left.is_some())
     }
 
-    /// Finds the outline of a block, and leaves the dynamic table as it is. Returns `None` if the block has
-    /// none: it is malformed or long, or it has a literal field other than `varying` that enters the dynamic
-    /// table or whose name is not in the static one.
+    /// Computes the outline of a block without changing the dynamic table. Returns `None` if the block has none:
+    /// it is malformed or long, or it has a literal field other than `varying` that enters the dynamic table or
+    /// whose name is not in the static one.
     ///
     /// Either [`Decoder::decode`] or [`Decoder::pass_over`] has to follow.
     #[inline]
@@ -161,7 +160,7 @@ impl Decoder {
         Some(found)
     }
 
-    /// The outline that [`Decoder::outline`] has found last.
+    /// The outline that [`Decoder::outline`] computed last.
     pub fn last_outline(&self) -> &Outline {
         &self.outline
     }
@@ -169,8 +168,8 @@ impl Decoder {
     fn outline_anew(&mut self, block: &[u8], varying: &[u8]) -> Option<Outlined> {
         self.outline.clear();
         let (mut rest, mut found) = (block, Outlined::default());
-        // The entries that the rest of the block can name are behind the one that it has added, and were not
-        // evicted by it.
+        // If the block adds an entry, its later indexes are shifted by one, and cannot refer to the entries that
+        // this evicts.
         let (mut first_dynamic, mut entries) = (STATIC_TABLE.len(), self.entries.len());
         while let Some(&first) = rest.first() {
             if first & 0x80 != 0 {
@@ -218,7 +217,7 @@ impl Decoder {
         outlined.varying_name_bytes.map(|name_bytes| &self.scratch[name_bytes..])
     }
 
-    /// Changes the dynamic table as the block would that was just outlined. `sink` gets no field.
+    /// Applies the dynamic table changes of the block just outlined, without passing any field to `sink`.
     pub fn pass_over(&mut self, outlined: Outlined, sink: &impl FieldSink) {
         if let Outlined { varying_name_bytes: Some(name_bytes), is_kept: true } = outlined {
             let (name, value) = self.scratch.split_at(name_bytes);
@@ -284,7 +283,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// Decodes the name and the value of a literal into the buffer, and returns the bytes of the name.
+    /// Decodes the name and value of a literal into `scratch`, and returns the length of the name.
     fn read_literal(&mut self, name_index: usize, rest: &mut &[u8]) -> Result<usize, Malformed> {
         self.scratch.clear();
         match name_index.checked_sub(1) {
@@ -328,7 +327,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// Evicts entries until the rest takes at most `bytes_max`. Gives the memory of the last evicted entry.
+    /// Evicts entries until the rest takes at most `bytes_max`. Returns the buffer of the last evicted entry.
     fn shrink_to(&mut self, bytes_max: usize) -> Option<Vec<u8>> {
         let mut spare = None;
         while self.table_bytes > bytes_max {
@@ -340,14 +339,13 @@ impl Decoder {
     }
 }
 
-/// Counts a field. The result is true if the list may have it.
+/// Charges a field to the header list's budget. Returns true if it fits.
 fn charge(left: &mut Left, bytes: usize) -> bool {
     *left = left.and_then(|left| left.checked_sub(bytes + ENTRY_OVERHEAD_BYTES));
     left.is_some()
 }
 
-/// Reads an integer (section 5.1). Numbers of more than 28 bits are refused, because they would exceed every
-/// bound anyway.
+/// Reads an integer (section 5.1). Rejects numbers of more than 28 bits, which would exceed every limit anyway.
 #[inline]
 fn read_integer(rest: &mut &[u8], prefix_bits: u8) -> Result<usize, Malformed> {
     let (&first, mut tail) = rest.split_first().ok_or(Malformed)?;

@@ -1,5 +1,5 @@
-//! Encodes fields to header blocks. The encoder has no state: it never adds anything to the peer's dynamic
-//! table. So blocks can be made in advance and sent in any order.
+//! Encodes fields to header blocks. The encoder is stateless: it never adds to the peer's dynamic table, so blocks
+//! can be built in advance and sent in any order.
 
 use super::tables::STATIC_TABLE;
 

@@ -31,7 +31,7 @@ const FAIL: u8 = 4;
 
 static STEPS: [[Step; 16]; STATES] = build_steps();
 
-/// The string has bits that are no code, or EOS, or a padding other than up to 7 ones.
+/// The string contains an invalid code or EOS, or its padding is not at most 7 one-bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BadHuffman;
 

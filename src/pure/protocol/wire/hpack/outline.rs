@@ -1,10 +1,9 @@
-//! What a header block says, in a short form that can be compared with that of an earlier block.
+//! Outlines: a compact form of a header block that can be compared with that of an earlier block.
 //!
-//! Clients repeat their heads, but not always in the same bytes. A deadline is a new entry of the dynamic
-//! table in each request, and moves all others. An outline therefore names entries by the order in which they
-//! were added.
+//! Clients repeat their headers, but not always as the same bytes. Each request's deadline is a new dynamic table
+//! entry, which shifts the indexes of all others. An outline therefore identifies entries by insertion order.
 
-/// The most words of an outline. A block with more has none.
+/// The maximum length of an outline. A block that needs more words has none.
 const WORDS_MAX: usize = 24;
 
 /// Two blocks of one connection with equal outlines have the same fields in the same order. Only the value of
@@ -38,13 +37,13 @@ impl Outline {
         self.len = 0;
     }
 
-    /// Adds a word, or returns `None` if there is no room.
+    /// Adds a word, or returns `None` if the outline is full.
     #[inline]
     pub(super) fn push(&mut self, kind: Word, number: u64) -> Option<()> {
         self.push_word((kind as u64) << 62 | number)
     }
 
-    /// Adds the encoded form of a literal field, or returns `None` if there is no room.
+    /// Adds the encoded form of a literal field, or returns `None` if it does not fit.
     pub(super) fn push_literal(&mut self, bytes: &[u8]) -> Option<()> {
         self.push(Word::Literal, bytes.len() as u64)?;
         let (words, rest) = bytes.as_chunks();

@@ -41,8 +41,8 @@ impl Body {
     /// An empty body.
     pub const NONE: Body = Body::Sized { left: 0 };
 
-    /// Finds the framing of a body from the head of its message; `None` if the head mentions no body. A
-    /// message is refused if it has both kinds of framing, or an ambiguous one (RFC 9112, section 6.1).
+    /// Determines the body's framing from the headers; `None` if they specify none. A message is rejected if it
+    /// has both kinds of framing, or an ambiguous one (RFC 9112, section 6.1).
     pub(super) fn of(fields: &Fields, version: Version) -> Result<Option<Body>, Rejected> {
         let values =
             |name: &'static str| fields.iter().filter(move |(n, _)| n == name).map(|(_, value)| value);
@@ -64,13 +64,13 @@ impl Body {
         }
     }
 
-    /// Takes the available part of the body from `input` and passes its payload to `each`, part by part. True
-    /// at the end of the body.
+    /// Consumes the available part of the body from `input` and passes its payload to `each`, part by part.
+    /// Returns true at the end of the body.
     ///
     /// # Errors
-    /// 413 as soon as it is known that the payload, together with the parts that were taken now, exceeds
-    /// `bytes_max`. 400 if the framing is invalid. After 413 the rest of the body can
-    /// still be taken, with another bound.
+    /// 413 as soon as the remaining payload, including the parts consumed by this call, is known to exceed
+    /// `bytes_max`. 400 if the framing is invalid. After 413 the rest of the body can still be consumed, with
+    /// another limit.
     pub fn take(
         &mut self,
         input: &mut Vec<u8>,

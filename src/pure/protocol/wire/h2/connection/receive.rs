@@ -17,7 +17,7 @@ use etchd_stdx::limits::http2::{
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
-/// Tokens for frames without effect that one useful frame gives back.
+/// Tokens that one useful frame refunds to the budget for frames without effect.
 const FRAMES_WITHOUT_EFFECT_EARNED: u32 = 2;
 
 /// The position of the reader within the input.
@@ -32,7 +32,7 @@ pub(super) enum Reading {
     Data(DataPart),
 }
 
-/// The rest of a DATA frame, whose contents are passed on as they come.
+/// The rest of a DATA frame, whose contents are passed on as they arrive.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DataPart {
     /// The stream; `None` if the bytes are skipped.
@@ -56,7 +56,7 @@ pub(super) struct Block {
 
 /// The result of one step of the reader.
 pub(super) enum Step<'a, T> {
-    /// The input is used up.
+    /// The input is exhausted.
     Starved,
     Done,
     Give(Received<'a, T>),
@@ -119,9 +119,9 @@ impl<T: Default> Connection<T> {
         Ok(Step::Done)
     }
 
-    /// Reads the whole body of the stream that [`Received::Head`] has just reported, if it is one plain DATA
-    /// frame at the front of `input`, and `accept` returns something for it. Otherwise this changes nothing,
-    /// and the frames are read as always.
+    /// Fast path: reads the whole body of the stream that [`Received::Head`] has just reported, if it is one
+    /// unpadded DATA frame at the front of `input` and `accept` returns `Some` for it. Otherwise it changes
+    /// nothing, and the frames take the normal path.
     ///
     /// The bytes of the body have to be returned with `credit`, like those of [`Received::Data`].
     #[inline]
@@ -152,7 +152,7 @@ impl<T: Default> Connection<T> {
         Some(accepted)
     }
 
-    /// Checks whether a frame may come at this point, whatever its contents are.
+    /// Checks whether a frame is allowed at this point, regardless of its payload.
     fn check_order(&mut self, head: FrameHead) -> Result<(), Fault> {
         if head.length as usize > FRAME_BYTES_MAX {
             return Err(Fault::Connection(Code::FrameSize, "frame above MAX_FRAME_SIZE"));
@@ -172,7 +172,7 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Moves input to `partial` until that has `bytes` bytes. True if it has.
+    /// Moves input to `partial` until it holds `bytes` bytes. Returns true once it does.
     fn gather(&mut self, now: Monotonic, bytes: usize, input: &mut &[u8]) -> bool {
         if self.partial.is_empty() {
             self.partial_at = now;
@@ -204,7 +204,7 @@ impl<T: Default> Connection<T> {
         self.reading = Reading::Head;
         let payload = std::mem::take(&mut self.partial);
         let step = self.frame(now, head, &payload, sink);
-        // Only the memory of frames of ordinary size is kept.
+        // Keep the buffer only if it is of ordinary size.
         if payload.capacity() <= 2_048 {
             self.partial = payload;
             self.partial.clear();
@@ -257,7 +257,7 @@ impl<T: Default> Connection<T> {
             self.charge_cheap(now)?;
         }
         self.counters.data_bytes_received += u64::from(head.length);
-        // Section 6.9: padding uses up the window, and so do frames for streams that are over.
+        // Section 6.9: padding consumes window, and so do frames for closed streams.
         self.receive_window -= i64::from(head.length);
         if self.receive_window < 0 {
             return Err(Fault::Connection(Code::FlowControl, "connection window exceeded"));
@@ -270,8 +270,7 @@ impl<T: Default> Connection<T> {
             Ok(Some(_)) => {}
             Ok(None) | Err(_) => self.credit(i64::from(head.length)),
         }
-        // The reader is set before the error is returned, because the bytes have to be skipped even after a
-        // fault of the stream.
+        // Set the reader's state before returning an error: the bytes must be skipped even after a stream error.
         self.reading = Reading::Data(part);
         Ok(DataPart { key: key?, ..part })
     }
@@ -283,8 +282,8 @@ impl<T: Default> Connection<T> {
             return match self.streams.finish_of(head.stream) {
                 Some(Finish::Early) => Ok(None),
                 _ if self.is_beyond_drain(head.stream) => Ok(None),
-                // The stream is not remembered any more. We may have ended it early, for example because of a
-                // deadline, while its request was still under way.
+                // The stream is no longer remembered. We may have ended it early, for example at a deadline, while
+                // its request was still in flight.
                 None => Ok(None),
                 Some(Finish::Complete | Finish::ByPeer) => {
                     Err(Fault::Stream(head.stream, Code::StreamClosed))
@@ -345,7 +344,7 @@ impl<T: Default> Connection<T> {
 
     fn data<'a>(&mut self, key: Key, bytes: &'a [u8], end: bool) -> Result<Step<'a, T>, Fault> {
         let Some(stream) = self.streams.get_mut(key) else {
-            // Our answer finished the stream while this frame was being read.
+            // Our response finished the stream while this frame was being read.
             self.credit(bytes.len() as i64);
             return Ok(Step::Done);
         };
@@ -416,8 +415,8 @@ impl<T: Default> Connection<T> {
         if head.has(flag::END_HEADERS) {
             return self.block_complete(now, block.stream, block.end, &block.bytes, sink);
         }
-        // A block can't be skipped, because later ones depend on it. So a long one that has no memory ends
-        // the connection.
+        // A block can't be skipped, because later ones depend on it. So if there is no memory for a long one,
+        // close the connection.
         let kept = block.bytes.capacity();
         if let Some(bound) = self.pressure.rejects(kept, kept)
             && kept > UNFINISHED_BYTES_FREE
@@ -450,14 +449,14 @@ impl<T: Default> Connection<T> {
             self.decoder.pass_over(outlined, &HeaderValidator::new(sink, Part::Ignored));
             return self.open(id, end, Ok(None));
         }
-        // The blocks of refused streams are decoded, too, because the HPACK table has to stay up to date.
+        // The blocks of rejected streams are decoded, too, to keep the HPACK table in sync.
         let mut validator = HeaderValidator::new(sink, part);
         let decoded = self.decoder.decode(block, &mut validator);
         let verdict = match decoded.map_err(|_| Fault::Connection(Code::Compression, "header block"))? {
             true => validator.finish().map_err(|_| Fault::Stream(id, Code::Protocol)),
             false => {
                 self.bounds.note(Bound::HeaderList);
-                // grpc-go has the same code for this.
+                // grpc-go uses the same error code.
                 Err(Fault::Stream(id, Code::FrameSize))
             }
         };
@@ -499,7 +498,7 @@ impl<T: Default> Connection<T> {
         Ok(Step::Give(Received::Head { stream: StreamId(id), key, end }))
     }
 
-    /// Handles a second header block on a stream. It has trailers, which end the request (section 8.1).
+    /// Handles a second header block on a stream: the trailers, which end the request (section 8.1).
     fn trailers(
         &mut self,
         id: u32,
@@ -519,7 +518,7 @@ impl<T: Default> Connection<T> {
         Ok(Step::Give(Received::End { key }))
     }
 
-    /// Handles HEADERS on a stream that is over, or that a GOAWAY has excluded.
+    /// Handles HEADERS on a stream that is closed, or that a GOAWAY has excluded.
     fn late_headers(&mut self, now: Monotonic, id: u32) -> Result<Step<'static, T>, Fault> {
         if self.is_beyond_drain(id) {
             self.stream_last = self.stream_last.max(id);
@@ -534,7 +533,7 @@ impl<T: Default> Connection<T> {
             Some(Finish::Complete | Finish::ByPeer) => {
                 Err(Fault::Connection(Code::StreamClosed, "HEADERS on a closed stream"))
             }
-            // Section 5.1.1: stream ids have to grow.
+            // Section 5.1.1: stream ids must increase.
             None => Err(Fault::protocol("stream id not above the last one")),
         }
     }
@@ -553,7 +552,7 @@ impl<T: Default> Connection<T> {
             return Ok(Step::Done);
         };
         self.counters.resets_received += 1;
-        // A client that took what was made of the answer has paid for the stream like for a complete answer.
+        // A client that has read the response so far has paid for the stream, as with a complete response.
         let is_paid = self.streams.get(key).is_some_and(Stream::is_response_taken);
         if !is_paid && !self.waits.has_waited(head.stream) && !self.resets.take(now) {
             return Err(Fault::Bound(Bound::Resets, "too many resets"));
@@ -562,8 +561,8 @@ impl<T: Default> Connection<T> {
         Ok(Step::Give(Received::Gone { stream: StreamId(stream.id), app: stream.app }))
     }
 
-    /// Handles a frame for a stream that is not live. It is a fault if the stream never began. Otherwise the
-    /// frame counts as one without effect, unless it may have been under way when we ended the stream.
+    /// Handles a frame for a stream that is not live. It is an error if the stream was never opened. Otherwise it
+    /// counts as a frame without effect, unless it may have been in flight when we ended the stream.
     fn absent(&mut self, now: Monotonic, id: u32, what: &'static str) -> Result<(), Fault> {
         self.check_not_idle(id, what)?;
         self.charge_late(now)
@@ -602,8 +601,7 @@ impl<T: Default> Connection<T> {
         if increment == 0 {
             return Err(Fault::Stream(head.stream, Code::Protocol));
         }
-        // An update that lets waiting data go is not a frame without effect. Even windows of one byte
-        // are legitimate.
+        // An update that unblocks queued data is not a frame without effect. Even one-byte windows are legitimate.
         let idle = stream.send_window > 0 || stream.queue_bytes() == 0;
         if !stream.move_send_window(increment) {
             return Err(Fault::Stream(head.stream, Code::FlowControl));
@@ -686,7 +684,7 @@ impl<T: Default> Connection<T> {
         Ok(())
     }
 
-    /// Counts a frame for a stream that is over.
+    /// Charges for a frame on a closed stream.
     fn charge_late(&mut self, now: Monotonic) -> Result<(), Fault> {
         if self.late_frames.admit() { Ok(()) } else { self.charge_cheap(now) }
     }
@@ -706,7 +704,7 @@ impl<T: Default> Connection<T> {
         Ok(())
     }
 
-    /// Answers a fault with RST_STREAM or GOAWAY.
+    /// Responds to a peer's error with RST_STREAM or GOAWAY.
     pub(super) fn punish(&mut self, now: Monotonic, fault: Fault) -> Option<Received<'static, T>> {
         let (id, code) = match fault {
             Fault::Connection(code, text) => {
@@ -720,7 +718,7 @@ impl<T: Default> Connection<T> {
             }
             Fault::Stream(id, code) => (id, code),
         };
-        // A fault of a stream costs as much as a reset by the client, because both make us drop work.
+        // A stream error costs as much as a reset by the client, because both make us drop work.
         if !self.resets.take(now) {
             self.close_for(Bound::Resets, "too many stream errors");
             return None;
