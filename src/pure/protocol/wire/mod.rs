@@ -1,7 +1,7 @@
-//! The formats in which processes exchange data.
+//! Wire formats.
 //!
 //! Owns: at most the state that the codecs of one connection need.
-//! Always true: hostile bytes give errors and never panics, and every buffer has a bound from `limits`.
+//! Always true: hostile input causes errors, never panics, and every buffer has a limit from `limits`.
 //! Not here: the meaning of a message (`api`), and the connection from which it came (`session`).
 
 pub mod client;

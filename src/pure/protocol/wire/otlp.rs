@@ -1,7 +1,7 @@
-//! The spans of requests in the format of OTLP, OpenTelemetry's protocol (version 1).
+//! Request spans in the format of OTLP, OpenTelemetry's protocol (version 1).
 //!
-//! A span says which RPC was called, by whom in the sense of the trace, when, on which of the server's
-//! addresses, and how it ended. It has nothing of the request itself: no key, value, user or token.
+//! A span records the RPC, its parent span, its times, the server address and the status. It contains nothing from
+//! the request itself: no key, value, user or token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use prost::Message;
 use super::grpc::status::Code;
 use etchd_stdx::time::Monotonic;
 
-/// The RPC that takes spans.
+/// The collector's RPC for exporting spans.
 pub const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 
-/// One request, from its first bytes to its last answer.
+/// One request, from its first bytes to its last response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
     /// The id of the trace, which is the client's if there is one.
@@ -31,13 +31,13 @@ pub struct Span {
     pub path: &'static str,
     /// The server's address and port on the client's connection. `None` for a unix socket.
     pub server: Option<(Arc<str>, u16)>,
-    /// When the request came.
+    /// When the request arrived.
     pub begun: Monotonic,
-    /// When it was answered or cancelled.
+    /// When it completed or was cancelled.
     pub ended: Monotonic,
     /// The code of its status.
     pub code: Code,
-    /// The text of its status; empty for codes that mean no fault of the server.
+    /// The status message; empty unless the code indicates a server error.
     pub fault: Box<str>,
 }
 
@@ -57,7 +57,7 @@ pub struct Resource {
     pub version: &'static str,
 }
 
-/// True if the code means that the server has failed, as OpenTelemetry's conventions for gRPC say.
+/// True if the code indicates a server error, according to OpenTelemetry's conventions for gRPC.
 pub fn is_fault(code: Code) -> bool {
     use Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unimplemented, Unknown};
     matches!(code, Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss)
@@ -78,8 +78,8 @@ pub fn request(resource: &Resource, spans: Vec<Vec<u8>>) -> Vec<u8> {
 pub fn span(span: &Span, unix_nanos: impl Fn(Monotonic) -> u64) -> Vec<u8> {
     const KIND_SERVER: i32 = 2;
     const STATUS_ERROR: i32 = 2;
-    /// The flags that say that it is known where the parent is, and that it is in another process. Like etcd,
-    /// this sets them for spans without a parent, too.
+    /// Flags meaning "it is known whether the parent is remote" and "the parent is remote". Like etcd, this sets
+    /// them for spans without a parent, too.
     const HAS_REMOTE: u32 = 1 << 8;
     const IS_REMOTE: u32 = 1 << 9;
     let name = span.path.trim_start_matches('/');
@@ -134,7 +134,7 @@ pub fn retry_delay(code: u32, details: &[u8]) -> Option<Duration> {
     if passing.iter().any(|passing| *passing as u32 == code) {
         return Some(requested.unwrap_or_default());
     }
-    // Without the collector's word that this will pass, the request may simply be too large.
+    // Without a `RetryInfo` to show that the error is transient, the request may simply be too large.
     if code == ResourceExhausted as u32 { requested } else { None }
 }
 

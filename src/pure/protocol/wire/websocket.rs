@@ -11,16 +11,16 @@ pub mod kind {
     pub const PONG: u8 = 10;
 }
 
-/// The connection ends as it should.
+/// Normal closure.
 pub const NORMAL: u16 = 1_000;
-/// The other side has broken a rule.
+/// The peer violated the protocol.
 pub const PROTOCOL_ERROR: u16 = 1_002;
-/// A message is longer than the longest one that is accepted.
+/// A message exceeds the size limit.
 pub const TOO_LONG: u16 = 1_009;
 /// The server has no memory for a message now.
 pub const TRY_AGAIN_LATER: u16 = 1_013;
 
-/// Bytes that a control frame may have.
+/// The maximum payload of a control frame.
 const CONTROL_BYTES_MAX: u64 = 125;
 
 /// A frame of the client.
@@ -34,12 +34,11 @@ pub struct Frame {
     pub payload: Vec<u8>,
 }
 
-/// The reason why a connection has to end, for the close frame.
+/// The code and reason for a close frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault(pub u16, pub &'static str);
 
-/// Reads a frame from the beginning of `input`. Returns the number of its bytes, too, or `None` if it is
-/// still incomplete.
+/// Reads a frame from the front of `input`. Returns it with its encoded length, or `None` if it is incomplete.
 ///
 /// # Errors
 /// The frame breaks a rule, or its payload is longer than `bytes_max`.
@@ -104,10 +103,10 @@ pub fn write_frame(target: &mut Vec<u8>, kind: u8, is_last: bool, payload: &[u8]
     target.extend_from_slice(payload);
 }
 
-/// The payload of the close frame that answers one with this payload (section 5.5.1).
+/// The payload of the close frame to send in response to one with this payload (section 5.5.1).
 ///
 /// # Errors
-/// The client's code is none that may be sent.
+/// The client's close code is not allowed on the wire.
 pub fn respond_to_close(payload: &[u8]) -> Result<&[u8], Fault> {
     let Some(code) = payload.first_chunk() else { return Ok(&[]) };
     match u16::from_be_bytes(*code) {

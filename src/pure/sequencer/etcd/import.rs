@@ -1,10 +1,10 @@
-//! Converts the state of an etcd member or of a snapshot to a checkpoint and a log of etchd.
+//! Converts the state of an etcd member or snapshot to an etchd checkpoint and WAL.
 //!
-//! Owns: the progress of the import. It gives segments of records one after the other, a manifest that names
-//! them, and at the end the rest of the state. An import that was interrupted can be continued.
-//! Always true: the hashes of the history are those of the source. What etchd does not support is refused by
-//! name before anything is converted. No more than one segment is held in memory.
-//! Not here: files on either side, and the application of the log's entries, which the first start does.
+//! Owns: the progress of the import. It yields record segments one at a time, a manifest that lists them, and
+//! finally the rest of the state. An interrupted import can be resumed.
+//! Always true: the history has the same hashes as in the source. Features that etchd does not support are
+//! rejected by name before anything is converted. At most one segment is held in memory.
+//! Not here: files on either side, and applying the log entries, which the first start does.
 
 use std::fmt;
 use std::ops::Range;
@@ -43,7 +43,7 @@ pub enum ImportAs {
         /// All first members, including this one.
         members: Vec<Member>,
     },
-    /// This member of a cluster with others, whose state the source has.
+    /// A member of a cluster with other members, restored from a source that has that cluster's state.
     Restored(Identity),
 }
 
@@ -52,8 +52,8 @@ pub enum ImportAs {
 pub struct Options {
     /// What the member will be.
     pub import_as: ImportAs,
-    /// Number by which the revision is raised, or 0. All revisions before the new one count as compacted, so
-    /// that watchers of the former cluster notice the change.
+    /// The amount by which the revision is raised, or 0. All revisions before the new one count as compacted, so
+    /// that watchers of the old cluster notice the change.
     pub revision_bump: Revision,
     /// Where the memory for the records comes from.
     pub pages: PageSource,
@@ -64,8 +64,8 @@ pub struct Options {
 pub enum Error {
     /// The cluster has this many other members.
     OtherMembers(usize),
-    /// The cluster continues with other members and has this version. Such old members may stop when they
-    /// hear of this one.
+    /// The cluster continues with other members and has this version. Members that old may stop when they learn of
+    /// this one.
     OldCluster(String),
     /// The cluster continues with other members and has this version, which is above etchd's.
     NewCluster(String),
@@ -75,7 +75,7 @@ pub enum Error {
     NoMember,
     /// The revision would exceed the greatest possible one.
     RevisionBump,
-    /// A record is damaged.
+    /// A record is corrupt.
     Record(schema::Error),
 }
 
@@ -104,7 +104,7 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// An import that is under way. It is used like this:
+/// An import in progress. Usage:
 ///
 /// ```text
 /// let mut import = Import::new(source, options)?;
@@ -118,9 +118,9 @@ pub struct Import<'a> {
     records: Pairs<'a>,
     transaction_id: TransactionId,
     log: ForeignLog,
-    /// The segments that the caller has got.
+    /// The segments returned so far.
     segments: Vec<SegmentEntry>,
-    /// The number of keys that have a version in the segments, or a little more.
+    /// The number of keys that have a version in the segments. It may be slightly too high.
     keys: u64,
     compact_revision: Revision,
     /// The number by which the revision still has to be raised.
@@ -148,7 +148,7 @@ struct Pair<'a> {
 
 /// The parts of the state that are written after the segments.
 pub struct Imported {
-    /// The manifest that names the segments.
+    /// The manifest that lists the segments.
     pub manifest: Manifest,
     /// The replicated state besides the keys.
     pub replicated: Replicated,
@@ -183,9 +183,9 @@ impl<'a> Import<'a> {
                 membership.members.sort_unstable_by_key(|member| member.id);
                 membership.removed.clear();
                 let ids: Vec<u64> = membership.members.iter().map(|member| member.id).collect();
-                // The log looks as if it had begun with an entry for each member that adds this member. That
-                // is what etcdutl does, too, and some of the other members may come from it: Raft takes
-                // entries with the same term and index for the same entry.
+                // Make the log look as if it had begun with one add-member entry per member. etcdutl does the
+                // same, and may have restored some of the other members: Raft treats entries with the same term
+                // and index as identical.
                 let (term, last) = (Term(1), LogIndex(ids.len() as u64));
                 for (entry, index) in entries.iter_mut().zip(last.0 + 1..) {
                     entry.term = term;
@@ -218,8 +218,8 @@ impl<'a> Import<'a> {
                 (identity, applied)
             }
         };
-        // A member that is alone decides its cluster's version when it starts. After a take-over it may be
-        // told to keep that of etcd.
+        // A sole member decides its cluster's version when it starts. After a takeover it may be configured to
+        // keep etcd's.
         let may_keep = options.import_as == ImportAs::ItselfInPlace
             && check_cluster(&tables.membership, identity.member).is_ok();
         if !keeps_others {
@@ -259,12 +259,11 @@ impl<'a> Import<'a> {
         self.transaction_id
     }
 
-    /// Continues an interrupted import of the same source after the segments in its manifest, of which
-    /// `last` is the last one. Gives false and changes nothing if the source does not have the last record
-    /// of that segment.
+    /// Resumes an interrupted import of the same source after the segments in its manifest, of which `last` is the
+    /// last one. Returns false and changes nothing if the source lacks the last record of that segment.
     ///
     /// # Errors
-    /// The database is damaged.
+    /// The database is corrupt.
     pub fn resume(&mut self, written: &Manifest, last: &CheckedImage) -> Result<bool, Error> {
         let record = last.last_record();
         let key = RevisionKey::new(record.main(), record.sub(), record.is_tombstone());
@@ -285,7 +284,7 @@ impl<'a> Import<'a> {
     /// Reads records until a segment is full; `None` after the last segment.
     ///
     /// # Errors
-    /// A record is damaged, or the revision cannot be raised.
+    /// A record is corrupt, or the revision cannot be raised.
     pub fn next_segment(&mut self) -> Result<Option<SealedSegment>, Error> {
         self.consumed.clear();
         while let Some(pair) = self.next_pair()? {
@@ -314,7 +313,7 @@ impl<'a> Import<'a> {
         &self.consumed
     }
 
-    /// The next record of the source. After the last one comes the mark of a raised revision.
+    /// The next record of the source. After the last one follows the marker record of a revision bump, if any.
     fn next_pair(&mut self) -> Result<Option<Pair<'a>>, Error> {
         if self.next.is_some() {
             return Ok(self.next.take());
@@ -360,7 +359,7 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Gives the rest of the state after the last segment.
+    /// Returns the rest of the state, after the last segment.
     pub fn finish(self) -> Imported {
         let manifest = self.manifest();
         let (term, last) = self.entries.last().map_or(self.applied, |entry| (entry.term, entry.index));
@@ -376,7 +375,7 @@ fn is_only_member(membership: &Membership, own: MemberId) -> bool {
     matches!(&membership.members[..], [only] if only.id == own.0)
 }
 
-/// Checks whether a member can go on in its cluster.
+/// Checks whether a member can continue in its cluster.
 fn check_cluster(membership: &Membership, own: MemberId) -> Result<(), Error> {
     match membership.cluster_version.clone() {
         _ if membership.removed.contains(&own.0) => Err(Error::Removed),

@@ -21,17 +21,17 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Applies a log entry that changes the members; `None` if it cannot be understood.
+    /// Applies a configuration change; `None` if it cannot be decoded.
     pub fn apply(&mut self, change: &ConfChange) -> Option<()> {
-        // etcd 3.5 has no other limit. Later releases have their members in the database, and etchd applies
-        // the entries after it again with its own flag.
+        // etcd 3.5 only has the default limit. Later releases store their members in the database, and etchd
+        // reapplies the entries after it with its own flag.
         let learners_max = limits::raft::LEARNERS_MAX_DEFAULT;
         let result = apply_change(&mut self.members, &mut self.removed, change, learners_max);
         (result != Err(MembershipError::Unreadable)).then_some(())
     }
 
-    /// Corrects who belongs to the cluster and who votes. A member that only Raft knows has no name and no
-    /// URL.
+    /// Corrects the members and voters from Raft's configuration. A member that only Raft knows gets no name and
+    /// no URL.
     pub fn correct(&mut self, conf_state: &ConfState) {
         let corrected = |id: &MemberId| {
             let listed = self.members.iter().find(|member| member.id == id.0).cloned().unwrap_or_default();
@@ -42,8 +42,8 @@ impl Membership {
         self.removed.retain(|id| !conf_state.contains(MemberId(*id)));
     }
 
-    /// Gives Raft's configuration after a change whose effect this list already has. The list shows whether
-    /// etcd has refused the change.
+    /// Returns Raft's configuration after a change that this list already reflects. The list shows whether etcd
+    /// rejected the change.
     pub fn replay(&self, mut conf_state: ConfState, change: &ConfChange) -> ConfState {
         let id = change.member;
         let is_listed = self.members.iter().any(|member| member.id == id.0);

@@ -2,9 +2,8 @@
 //! data directories are read.
 //!
 //! Owns: the formats, in both directions: from the bytes of files to replicated state, and back.
-//! Always true: bytes from outside are checked before they are followed, and errors name the place of
-//! the damage.
-//! Not here: files and connections, and etchd's own log and checkpoints.
+//! Always true: external bytes are validated before they are used, and errors say where the corruption is.
+//! Not here: files and connections, and etchd's own WAL and checkpoints.
 
 pub mod bolt;
 pub mod import;

@@ -1,4 +1,4 @@
-//! Stores a database that another member sends, and replaces this member's files by it.
+//! Stores a database that another member sends, and replaces this member's files with it.
 //!
 //! ```text
 //! Begin, Add .., Finish    the database is received and made durable, converted already if memory allows
@@ -9,7 +9,7 @@
 //! Owns: which file job is next, and the order of their steps. Startup runs [`install_received`], too.
 //! Always true: there is one job at a time. Whenever the process is killed, the next start finds either this
 //! member's old state or the new one, with every vote and entry that the member has acknowledged.
-//! Not here: how the database is sent (`consensus::peers`), and what files are.
+//! Not here: how the database is sent (`consensus::peers`), and file I/O.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -28,8 +28,8 @@ use etchd_stdx::append::PageSource;
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::ReceiveJob;
 
-/// Snapshots that a member refuses at their beginning after one did not fit in memory, unless the limit has
-/// risen. They take about half a minute. The next one is received, because the store may have shrunk.
+/// After a snapshot did not fit in memory, this many more are rejected as soon as they begin, unless the limit has
+/// risen. That takes about half a minute. The next one is received, because the store may have shrunk.
 const SNAPSHOTS_REJECTED_UNSEEN_MAX: u32 = 12;
 
 /// The first line of a marker whose WAL already follows the snapshot. Releases up to 0.6 cannot parse it, which
@@ -39,13 +39,13 @@ const KEEP_WAL: &str = "keep-wal\n";
 /// The result of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobResult {
-    /// This many bytes are written.
+    /// This many bytes were written.
     Kept(usize),
     /// The whole database is durable.
     Durable,
     /// The next start will use the database, and [`Outputs::wal`] is set.
     Accepted,
-    /// [`Outputs::state`] is set, unless the old state is in the way.
+    /// [`Outputs::state`] is set, unless the old state has to be dropped first.
     Installed,
 }
 
@@ -63,27 +63,27 @@ pub struct Outputs {
 pub struct SharedOutputs(Arc<Mutex<Outputs>>);
 
 impl SharedOutputs {
-    /// Gives access to the outputs.
+    /// Locks the outputs.
     pub fn lock(&self) -> MutexGuard<'_, Outputs> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Has one database at a time written to disk. After every call, the caller has to carry out the job of
-/// [`Receiver::poll_job`] and to report its end to [`Receiver::handle_done`].
+/// Sequences the jobs that write one database at a time to disk. After every call, the caller must run the job
+/// from [`Receiver::poll_job`] and report its completion to [`Receiver::handle_done`].
 #[derive(Debug, Default)]
 pub struct Receiver {
     jobs: VecDeque<ReceiveJob>,
-    /// True while a job is being carried out.
+    /// True while a job is in flight.
     is_waiting: bool,
-    /// What the end of that job means; `None` if the job belongs to a database that was given up.
+    /// The result of that job if it succeeds; `None` if it belongs to an abandoned database.
     outcome: Option<JobResult>,
-    /// How many more databases may be refused at their beginning.
+    /// How many more databases may be rejected as soon as they begin.
     rejections_left: u32,
 }
 
 impl Receiver {
-    /// Starts with a new database and gives up the one before.
+    /// Starts a new database and abandons the previous one.
     pub fn begin(&mut self) {
         self.forget_jobs();
         self.jobs.push_back(ReceiveJob::Begin { follows_failure: self.rejections_left > 0 });
@@ -118,7 +118,7 @@ impl Receiver {
         self.jobs.push_back(ReceiveJob::Install { has_old_state });
     }
 
-    /// Gives up the database, because the rest of it does not come or is not needed.
+    /// Abandons the database, because the rest of it is not arriving or is not needed.
     pub fn give_up(&mut self) {
         self.forget_jobs();
         self.jobs.push_back(ReceiveJob::Discard);
@@ -129,7 +129,7 @@ impl Receiver {
         self.outcome = None;
     }
 
-    /// The next job, if none is being carried out.
+    /// The next job, unless one is in flight.
     #[inline]
     pub fn poll_job(&mut self) -> Option<ReceiveJob> {
         if self.is_waiting {
@@ -148,8 +148,8 @@ impl Receiver {
         Some(job)
     }
 
-    /// Reports that the job has ended. Gives what that means for the current database. After an error nothing
-    /// more is done for it.
+    /// Reports that the job has completed. Returns the result for the current database. An error cancels its
+    /// remaining jobs.
     pub fn handle_done<E>(&mut self, result: Result<(), E>) -> Option<Result<JobResult, E>> {
         assert!(std::mem::take(&mut self.is_waiting), "a job was given out");
         let outcome = self.outcome.take()?;
@@ -163,7 +163,7 @@ impl Receiver {
     }
 }
 
-/// What a member remembers of itself and of the snapshot's message while its state is replaced.
+/// The marker file: the member's own Raft state and the snapshot message, kept while its state is replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstallMark {
     /// The member and the cluster to which the new state will belong.
@@ -172,8 +172,8 @@ pub struct InstallMark {
     pub term: Term,
     /// The member's vote in that term.
     pub vote: MemberId,
-    /// What the message says about the database, in which etcd 3.5 does not keep the members current. The
-    /// marks of releases up to 0.4 lack it.
+    /// The snapshot message's metadata and members, because etcd 3.5 does not keep the members current in the
+    /// database. Markers of releases up to 0.4 lack it.
     pub message: Option<Snapshot>,
     /// True if the WAL follows the snapshot, and may have later votes and entries.
     pub keeps_wal: bool,
@@ -278,17 +278,17 @@ pub trait Replace {
     /// Makes the marker durable. The process may have been killed just before it did that.
     fn sync_mark(&self) -> Result<(), Self::Error>;
 
-    /// Replaces the WAL by an empty one that follows `position`, with the marker's term and vote.
+    /// Replaces the WAL with an empty one that follows `position`, with the marker's term and vote.
     fn reset_wal(&self, mark: &InstallMark, position: (Term, LogIndex)) -> Result<wal::Writer, Self::Error>;
 
-    /// Converts the database to a checkpoint beside the member's own and removes it, unless it is gone already.
-    /// Deletes the old records first if that needs their disk space.
+    /// Converts the database to a checkpoint next to the member's own, then removes the database. Does nothing if
+    /// it is already gone. Deletes the old records first if their disk space is needed.
     fn convert(&self, mark: &InstallMark) -> Result<(), Self::Error>;
 
     /// The position of the converted checkpoint, unless it has already replaced the member's own.
     fn converted(&self) -> Result<Option<(Term, LogIndex)>, Self::Error>;
 
-    /// Replaces the member's checkpoint by the converted one.
+    /// Replaces the member's checkpoint with the converted one.
     fn replace_checkpoint(&self, mark: &InstallMark) -> Result<(), Self::Error>;
 
     /// Removes the marker durably.
@@ -304,15 +304,15 @@ pub trait Replace {
 /// # Errors
 /// The error of a call. The member has to stop, because its old WAL may be gone.
 pub fn accept_received<R: Replace>(files: &R, mark: InstallMark) -> Result<wal::Writer, R::Error> {
-    // While there is no whole WAL, only the marker has the term and the vote.
+    // While the WAL is being replaced, only the marker has the term and the vote.
     files.write_mark(&mark)?;
     let writer = files.reset_wal(&mark, mark.position().expect("a running member has the message"))?;
     files.write_mark(&InstallMark { keeps_wal: true, ..mark })?;
     Ok(writer)
 }
 
-/// Replaces the member's checkpoint by an accepted snapshot, if there is one. Startup has to call this before
-/// it reads the member's data.
+/// Replaces the member's checkpoint with an accepted snapshot, if there is one. Startup must call this before it
+/// reads the member's data.
 ///
 /// # Errors
 /// The error of a call. The next start tries again.

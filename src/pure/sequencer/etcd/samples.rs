@@ -1,4 +1,4 @@
-//! Databases in etcd's format that tests make up.
+//! Synthetic etcd databases for tests.
 
 use super::bolt::{Plan, Writer};
 use super::schema::{Pair, RevisionKey};

@@ -1,4 +1,4 @@
-//! Estimates the memory that the data of an etcd takes in etchd, without converting it.
+//! Estimates how much memory an etcd's data will take in etchd, without converting it.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
@@ -8,22 +8,21 @@ use crate::node::{MemoryUse, START_BYTES_PER_KEY};
 use etchd_stdx::crc;
 use etchd_store::mvcc::{ChunkCount, bytes_of_key};
 
-/// Bytes of the header of a record.
+/// The size of a record header.
 const OF_RECORD: u64 = 20;
 
-/// About the bytes that a further version takes in the list of its key.
+/// The approximate bytes that each additional version takes in its key's version list.
 const OF_VERSION: u64 = 40;
 
-/// For each so many bytes of a database, one key fewer is among those whose versions are counted.
+/// One key in `1 + database size / SAMPLE_BYTES` is sampled for an exact count of its versions.
 const SAMPLE_BYTES: u64 = 4 << 20;
 
-/// Even the smallest keys take less than this many times their bytes in a database. Data that fits so need
-/// not be read.
+/// An upper bound on memory use per byte of etcd database. Data that fits at this ratio need not be read.
 const GROWTH_MAX: u64 = 8;
 
 impl Source<'_> {
-    /// Returns the memory of a member with this data, if it would refuse writes. `bytes` is the size of the
-    /// database, and `before` the memory without any data.
+    /// Returns the memory usage of a member with this data, if it would reject writes. `bytes` is the size of the
+    /// database, and `before` the usage without any data.
     pub fn shortage(&self, bytes: u64, before: MemoryUse) -> Option<MemoryUse> {
         let with = |bytes| MemoryUse { used: before.used.saturating_add(bytes), ..before };
         let data = with(bytes.saturating_mul(GROWTH_MAX))
@@ -32,16 +31,16 @@ impl Source<'_> {
         Some(with(data)).filter(|after| after.is_short() && data >= after.data_budget_min())
     }
 
-    /// Does the same if the member could not even start. It takes the state of a leader that is only short of
-    /// memory.
+    /// Like [`Self::shortage`], but only if the member could not even start. A member still accepts a leader's
+    /// state that merely leaves it short of memory.
     pub fn excess(&self, bytes: u64, before: MemoryUse) -> Option<MemoryUse> {
         self.shortage(bytes, before).filter(|after| after.used + after.margin() / 8 > after.limit)
     }
 
-    /// The bytes of memory that the keys take, and their records unless those `stay_in_files`. The size of
-    /// the database says little about that, because most of its pages may be free. This reads all records up
-    /// to the first that is damaged, which an import then reports. The lists of versions are counted exactly
-    /// for one key in `rarity`, which corrects the guess for all.
+    /// The memory that the keys take, plus their records unless those `stay_in_files`. The size of the database
+    /// says little about that, because most of its pages may be free. This reads all records up to the first
+    /// corrupt one, which an import then reports. Version lists are counted exactly for one key in `rarity`, and
+    /// that sample corrects the overall estimate.
     fn memory_bytes(&self, stay_in_files: bool, rarity: u64) -> u64 {
         let compacted = self.tables.scheduled_compaction.max(self.tables.finished_compaction).unwrap_or(-1);
         let mut bytes: u64 = self.entries.iter().map(|entry| entry.payload.len() as u64).sum();
@@ -53,7 +52,7 @@ impl Source<'_> {
             let of_key = bytes_of_key(record.key.len()) + if stay_in_files { START_BYTES_PER_KEY } else { 0 };
             let is_put = matches!(record.change, Change::Put { .. });
             bytes += if stay_in_files { 0 } else { OF_RECORD + message.len() as u64 };
-            // A compaction leaves at most one version of each key, and a start makes no key of a tombstone.
+            // A compaction leaves at most one version of each key, and startup creates no key for a tombstone.
             if record.main <= compacted && !is_put {
                 continue;
             }

@@ -1,8 +1,8 @@
-//! etcd's Raft snapshots (`.snap`). They say where the log was cut and which members there were at that time,
-//! the latter as a tree of the former v2 API.
+//! etcd's Raft snapshots (`.snap`). They record where the log was truncated, and the members at that time as a
+//! tree of the old v2 store.
 //!
 //! Owns: the format of the file and of the members in it.
-//! Always true: a damaged file counts as missing, because etcd then uses an older one.
+//! Always true: a corrupt file counts as missing, because etcd then uses an older one.
 //! Not here: the key space, which is in the database.
 
 use serde_json::{Value as Json, json};
@@ -19,7 +19,7 @@ use etchd_stdx::types::{LogIndex, Term};
 /// A Raft snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The last entry before the cut.
+    /// The last entry that the snapshot covers.
     pub metadata: SnapshotMetadata,
     /// The members at that time. `None` from 3.8 on.
     pub membership: Option<Membership>,
@@ -51,8 +51,8 @@ impl Snapshot {
         is_whole.then_some((Snapshot { metadata, membership }, store))
     }
 
-    /// The members at the time of the snapshot. `stored` has them as the database does, and supplies what the
-    /// snapshot lacks.
+    /// The members at the time of the snapshot. `stored` is the database's list, and supplies what the snapshot
+    /// lacks.
     pub fn members_or(&self, stored: Membership) -> Membership {
         let mut membership = match self.membership.clone() {
             Some(own) => {
@@ -88,8 +88,8 @@ fn decode_metadata(message: &[u8]) -> Option<SnapshotMetadata> {
     Some(metadata)
 }
 
-/// Encodes the members in the format of etcd's former store, which releases before 3.8 need in a snapshot.
-/// This is the smallest form that they accept.
+/// Encodes the members in the format of etcd's v2 store, which releases before 3.8 need in a snapshot. This is the
+/// smallest form that they accept.
 pub fn encode_store(members: &[Member], removed: &[u64], version: &str) -> Vec<u8> {
     fn leaf(path: String, value: &str) -> Json {
         json!({ "Path": path, "Value": value })

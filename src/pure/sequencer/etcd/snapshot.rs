@@ -1,14 +1,14 @@
 //! Writes a snapshot of the whole replicated state as the file that etcd's tools and members read.
 //!
-//! Owns: the instant that the snapshot shows, and the position in its file. The length of the file is known
-//! first, then its bytes are made slice by slice.
-//! Always true: the bytes depend only on the instant at the start. The memory that is held meanwhile does not
-//! grow with the key space.
-//! Not here: how the bytes are sent. The caller has to pin the compact revision, so that
-//! cleaning spares the history.
+//! Owns: the point-in-time state that the snapshot shows, and the position in its file. The length of the file is
+//! computed first, then its bytes are generated slice by slice.
+//! Always true: the bytes depend only on the state at the start. The memory held meanwhile does not grow with the
+//! key space.
+//! Not here: how the bytes are sent. The caller must pin the compact revision, so that the cleaner keeps the
+//! history.
 //!
-//! A bbolt file has the position of its end at its beginning. Therefore all pairs are walked twice, first for
-//! their lengths and then for their contents.
+//! A bbolt file states its size at its beginning. Therefore all pairs are walked twice, first for their lengths
+//! and then for their contents.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use etchd_stdx::types::{LeaseId, Revision};
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KvView, RecordRef, SnapshotWalk};
 
-/// A snapshot that is being made.
+/// A snapshot that is being generated.
 pub struct Snapshot {
     /// All pairs from the first one on, for the second pass.
     pairs: Pairs,
@@ -43,12 +43,12 @@ impl Snapshot {
         Snapshot { stage: Stage::Measure { pairs: pairs.clone(), plan: Plan::default() }, pairs }
     }
 
-    /// The revision from which on the snapshot needs the whole history.
+    /// The snapshot needs the whole history from this revision on.
     pub fn pinned(&self) -> Revision {
         self.pairs.records.compact_revision()
     }
 
-    /// Measures the file, which has to be done first. Gives the bytes of the file.
+    /// Measures the file, which must be done first. Returns its size in bytes.
     ///
     /// # Panics
     /// When the snapshot has been measured before.
@@ -75,8 +75,8 @@ impl Snapshot {
         Step::Done(layout.file_bytes())
     }
 
-    /// Appends the next bytes of the file to `target`, at most `bytes_max`, and returns their number. It is
-    /// smaller than `bytes_max` when the work is spent or the file has ended.
+    /// Appends at most `bytes_max` bytes of the file to `target`, and returns their number. It is less than
+    /// `bytes_max` if the work budget is spent or the file has ended.
     ///
     /// # Panics
     /// When the snapshot has not been measured.
@@ -116,7 +116,7 @@ pub fn defragmented_bytes(view: &View) -> u64 {
     }
 }
 
-/// The file of a snapshot in parts, which are made slice by slice.
+/// A snapshot file in parts, which are generated slice by slice.
 pub struct Parts {
     snapshot: Snapshot,
     /// Bytes of the file that follow the last complete part; `None` until the file is measured.
@@ -126,7 +126,7 @@ pub struct Parts {
     part_bytes: usize,
 }
 
-/// Bytes that are read before the work is checked again.
+/// Bytes read between two checks of the work budget.
 const BYTES_AT_ONCE: usize = 4096;
 
 impl Parts {
@@ -135,8 +135,8 @@ impl Parts {
         Parts { snapshot, remaining_bytes: None, part: Vec::new(), part_bytes }
     }
 
-    /// Measures the file for a slice, unless that was done. Gives the bytes that follow the last complete
-    /// part.
+    /// Continues measuring the file for one slice, unless that is done. Once it is, returns the number of bytes
+    /// after the last complete part.
     pub fn measure(&mut self, view: &KvView, work: &mut Work) -> Option<u64> {
         if self.remaining_bytes.is_none()
             && let Step::Done(file_bytes) = self.snapshot.measure(view, work)
@@ -156,9 +156,9 @@ impl Parts {
         records.collect()
     }
 
-    /// Continues until a part is complete. Gives the part and the bytes of the file that follow it; after the
-    /// last part, an empty one. `None` means that the work was spent before. `note` gets all bytes of the
-    /// file once and in order.
+    /// Continues until a part is complete. Returns the part and the number of bytes after it; after the last part,
+    /// an empty one. `None` means that the work budget ran out first. `note` gets all bytes of the file once and
+    /// in order.
     pub fn step(
         &mut self,
         view: &KvView,
@@ -185,7 +185,7 @@ impl Parts {
     }
 }
 
-/// Bytes that are copied before the work is checked again.
+/// Bytes copied between two checks of the work budget.
 const PART_BYTES: usize = 4096;
 
 /// All pairs of all buckets in the order of the file.
@@ -217,7 +217,7 @@ enum Key {
     Bytes(Vec<u8>),
 }
 
-/// A value that is read from where it is stored.
+/// A value that is read in place.
 enum Stored {
     Record(RecordRef),
     Bytes(Vec<u8>),
@@ -243,8 +243,8 @@ impl AsRef<[u8]> for Stored {
 
 impl Pairs {
     fn new(view: &View) -> Pairs {
-        // From 3.6 on, etcd refuses to start with the storage version of a later release. 3.5 has none, but
-        // would keep one.
+        // From 3.6 on, etcd does not start with the storage version of a later release. 3.5 has none, but would
+        // keep one.
         let version = view.cluster_version.as_deref().unwrap_or(ETCD_CLUSTER_VERSION);
         let storage_version = (major_minor(version) > Some((3, 5))).then(|| version.to_owned());
         let records = SnapshotWalk::new(&view.kv);
@@ -315,8 +315,7 @@ impl Pairs {
             None if self.next_lease > 0 => found(LeaseId::MIN),
             lease => lease,
         }?;
-        // After the greatest id comes the least one. After -1 comes 0, which no lease has and which marks
-        // the end.
+        // The greatest id wraps to the least one. After -1 comes 0, which no lease has and which marks the end.
         self.next_lease = lease.id.wrapping_add(1);
         Some(Lease { id: lease.id, ttl: lease.ttl, remaining_ttl: lease.remaining_ttl }.encode())
     }

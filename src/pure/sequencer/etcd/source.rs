@@ -1,11 +1,10 @@
-//! Reads a data directory or a snapshot of etcd, by combining its files in the way in which etcd itself does
-//! at a start.
+//! Reads an etcd data directory or snapshot, combining its files as etcd itself does at startup.
 //!
 //! Owns: the rules by which the files are combined. The result is the state in the database, the log entries
 //! that still have to be applied to it, and the identity of the member.
-//! Always true: every write that a client was told of is in the database or in the entries. A write that the
+//! Always true: every write acknowledged to a client is in the database or in the entries. A write that the
 //! cluster may still drop is in neither.
-//! Not here: files, and what becomes of the result (`import`).
+//! Not here: files, and converting the result (`import`).
 
 use std::fmt;
 
@@ -33,7 +32,7 @@ pub struct Files<'a> {
     pub received: Vec<(LogIndex, &'a [u8])>,
     /// The Raft snapshots `TERM-INDEX.snap`, the newest first.
     pub snapshots: Vec<Bytes>,
-    /// The log files in the order of their names.
+    /// The WAL files, sorted by name.
     pub log: Vec<Segment>,
 }
 
@@ -50,15 +49,14 @@ pub struct Source<'a> {
     pub transaction_id: TransactionId,
     /// The last entry whose effects are in the database.
     pub applied: (Term, LogIndex),
-    /// The entries after that one, in the form in which etchd's own log has them. Entries that change only
-    /// the members are empty.
+    /// The entries after that one, in etchd's own log format. Entries that change only the members are empty.
     pub entries: Vec<Entry>,
-    /// The entries after that one as they are in etcd's log, whether committed or not. A member of a cluster
-    /// with others has to keep them.
+    /// The entries after that one as they are in etcd's WAL, committed or not. A member of a multi-member cluster
+    /// must keep them.
     pub tail: Vec<Entry>,
     /// The members before these entries.
     pub members_before: Membership,
-    /// The file and the position of an incomplete record at the end of the log. It was never acknowledged.
+    /// The file and offset of a torn record at the end of the WAL. It was never acknowledged.
     pub torn: Option<(SegmentName, u64)>,
     /// True if the newest Raft snapshot has v2 keys, or the WAL after it sets one.
     pub has_v2_keys: bool,
@@ -78,24 +76,24 @@ pub struct Identity {
 /// Why a source cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// The database is damaged.
+    /// The database is corrupt.
     Database(schema::Error),
-    /// The log is damaged.
+    /// The WAL is corrupt.
     Log(wal::Error),
-    /// An entry cannot be read that still has to be applied.
+    /// An unapplied entry cannot be decoded.
     Entry(entries::Error),
-    /// Entries are missing between the database and the log.
+    /// Entries are missing between the database and the WAL.
     Behind {
         /// The last entry in the database.
         database: LogIndex,
-        /// The last entry before the log.
+        /// The last entry before the WAL begins.
         snapshot: LogIndex,
     },
-    /// The log ends before the last entry in the database.
+    /// The WAL ends before the last entry in the database.
     LogEnds {
         /// The last entry in the database.
         database: LogIndex,
-        /// The last entry in the log.
+        /// The last entry in the WAL.
         log: LogIndex,
     },
     /// A snapshot has no checksum at its end.
@@ -150,12 +148,12 @@ impl std::error::Error for Error {}
 
 const CHECKSUM_BYTES: usize = 32;
 
-/// Checks the checksum at the end of a snapshot file and gives the database before it.
+/// Verifies the checksum at the end of a snapshot file, and returns the database before it.
 ///
 /// # Errors
 /// The checksum is missing or wrong.
 pub fn check_snapshot(file: &[u8]) -> Result<&[u8], Error> {
-    // All pages are multiples of 512 bytes long, so the checksum shows in the length of the file.
+    // Page sizes are multiples of 512 bytes, so the file's length shows whether a checksum is present.
     if file.len() % 512 != CHECKSUM_BYTES {
         return Err(Error::NoChecksum);
     }
@@ -167,7 +165,7 @@ impl<'a> Source<'a> {
     /// Reads a database alone, for example that of a snapshot.
     ///
     /// # Errors
-    /// The database is damaged.
+    /// The database is corrupt.
     pub fn of_database(database: &'a [u8]) -> Result<Source<'a>, Error> {
         let database = Database::open(database).map_err(schema::Error::Bolt)?;
         let (tables, records) = schema::read(&database)?;
@@ -189,7 +187,7 @@ impl<'a> Source<'a> {
     /// Reads a data directory.
     ///
     /// # Errors
-    /// A file is damaged, or the files do not fit together.
+    /// A file is corrupt, or the files are inconsistent with each other.
     pub fn of_member(files: &Files<'a>) -> Result<Source<'a>, Error> {
         let log = Log::read(&files.log)?;
         let mut source = Source::of_database(files.database)?;
@@ -207,7 +205,7 @@ impl<'a> Source<'a> {
                 received.ok_or(Error::Behind { database: source.applied.1, snapshot: cut })?;
             source = Source::of_database(database)?;
         }
-        // Everything in the database was in the log before.
+        // Everything in the database was written to the WAL first.
         if log.last_index() < source.applied.1 {
             return Err(Error::LogEnds { database: source.applied.1, log: log.last_index() });
         }
@@ -219,12 +217,11 @@ impl<'a> Source<'a> {
         Ok(source)
     }
 
-    /// Reads the entries that the log has beyond the database, and finds out the members from both.
+    /// Reads the WAL entries that follow the database, and derives the members from both.
     pub(super) fn resume(&mut self, log: &Log, snapshot: Option<Snapshot>) -> Result<(), Error> {
-        // Up to 3.5 the list of members in the database lacks some changes. The list that counts is that of
-        // the snapshot with the changes from the log.
-        // A database that etcd 3.5 was restored from may have the storage version of a later release, which
-        // 3.5 leaves there.
+        // Up to 3.5, the database's member list misses some changes, so the authoritative list is the snapshot's
+        // plus the changes in the WAL. The storage version alone does not identify the release: etcd 3.5 keeps
+        // that of a later release if it was restored from such a database.
         let cluster = self.tables.membership.cluster_version.as_deref().and_then(major_minor);
         let is_listed =
             self.tables.storage_version.is_some() && cluster.is_none_or(|cluster| cluster > (3, 5));
@@ -258,9 +255,9 @@ impl<'a> Source<'a> {
         Ok(())
     }
 
-    /// Raft's configuration after the last entry in the database, if the snapshot and the log show it. The
-    /// database of 3.6 can have inherited wrong votes and members from 3.5. The configuration that it stores
-    /// is outdated after a restore.
+    /// Raft's configuration after the last entry in the database, if the snapshot and the WAL determine it. A 3.6
+    /// database may have inherited wrong members and voter flags from 3.5, and the configuration that it stores is
+    /// outdated after a restore.
     fn conf_state(&self, log: &Log, snapshot: Option<Snapshot>) -> Option<ConfState> {
         let (cut, at_cut) = match snapshot {
             Some(Snapshot { metadata, .. }) => (metadata.index, metadata.conf_state?),
@@ -306,8 +303,8 @@ impl<'a> Source<'a> {
     }
 }
 
-/// True if the member commits entries without any other member. Then everything in its log is valid, because
-/// clients may have got their answers before the member noted the commit index.
+/// True if the member commits entries without any other member. Then everything in its WAL is valid, because
+/// clients may have received responses before the member saved the commit index.
 fn is_alone(membership: &Membership, member: MemberId) -> bool {
     membership.members.iter().all(|other| other.is_learner || other.id == member.0)
 }

@@ -1,4 +1,4 @@
-//! Tests with data directories of real members (see `cases/README.md`), intact and damaged.
+//! Tests with data directories of real members (see `cases/README.md`), intact and corrupt.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
 use etchd_store::mvcc::{CheckedImage, HashWalk, SealedSegment};
 
-/// The files of a member: its database, its Raft snapshot and its log.
+/// The files of a member: its database, its Raft snapshot and its WAL.
 #[derive(Clone)]
 struct Case {
     database: Vec<u8>,
@@ -61,7 +61,7 @@ macro_rules! case {
 }
 
 const MEMBER: MemberId = MemberId(13195394291058371180);
-/// The entry at which the log was cut.
+/// The index of the Raft snapshot.
 const SNAPSHOT: LogIndex = LogIndex(26);
 const LAST: LogIndex = LogIndex(47);
 
@@ -117,8 +117,7 @@ fn what_members_have_left_is_understood() {
         while let Some((key, value)) = records.next().unwrap() {
             revisions.push(Record::decode(key, value).unwrap().main);
         }
-        // Requests that came after the last write of the database. 3.7.3 writes it at once when a lease
-        // is revoked.
+        // Requests after the last database commit. 3.7.3 commits at once when a lease is revoked.
         let operations: Vec<Operation> = requests(&source.entries).map(|one| one.operation).collect();
         let revoke = Operation::LeaseRevoke(LeaseRevokeRequest { id: leases[0] });
         if storage.is_none() {
@@ -221,7 +220,7 @@ fn names_of_log_files_are_read() {
 
 #[test]
 fn a_member_goes_on_from_what_it_has() {
-    // Up to 3.5 the members are read from the Raft snapshot, or from the beginning of the log.
+    // Up to 3.5 the members are read from the Raft snapshot, or from the beginning of the WAL.
     let case = case!("3.5.1");
     let whole = Source::of_member(&case.files()).unwrap();
     let mut files = case.files();
@@ -388,7 +387,7 @@ fn hash_at(state: &mut Applier, revision: i64) -> u32 {
     }
 }
 
-/// The hashes are those that the members themselves gave for HashKV after a restart.
+/// The hashes are those that the members themselves returned for HashKV after a restart.
 #[test]
 fn an_imported_member_goes_on_as_it_would_have() {
     let cases = [
@@ -437,7 +436,7 @@ fn a_snapshot_becomes_a_new_cluster() {
     let mut bumped = start(source(), import_as.clone(), 1_000).unwrap().state;
     assert_eq!((bumped.store().revision(), bumped.store().compact_revision()), (1_032, 1_032));
     assert_eq!(bumped.store().live(b"last").map(|version| version.main), Some(31));
-    // Another import keeps the mark, and with it the hash.
+    // Another import keeps the marker record, and with it the hash.
     let hash = hash_at(&mut bumped, 1_032);
     let record = Record::decode(RevisionKey::new(1_032, 0, false).as_bytes(), b"").unwrap();
     assert_eq!((record.key, record.main), (&b""[..], 1_032));
@@ -445,7 +444,7 @@ fn a_snapshot_becomes_a_new_cluster() {
     assert_eq!(start(source(), import_as, i64::MAX).err(), Some(import::Error::RevisionBump));
 }
 
-/// The index, the term, the vote and the ids are those that `etcdutl snapshot restore` gives.
+/// The index, the term, the vote and the ids are those that `etcdutl snapshot restore` produces.
 #[test]
 fn a_snapshot_becomes_each_member_of_a_new_cluster() {
     let database = case!("3.7.3").database;
@@ -488,7 +487,7 @@ fn who_needs_others_is_rejected() {
     assert!(alone.state.removed_members().ids.contains(&9));
 }
 
-/// The ids of the members, with a question mark for each learner.
+/// The ids of the members, with `?` after each learner.
 fn votes(members: &[Member]) -> String {
     let shown =
         members.iter().map(|member| format!("{}{}", member.id, if member.is_learner { "?" } else { "" }));
@@ -601,8 +600,8 @@ fn the_list_shows_which_changes_of_the_configuration_were_rejected() {
     assert_eq!(after, conf_state(&[1, 3], &[4]));
 }
 
-/// Makes a log file with records of these types and data, which follow records with the checksum `sum`. Gives
-/// the file and its checksum.
+/// Builds a WAL file with records of these types and data, continuing from the checksum `sum`. Returns the file
+/// and its checksum.
 fn log_file(sum: u32, records: &[(u64, Vec<u8>)]) -> (Vec<u8>, u32) {
     let (mut file, mut writer) = (Vec::new(), Writer { sum });
     records.iter().for_each(|(kind, data)| writer.record(*kind, data, &mut file));
@@ -641,7 +640,7 @@ fn what_a_leader_has_replaced_is_gone() {
     };
     assert_eq!(payloads(0), ["1.1", "2.2", "3.3", "3.4"]);
     assert_eq!(payloads(2), ["3.3", "3.4"]);
-    // The second file alone is a complete log that begins later.
+    // The second file alone is a complete WAL that begins later.
     let log = Log::read(&[segment(1, &second)]).unwrap();
     assert_eq!(log.entries_after(LogIndex(0)).unwrap_err(), wal::Error::Gap(LogIndex(0)));
     assert_eq!(log.entries_after(LogIndex(2)).unwrap().len(), 2);
@@ -694,7 +693,7 @@ fn an_import_goes_on_behind_any_segment() {
         assert!(!another.resume(&manifests[at], &check(&segments[at])).unwrap(), "other values");
         assert_eq!(another.next_segment().unwrap().unwrap().file, 1);
     }
-    // The source does not contain the mark of a raised revision.
+    // The source does not contain the marker record of a revision bump.
     assert!(!begin(&database).resume(&manifests[last], &check(&segments[last])).unwrap());
 }
 

@@ -1,7 +1,6 @@
-//! Reads etcd's write-ahead log, which has everything that a member has written, committed or not.
+//! Reads etcd's WAL, which has everything that a member has written, committed or not.
 //!
-//! Owns: the format. From the files of a log it gives the member that wrote it, its hard state and
-//! its entries.
+//! Owns: the format. From the WAL files it extracts the member that wrote them, its hard state and its entries.
 //! Always true: the checksum of each record covers all records before it, so no record can be missing in
 //! between. Only the last file may end within a record, as it does after a crash.
 //! Not here: which entries are needed (`source`).
@@ -20,7 +19,7 @@ use etchd_consensus::raft::{ConfState, Entry, HardState, MemberId};
 use etchd_protocol::wire::protobuf::{Reader, Value};
 use etchd_stdx::types::{LogIndex, Term};
 
-/// One file of the log.
+/// One WAL file.
 #[derive(Clone, Debug)]
 pub struct Segment {
     /// The name, which has the file's number and the index of the first entry that it may contain.
@@ -29,20 +28,20 @@ pub struct Segment {
     pub bytes: Bytes,
 }
 
-/// The name of a log file.
+/// The name of a WAL file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
-    /// The number of the file. The numbers of a log are consecutive.
+    /// The file's sequence number. The numbers within a WAL are consecutive.
     pub sequence: u64,
     /// The index of the first entry that the file may contain.
     pub index: u64,
 }
 
 impl SegmentName {
-    /// The first file of a new log.
+    /// The first file of a new WAL.
     pub const FIRST: SegmentName = SegmentName { sequence: 0, index: 0 };
 
-    /// Parses the name of a file; `None` if it is not a log file.
+    /// Parses a file name; `None` if it is not a WAL file.
     pub fn parse(name: &str) -> Option<SegmentName> {
         let (sequence, index) = name.strip_suffix(".wal")?.split_once('-')?;
         Some(SegmentName { sequence: hex16(sequence)?, index: hex16(index)? })
@@ -61,27 +60,27 @@ pub fn hex16(digits: &str) -> Option<u64> {
     u64::from_str_radix(digits, 16).ok().filter(|_| is_hex)
 }
 
-/// The contents of a log.
+/// The contents of a WAL.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
-    /// The member that wrote the log.
+    /// The member that wrote the WAL.
     pub member: MemberId,
     /// The id of the member's cluster.
     pub cluster: u64,
     /// The last hard state that the member saved.
     pub hard_state: HardState,
-    /// The snapshots that the member has made or received.
+    /// The snapshots that the member has taken or received.
     pub snapshots: Vec<SnapshotMetadata>,
     /// The entries in the order in which they were written. An entry replaces an earlier one with the same
     /// index and all entries after that one.
     written: Vec<Entry>,
-    /// The file and the position of a record at the end that is incomplete.
+    /// The file and offset of a torn record at the end.
     pub torn: Option<(SegmentName, u64)>,
     /// The end of the last complete record.
     pub end: End,
 }
 
-/// The position at which a log can be continued.
+/// The position at which appending to a WAL can continue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct End {
     /// Bytes of complete records in the last file.
@@ -90,7 +89,7 @@ pub struct End {
     pub sum: u32,
 }
 
-/// The description of a snapshot, as the log and the snapshot itself have it.
+/// A snapshot's metadata, as stored in the WAL and in the snapshot itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotMetadata {
     /// The last entry whose effects are in the snapshot.
@@ -101,14 +100,14 @@ pub struct SnapshotMetadata {
     pub conf_state: Option<ConfState>,
 }
 
-/// What is wrong with a log.
+/// What is wrong with a WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Error {
     /// There are no files.
     Empty,
     /// This file does not follow the one before it.
     Sequence(SegmentName),
-    /// A record is damaged.
+    /// A record is corrupt.
     Record {
         /// The file that has the record.
         segment: SegmentName,
@@ -117,7 +116,7 @@ pub enum Error {
         /// What is wrong with the record.
         error: RecordError,
     },
-    /// No record says which member wrote the log.
+    /// No record says which member wrote the WAL.
     Nameless,
     /// The entry after this one is missing.
     Gap(LogIndex),
@@ -134,7 +133,7 @@ pub enum RecordError {
     Checksum,
     /// The record has a type that no release of etcd writes.
     Kind(u64),
-    /// The record names another member or cluster than the beginning of the log.
+    /// The record names a different member or cluster than the beginning of the WAL.
     Identity,
 }
 
@@ -177,10 +176,10 @@ pub(super) const SNAPSHOT: u64 = 5;
 const SECTOR_BYTES: usize = 512;
 
 impl Log {
-    /// Reads the files of a log in the order of their names. The oldest files may have been removed.
+    /// Reads the WAL files, sorted by name. The oldest files may have been removed.
     ///
     /// # Errors
-    /// A file is missing or damaged. An incomplete record at the end is no error.
+    /// A file is missing or corrupt. A torn record at the end is not an error.
     pub fn read(segments: &[Segment]) -> Result<Log, Error> {
         let (mut log, mut crc, mut identity) = (Log::default(), None, None);
         for (number, segment) in segments.iter().enumerate() {
@@ -222,8 +221,8 @@ impl Log {
     ) -> Result<usize, RecordError> {
         let record = Record::decode(&segment.bytes, frame).ok_or(RecordError::Undecodable)?;
         if record.kind == CRC {
-            // The log may begin with any file, because the first record of each file has the checksum of all
-            // files before.
+            // The WAL may begin with any file, because each file's first record has the checksum of all earlier
+            // files.
             if crc.is_some_and(|crc| crc != record.crc) {
                 return Err(RecordError::Checksum);
             }
@@ -255,14 +254,13 @@ impl Log {
         Ok(frame.end)
     }
 
-    /// The index of the last entry in the log or in a snapshot.
+    /// The index of the last entry in the WAL or in a snapshot.
     pub fn last_index(&self) -> LogIndex {
         let snapshot = self.snapshots.last().map_or(LogIndex(0), |metadata| metadata.index);
         self.written.last().map_or(snapshot, |last| last.index.max(snapshot))
     }
 
-    /// The entries after a snapshot that are valid now. Those beyond `hard_state.commit` may still
-    /// be replaced.
+    /// The entries after a snapshot that have not been overwritten. Those beyond `hard_state.commit` still may be.
     ///
     /// # Errors
     /// An entry is missing.
@@ -330,8 +328,8 @@ impl Record {
     }
 }
 
-/// True if a damaged record is what a crash leaves of the last write: the file ends within the record, or one
-/// of its sectors was never written.
+/// True if a corrupt record looks like a torn write: the file ends within the record, or one of its sectors was
+/// never written.
 fn is_torn(bytes: &[u8], at: usize, error: RecordError) -> bool {
     let Some(Ok(frame)) = Frame::at(bytes, at) else { return error == RecordError::CutShort };
     let mut from = frame.record.start;

@@ -1,7 +1,6 @@
-//! Writes etcd's write-ahead log, with the records that `wal` reads.
+//! Writes etcd's WAL, with the records that `wal` reads.
 //!
-//! Owns: the running checksum. It turns what a member saves into bytes that are appended to the last file of
-//! the log.
+//! Owns: the running checksum. It encodes entries and hard states as bytes to append to the last WAL file.
 //! Always true: numbers are written even if they are 0, as etcd did up to 3.5.
 //! Not here: files and their names.
 
@@ -20,7 +19,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Starts a log whose first entry will be entry 1, unless a snapshot record follows.
+    /// Starts a WAL whose first entry will be entry 1, unless a snapshot record follows.
     pub fn begin(member: MemberId, cluster: u64, out: &mut Vec<u8>) -> Writer {
         let mut writer = Writer { sum: 0 };
         writer.record(CRC, &[], out);
@@ -29,7 +28,7 @@ impl Writer {
         writer
     }
 
-    /// Continues a log after its last complete record.
+    /// Continues a WAL after its last complete record.
     pub fn resume(log: &Log) -> Writer {
         Writer { sum: log.end.sum }
     }
@@ -42,7 +41,7 @@ impl Writer {
         self.record(SNAPSHOT, &message, out);
     }
 
-    /// Appends what a member saves together.
+    /// Appends entries, followed by the hard state.
     pub fn save(&mut self, entries: &[Entry], hard_state: Option<HardState>, out: &mut Vec<u8>) {
         for entry in entries {
             let mut message = message_of(&[entry.kind as u64, entry.term.0, entry.index.0]);

@@ -22,7 +22,7 @@ use etchd_stdx::types::{LogIndex, Term};
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::LOOK_AHEAD;
 
-/// The payload of the entry this far ahead is prefetched, up to so many bytes.
+/// The payload of the entry this far ahead is prefetched, up to `PREFETCH_BYTES_MAX` bytes.
 const PREFETCH_DISTANCE: usize = 4;
 const PREFETCH_BYTES_MAX: usize = 512;
 
@@ -30,31 +30,31 @@ const PREFETCH_BYTES_MAX: usize = 512;
 pub(super) enum Next {
     /// An entry has taken effect. `id` is that of its request, if it has one.
     Applied { index: LogIndex, id: Option<u64>, outcome: Outcome },
-    /// The first entry of a leader, which is empty, was applied. The term of the leader begins here.
+    /// A leader's first entry, which is empty, was applied. Its term begins here.
     TermBegins { index: LogIndex, term: Term },
     /// An entry changes the members.
     ChangeMembers(Entry),
-    /// The next entry may take several slices. It has to begin from a published state, because nothing is
-    /// published until it has ended.
+    /// Publish a view first: the next entry may take several slices, and nothing is published until it has
+    /// finished.
     Publish,
 }
 
 /// The progress of applying entries.
 pub(super) struct Apply {
-    /// The keys of all entries up to this one were looked up.
+    /// The keys of all entries up to this one were prefetched.
     prefetched: LogIndex,
-    /// The last entry that has waited for its values before it began.
+    /// The last entry that had to wait for its values to be fetched.
     fetched: LogIndex,
     /// No entry is applied while records are fetched for one.
     pub(super) wait: Wait,
-    /// No entry is applied while a test lets this member be slow.
+    /// No entry is applied while a test simulates a slow member.
     #[cfg(any(test, feature = "testing"))]
     pub(super) is_held: bool,
     /// A request that begins as soon as the state is published.
     next: Option<(LogIndex, InternalRequest)>,
     /// The entry that is half applied.
     running: Option<Running>,
-    /// The units of work that the newest entry has taken so far.
+    /// The work units that the latest entry has used so far.
     units: u32,
 }
 
@@ -101,13 +101,13 @@ impl Apply {
         self.wait.is_over()
     }
 
-    /// The units of work that the entry has taken which was applied last.
+    /// The work units that the last applied entry used.
     pub(super) fn units(&self) -> u32 {
         self.units
     }
 
     /// Continues until something happens that the node has to handle. Returns `None` if the slice is over, no
-    /// entry is left, or the memory has no room for the next one.
+    /// entry is left, or there is not enough memory for the next one.
     pub(super) fn next(&mut self, core: &mut Core, memory: &mut Memory, work: &mut Work) -> Option<Next> {
         let before = work.used();
         let next = self.resume(core, memory, work);
@@ -133,7 +133,7 @@ impl Apply {
         if index > self.prefetched {
             self.prefetch(core);
         }
-        // A large batch has left the processor's cache while the disk has written it.
+        // A large batch drops out of the CPU cache while it is being written to disk.
         if let Some(Entry { payload, .. }) = core.committed.get(PREFETCH_DISTANCE) {
             prefetch::lines(payload.as_ptr(), payload.len().min(PREFETCH_BYTES_MAX));
         }
@@ -178,7 +178,7 @@ impl Apply {
             match memory.may_apply(core, entry, operation, || core.requests.waiter(*id).is_some()) {
                 MayApply::Yes => {}
                 MayApply::No => return None,
-                // The client is told what it is told after a timeout: that the request may have taken effect.
+                // The client gets the same error as after a timeout: the request may have taken effect.
                 MayApply::WithoutResponse => match core.requests.take_waiter(*id) {
                     Some(Waiter::Client(ticket)) => core.reject(ticket, Rejection::TimedOut),
                     _ => unreachable!("only clients ask for lists"),
@@ -205,7 +205,7 @@ impl Apply {
         Some(Next::Applied { index, id, outcome })
     }
 
-    /// Looks up the keys of the next plain puts together.
+    /// Prefetches the keys of the next plain puts in one batch.
     fn prefetch(&mut self, core: &mut Core) {
         let next = core.committed.iter().take(LOOK_AHEAD);
         self.prefetched = LogIndex(core.applied.0 + next.len() as u64);
@@ -250,7 +250,7 @@ impl Apply {
         let (id, operation) = (Some(request.id), request.operation.name());
         let caller = Caller { name: &request.username, revision: request.auth_revision };
         let Some(outcome) = core.applier.begin(caller, request.operation) else {
-            // As in etcd, only the member that was asked makes the answer.
+            // As in etcd, only the member that received the request builds the response.
             if core.requests.waiter(request.id).is_none() {
                 core.applier.forgo_response();
             }

@@ -13,7 +13,7 @@ const PUT: &str = "Put";
 pub struct Applies {
     /// The operation's name, such as `Put`.
     pub operation: &'static str,
-    /// False for entries that were refused.
+    /// False for entries whose operation failed.
     pub success: bool,
     /// The durations in seconds.
     pub seconds: Histogram,
@@ -38,8 +38,7 @@ impl ApplyTimes {
         self.add_many(operation, !matches!(outcome, Outcome::Failed(_)), took, 1);
     }
 
-    /// Counts a put. Those that succeed show only after [`ApplyTimes::end_slice`], which counts them
-    /// together.
+    /// Counts a put. Successful ones are batched, and appear only after [`ApplyTimes::end_slice`].
     #[inline]
     pub(super) fn add_put(&mut self, outcome: &Outcome) {
         match outcome {
@@ -67,8 +66,8 @@ impl ApplyTimes {
         self.kinds[place].seconds.observe_many(took.max(self.short_apply).as_secs_f64(), entries);
     }
 
-    /// Sets the duration that is assumed for entries that end within a turn. Reading a clock for each entry
-    /// would cost more than most of them do, so the loop measures a turn now and then.
+    /// Sets the duration assumed for entries that finish within a turn. Reading the clock for each entry would
+    /// cost more than applying most of them, so the event loop samples a turn occasionally.
     pub(super) fn set_short_apply(&mut self, time: Duration) {
         self.short_apply = time;
     }

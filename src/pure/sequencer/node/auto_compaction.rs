@@ -1,5 +1,4 @@
-//! Automatic compactions (`--auto-compaction-*`). They come at the times at which etcd would make them, and
-//! compact to the revisions of etcd.
+//! Automatic compactions (`--auto-compaction-*`), at the same times and to the same revisions as in etcd.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,7 +13,7 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
 const HOUR: Duration = Duration::from_secs(3_600);
-/// The current revision is noted this many times within the retention, or within an hour if that is shorter.
+/// The current revision is sampled this many times per retention period, or per hour if that is shorter.
 const NOTES_PER_INTERVAL: u32 = 10;
 /// The interval at which the number of revisions is checked.
 const REVISIONS_INTERVAL: Duration = Duration::from_secs(300);
@@ -28,16 +27,16 @@ pub(super) struct AutoCompactor {
     next: Monotonic,
     /// The time of the last successful compaction, or of the member's start.
     succeeded_at: Monotonic,
-    /// No further compaction is proposed before this time, because the last one is under way.
+    /// No further compaction is proposed before this time, because the last one is in flight.
     awaited_until: Monotonic,
     /// The revision of the last successful compaction.
     compacted: Revision,
-    /// The revisions noted within the retention, oldest first.
+    /// The revisions sampled within the retention period, oldest first.
     noted: VecDeque<Revision>,
 }
 
 impl AutoCompactor {
-    /// A compactor that does nothing, for the time until the member has replayed its log.
+    /// A compactor that does nothing, used until the member has replayed its log.
     pub(super) fn off() -> AutoCompactor {
         AutoCompactor::new(AutoCompaction::Off, 0, Monotonic(0))
     }
@@ -57,8 +56,8 @@ impl AutoCompactor {
         compactor
     }
 
-    /// Begins when the member has replayed its log, or when the setting has changed. The history from before
-    /// the start counts as new.
+    /// Restarts once the member has replayed its log, or when the setting has changed. All existing history counts
+    /// as new.
     pub(super) fn begin(&mut self, core: &Core) {
         *self = AutoCompactor::new(
             core.config.settings.auto_compaction,
@@ -106,7 +105,7 @@ impl AutoCompactor {
         due.filter(|due| leads && *due != self.compacted)
     }
 
-    /// Notes that everything below this revision was compacted, by this compactor or by a client.
+    /// Records that everything below this revision was compacted, by this compactor or by a client.
     fn succeeded(&mut self, revision: Revision, now: Monotonic) {
         self.compacted = revision;
         self.succeeded_at = now;
@@ -148,8 +147,8 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// Polls the compactor `polls` times at the times that it wants, each time with one more revision.
-    /// Returns the numbers of the polls, counted from 1, at which it compacted, and the revisions.
+    /// Polls the compactor `polls` times at its own timeouts, each time with one more revision. Returns the polls
+    /// at which it compacted, numbered from 1, with the target revisions.
     fn compactions(kept: AutoCompaction, polls: i64, failing: &[i64], paused: i64) -> Vec<(i64, Revision)> {
         let mut compactor = AutoCompactor::new(kept, 1, Monotonic(7));
         let mut made = Vec::new();

@@ -7,7 +7,7 @@ use etchd_consensus::cluster::ETCD_CLUSTER_VERSION;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 
-/// Bytes of the log after which the next checkpoint is made. A start replays at most about twice as many.
+/// The WAL growth that triggers the next checkpoint. Startup replays at most about twice as many bytes.
 const CHECKPOINT_LOG_BYTES: u64 = 32 << 20;
 
 /// The configuration of a member.
@@ -33,11 +33,11 @@ pub struct Config {
     pub ttl_seconds_min: i64,
     /// `--auth-token-ttl`: how long a token lasts after its last use.
     pub token_ttl: Duration,
-    /// A checkpoint is due when the log has grown by this many bytes since the last one.
+    /// A checkpoint is due when the WAL has grown by this many bytes since the last one.
     pub checkpoint_log_bytes: u64,
     /// The units of work in a slice of cleaning, each of which may copy a KiB into memory.
     pub clean_units: u32,
-    /// Bytes that are kept back on the disk for the requests that free space when the disk is full.
+    /// Disk space reserved for the requests that free space when the disk is full.
     pub reserve_bytes: u64,
     /// A checkpoint is due after this many entries, however small they were.
     pub checkpoint_entries: u64,
@@ -47,8 +47,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// The configuration of a member with etcd's defaults. Only the size of the log decides when a
-    /// checkpoint is made.
+    /// A configuration with etcd's defaults. Only the size of the WAL triggers checkpoints.
     ///
     /// The server, the simulator, the tests and the benches start from it and set what they need, so that a
     /// new field is written once.
@@ -77,34 +76,34 @@ impl Config {
 /// The policy of a cluster for everything besides Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterPolicy {
-    /// `--max-learners`: how many members without a vote there may be. All members need the same value.
+    /// `--max-learners`: the maximum number of learners. All members need the same value.
     pub learners_max: usize,
-    /// `--strict-reconfig-check`: refuse a change of members that could cost the quorum.
+    /// `--strict-reconfig-check`: reject a membership change that could lose quorum.
     pub is_strict: bool,
     /// When the members compare their data.
     pub corruption_checks: CorruptionChecks,
-    /// `--auto-promote`: a member without a vote asks for one as soon as it has caught up.
+    /// `--auto-promote`: a learner requests its promotion as soon as it has caught up.
     pub requests_promotion: bool,
-    /// Gate `LeaseCheckpoint`: the interval at which the remaining time of long leases is written to the log,
-    /// so that the next leader goes on with it. `None` turns this off.
+    /// Gate `LeaseCheckpoint`: the interval at which the remaining TTL of long leases is written to the log, so
+    /// that the next leader continues from it. `None` turns this off.
     pub notes_lease_times: Option<Duration>,
     /// `--keep-cluster-version`: when the cluster's version rises while this member leads.
     pub version_policy: VersionPolicy,
-    /// With `--learner-serves`: the age of its data from which a learner sends its watchers away.
+    /// With `--learner-serves`: how stale a learner's data may get before it cancels its watches.
     pub learner_age_max: Option<Duration>,
-    /// `--auto-disarm`: the member ends its own alarm NOSPACE when the data has stayed well below the quota.
+    /// `--auto-disarm`: the member clears its own NOSPACE alarm when the data has stayed well below the quota.
     pub disarms: bool,
-    /// `--force-new-cluster`: this member goes on as the only one, whatever other members the cluster has.
-    /// Raft has to know already that no other one has a vote.
+    /// `--force-new-cluster`: this member continues as the only one, whatever other members the cluster has.
+    /// Raft's configuration must already have no other voter.
     pub leaves_others: bool,
-    /// The process has `--force-new-cluster`, so the member serves even if it hears another leader.
+    /// The process has `--force-new-cluster`, so the member serves even if it hears from another leader.
     pub is_forced: bool,
-    /// The data comes from a restore, a recovery or a forced start, so the member serves even if it hears
-    /// another leader. A second voter ends this.
+    /// The data comes from a restore, a recovery or a forced start, so the member serves even if it hears from
+    /// another leader. This ends once there is a second voter.
     pub is_restored: bool,
-    /// `--self-repair`: a member that finds its data wrong gets it again from its peers.
+    /// `--self-repair`: a member that finds its data corrupt fetches it again from its peers.
     pub self_repair: bool,
-    /// True if this start found a WAL that may have lost its end.
+    /// True if this start found a WAL that may have lost its tail.
     pub has_suspect_wal_end: bool,
 }
 
@@ -145,20 +144,20 @@ pub enum VersionPolicy {
 pub struct CorruptionChecks {
     /// This member compares its data before it serves: gate `InitialCorruptCheck`.
     pub at_start: bool,
-    /// The leader compares the present data at this interval: `--corrupt-check-time`.
+    /// The leader compares the current data at this interval: `--corrupt-check-time`.
     pub present: Option<Duration>,
     /// The leader compares what was compacted at this interval: gate `CompactHashCheck` and
     /// `--compact-hash-check-time`.
     pub compactions: Option<Duration>,
 }
 
-/// The times of a shadow (`--shadow`).
+/// The timing of a shadow (`--shadow`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShadowConfig {
-    /// How long the voters get to finish a compaction before they are asked for its hash. It is above zero.
+    /// How long the voters get to finish a compaction before its hash is requested. Greater than zero.
     pub delay: Duration,
-    /// The present data is compared if nothing else could be for this long.
+    /// The current data is compared if there was nothing else to compare for this long.
     pub present_interval: Duration,
-    /// The start of the member, and the Unix time then.
+    /// When the member started, in monotonic and Unix time.
     pub began: (Monotonic, Duration),
 }

@@ -34,18 +34,17 @@ use etchd_stdx::types::{LogIndex, Term};
 use etchd_stdx::work::Work;
 use etchd_store::files::{FileJob, JobToken};
 
-/// The time for a request, to which two election timeouts are added, as in etcd. A leader may be lost and
-/// another one elected meanwhile.
+/// The base request timeout. As in etcd, two election timeouts are added to allow for a leader change.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How far the stop of the member has come.
+/// The progress of the member's shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stop {
     /// The member serves.
     No,
-    /// It finishes the requests that it has.
+    /// It finishes its pending requests.
     Finishing,
-    /// It takes no more proposals and entries.
+    /// It accepts no more proposals and entries.
     Done,
 }
 
@@ -70,7 +69,7 @@ pub struct Core {
     pub(super) has_confirmed_members: bool,
     /// The time at which a write of another member's client was last applied.
     pub(super) others_wrote_at: Option<Monotonic>,
-    /// What all voters are known to do for calls of Lock and Campaign.
+    /// The Lock and Campaign behaviour that all voters are known to have.
     pub(super) lock_rules: LockRules,
     /// True if another voter is known to run etcd.
     pub(super) has_etcd_voter: bool,
@@ -78,13 +77,12 @@ pub struct Core {
     pub(super) voters_of_release: Vec<MemberId>,
     /// True if this member has seen a downgrade lower the cluster's version from its own.
     pub(super) was_downgraded: bool,
-    /// For each of the other members, the time since which it has been heard without a break. Members that
-    /// are away are not in the list.
+    /// For each connected peer, the time since which it has been continuously connected.
     pub(super) connected: Vec<(MemberId, Monotonic)>,
     /// The time that was passed with the last call.
     pub(super) now: Monotonic,
-    /// True if this member was the whole cluster when the last turn began, so that there is no other member
-    /// to notify or to ask.
+    /// True if this member was the whole cluster when the last turn began, so that there is no other member to
+    /// notify or query.
     pub(super) is_alone: bool,
     pub(super) stop: Stop,
     /// True if something that views show has changed since the last one was published.
@@ -106,9 +104,9 @@ pub struct Core {
     pub(super) message_log: MessageLog,
 }
 
-/// The status of the member, for the loop.
+/// The status of the member, for the event loop.
 impl Core {
-    /// True once the member has published itself and trusts its list of members, so that clients may be
+    /// True once the member has published its attributes and trusts its member list, so that clients may be
     /// served.
     pub fn is_ready(&self) -> bool {
         self.startup == Startup::Ready && !self.doubts_members()
@@ -125,8 +123,8 @@ impl Core {
         self.raft.doubts_members()
     }
 
-    /// True if all learners and a majority of the voters have confirmed that list, so that no later start has
-    /// to ask.
+    /// True if all learners and a majority of the voters have confirmed that list, so that no later start has to
+    /// check it.
     pub fn has_confirmed_members(&self) -> bool {
         self.has_confirmed_members
     }
@@ -137,12 +135,12 @@ impl Core {
         matches!(self.startup, Startup::Publishing(_))
     }
 
-    /// True if the data with which this member started is not that of the others. It must not serve.
+    /// True if the data with which this member started differs from its peers'. It must not serve.
     pub fn has_other_data(&self) -> bool {
         self.startup == Startup::DataDiffers
     }
 
-    /// The reason why this member has to end, if there is one.
+    /// Why this member has to exit, if it does.
     pub fn fatal_error(&self) -> Option<&FatalError> {
         self.fatal_error.as_ref()
     }
@@ -157,7 +155,7 @@ impl Core {
         self.raft.leader()
     }
 
-    /// True if proposals wait because Raft had no leader or no room for them.
+    /// True if proposals are waiting because Raft had no leader or no capacity for them.
     pub fn holds_proposals(&self) -> bool {
         self.requests.are_held()
     }
@@ -182,7 +180,7 @@ impl Core {
         self.applier.members()
     }
 
-    /// The ids of former members.
+    /// The ids of removed members.
     pub fn removed_members(&self) -> Vec<MemberId> {
         if self.bugs().forgets_removed {
             return Vec::new();
@@ -190,7 +188,7 @@ impl Core {
         self.applier.removed_members().ids.iter().copied().map(MemberId).collect()
     }
 
-    /// Changes settings. Returns true if automatic compactions have to begin anew with theirs.
+    /// Changes settings. Returns true if the auto-compaction setting changed, so the compactor must restart.
     pub(super) fn change_settings(&mut self, (change, by): (SettingsChange, Operator)) -> bool {
         let before = self.config.settings;
         let settings = before.changed(change);
@@ -241,8 +239,8 @@ impl Core {
         self.raft.is_alone() && (self.leads() || !self.has_leader())
     }
 
-    /// True while this member is a shadow. One that has got a vote is an ordinary member, because the quorum
-    /// counts on it.
+    /// True while this member is a shadow. Once promoted to voter it is an ordinary member, because the quorum
+    /// depends on it.
     pub(super) fn is_shadow(&self) -> bool {
         self.started_as_shadow && !self.raft.conf_state().voters.contains(&self.own_id())
     }
@@ -281,7 +279,7 @@ impl Core {
         }
     }
 
-    /// Queues a reply until the next view is published, so that the client finds there what it was told.
+    /// Queues a reply until the next view is published, so that the client can read its own write.
     pub(super) fn reply(&mut self, ticket: Ticket, reply: Reply) {
         self.replies.push(FromSequencer::new(ticket, reply));
     }
@@ -299,8 +297,8 @@ impl Core {
         self.effects.push_back(Effect::File(token, job));
     }
 
-    /// Has the records fetched that a slice has ended for, if there are any. The operation gets no slice
-    /// until `wait` is over.
+    /// Starts fetching the records on which a slice has blocked, if any. The operation gets no further slice until
+    /// `wait` is over.
     #[inline]
     pub(super) fn fetch(&mut self, work: &mut Work, wait: &mut Wait) {
         if let Some(fetch) = work.take_fetch() {
@@ -309,7 +307,7 @@ impl Core {
         }
     }
 
-    /// Asks all other members, and returns their number.
+    /// Sends a query to all other members, and returns their number.
     pub(super) fn query_others(&mut self, requester: QueryOrigin, query: &PeerQuery) -> usize {
         let (own, before) = (self.own_id(), self.effects.len());
         let others = self.applier.members().iter().map(|member| MemberId(member.id));
@@ -322,13 +320,12 @@ impl Core {
         self.effects.len() - before
     }
 
-    /// Registers `waiter` for the request with this id. It is served when the request was applied or is given
-    /// up.
+    /// Registers `waiter` for the request with this id. It is notified when the request is applied or abandoned.
     pub(super) fn wait_for(&mut self, id: u64, waiter: Waiter) {
         self.wait_with_reserve(id, waiter, 0);
     }
 
-    /// Does the same, and reserves so many bytes of memory until then.
+    /// Like [`Core::wait_for`], and reserves `bytes` of memory until then.
     pub(super) fn wait_with_reserve(&mut self, id: u64, waiter: Waiter, bytes: u64) {
         let deadline = (!self.is_alone).then(|| self.now + self.request_timeout());
         self.requests.wait(id, waiter, bytes, deadline);
@@ -342,8 +339,8 @@ impl Core {
         }
     }
 
-    /// The bytes of memory that entries of the log take. Those of a member that is alone leave Raft when they
-    /// are committed, and the time grows with their number.
+    /// The memory that log entries take. On a sole member, entries leave Raft when they are committed, so this
+    /// sums them, in time linear in their number.
     pub(super) fn log_bytes(&self) -> u64 {
         let committed = self.committed.iter().map(|entry| entry.payload.len() + size_of::<Entry>());
         (self.raft.log_bytes() + if self.raft.is_alone() { committed.sum() } else { 0 }) as u64
@@ -358,9 +355,9 @@ impl Core {
         }
     }
 
-    /// Encodes a request of the member itself, and returns it with its id. The member acts as root and may
-    /// therefore do everything. That user exists at the latest when authentication is enabled, even if this
-    /// happens before the entry is applied.
+    /// Encodes a request of the member itself, and returns it with its id. The member acts as root, so it may do
+    /// anything. That user exists whenever authentication is enabled, even if it is enabled just before the entry
+    /// is applied.
     pub(super) fn encode(&mut self, operation: Operation) -> (u64, Bytes) {
         let id = self.requests.next_id();
         let (username, auth_revision) = (ROOT.to_owned(), self.applier.auth().revision());
@@ -392,9 +389,8 @@ impl Core {
             && self.members().iter().any(|member| member.id == self.config.member_id)
     }
 
-    /// A request that was sent to a former leader is lost if it is not applied when all entries of earlier
-    /// terms are. Returns the time up to which requests have to be given up for this reason, once for each
-    /// leader.
+    /// A request sent to a previous leader is lost if it is still unapplied once all entries of earlier terms are
+    /// applied. Returns the deadline up to which requests must be abandoned for this reason, once per leader.
     pub(super) fn take_lost_until(&mut self) -> Option<Monotonic> {
         let is_settled = self.applied_term == self.raft.term() && self.committed.is_empty();
         let transit = self.config.election_timeout;
@@ -402,8 +398,8 @@ impl Core {
         Some(since + self.request_timeout())
     }
 
-    /// The refusal of a request that is given up. A member that stops does that early if it can't get an
-    /// answer.
+    /// The rejection for an abandoned request. A stopping member abandons requests early if it cannot get their
+    /// results.
     pub(super) fn late_rejection(&self) -> Rejection {
         if self.stop == Stop::No { Rejection::TimedOut } else { Rejection::Stopped }
     }

@@ -1,7 +1,7 @@
-//! HTTP/1 (RFC 9112): reads the heads of requests and responses, and finds the ends of their bodies.
+//! HTTP/1 (RFC 9112): parses request and response heads (start line and headers), and finds where bodies end.
 //!
 //! Owns: the position within a head and within a body.
-//! Always true: a message whose length is ambiguous is refused, because that is how requests are smuggled.
+//! Always true: a message of ambiguous length is rejected, to prevent request smuggling.
 //! Not here: connections, and when they are kept or closed (`session` for clients, `peers` for members).
 
 mod body;
@@ -14,14 +14,14 @@ use etchd_stdx::limits::http2::{HTTP1_FIELDS_MAX, HTTP1_HEAD_BYTES_MAX, HTTP1_SH
 pub use super::http::{Fields, Request, Version};
 pub use body::Body;
 
-/// Fields of a head for which there is room on the stack. A response with more is refused.
+/// The number of header fields that fit on the stack. A response with more is rejected.
 const FIELDS_USUAL: usize = 64;
 
 /// The status for a request that cannot be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rejected(pub u16);
 
-/// The head of a response.
+/// The status line and headers of a response.
 #[derive(Clone, Debug)]
 pub struct Response {
     /// The status, for example 200.
@@ -38,7 +38,7 @@ impl Response {
         first(&self.fields, name)
     }
 
-    /// True if the connection continues after this response.
+    /// True if the connection stays open after this response.
     pub fn keeps_connection(&self) -> bool {
         keeps_connection(&self.fields, self.version)
     }
@@ -47,7 +47,7 @@ impl Response {
 /// Reads the heads of one client's requests, which may be long.
 #[derive(Debug, Default)]
 pub struct HeadReader {
-    /// The bytes at the front of the input that are known not to contain the end of the head.
+    /// The length of the input prefix already searched for the end of the head.
     searched: usize,
 }
 
@@ -60,7 +60,7 @@ impl HeadReader {
     pub fn take(&mut self, input: &mut Vec<u8>) -> Result<Option<(Request, Body)>, Rejected> {
         // RFC 9112, section 2.2: empty lines before a request are ignored. Any later one ends the head.
         input.drain(..input.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count());
-        // To parse a long head again for each of its parts would take quadratic time.
+        // Reparsing a long head each time more bytes arrive would take quadratic time.
         if (HTTP1_SHORT_HEAD_BYTES_MAX..=HTTP1_HEAD_BYTES_MAX).contains(&input.len()) {
             let new = &input[self.searched.saturating_sub(2)..];
             if !(0..new.len()).any(|at| matches!(new[at..], [b'\n', b'\n', ..] | [b'\n', b'\r', b'\n', ..])) {
@@ -125,7 +125,7 @@ pub fn take_response(input: &mut Vec<u8>) -> Result<Option<(Response, Body)>, Re
     let status = head.code.ok_or(Rejected(400))?;
     let response = Response { status, fields: owned(head.headers), version: version(head.version) };
     let body = match status {
-        // Our requests never ask for an informational response.
+        // Our requests never invite an informational response.
         100..200 => return Err(Rejected(400)),
         204 | 304 => Body::NONE,
         _ => Body::of(&response.fields, response.version)?.unwrap_or(Body::ToTheEnd),
@@ -134,7 +134,7 @@ pub fn take_response(input: &mut Vec<u8>) -> Result<Option<(Response, Body)>, Re
     Ok(Some((response, body)))
 }
 
-/// Bytes of a complete head; `None` if it is incomplete.
+/// The length of a complete head; `None` if it is incomplete.
 fn complete(
     parsed: httparse::Result<usize>,
     input_bytes: usize,
@@ -156,7 +156,7 @@ fn owned(headers: &[httparse::Header<'_>]) -> Fields {
     headers.iter().map(|h| (h.name.to_ascii_lowercase(), Bytes::copy_from_slice(h.value))).collect()
 }
 
-/// The text that belongs to a status.
+/// The reason phrase of a status.
 pub fn reason(status: u16) -> &'static str {
     match status {
         100 => "Continue",

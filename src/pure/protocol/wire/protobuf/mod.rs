@@ -1,9 +1,8 @@
 //! The wire format of protobuf: reads the fields of a message, and writes fields.
 //!
 //! Owns: nothing.
-//! Always true: the reader accepts and refuses the same bytes as Go's protobuf runtime (etcd 3.7). It never
-//! reads past the end of the message, and allocates memory only for groups. The writer writes varints without
-//! needless bytes.
+//! Always true: the reader accepts and rejects the same bytes as Go's protobuf runtime (etcd 3.7). It never reads
+//! past the end of the message, and allocates only for groups. The writer writes minimal-length varints.
 //! Not here: which fields a message has (`api`).
 //!
 //! Go's runtime treats a field as unknown if its wire type is not the one that the message declares. Callers
@@ -29,8 +28,8 @@ pub use write::{
 /// Why bytes are not a valid message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// The message is cut short, or has a varint of more than 64 bits, an invalid field number or wire type,
-    /// or the end of a group that never began.
+    /// The message is truncated, or has a varint of more than 64 bits, an invalid field number or wire type, or
+    /// the end of a group that never began.
     Malformed,
     /// A field of type `string` is not valid UTF-8.
     InvalidUtf8,
@@ -125,7 +124,7 @@ impl<'a> Reader<'a> {
             0 => Value::Varint(self.varint()?),
             2 => Value::Bytes(self.bytes()?),
             _ => {
-                // A reader whose address is passed to a function could not stay in registers.
+                // Use a copy: passing the reader's own address to a function would force it out of registers.
                 let mut copy = self.clone();
                 let value = copy.rare_value(number, wire_type)?;
                 *self = copy;
@@ -205,13 +204,13 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The varint at the front of `bytes` with its length, or `None` if it is cut short or has more than 64 bits.
+/// The varint at the front of `bytes` with its length, or `None` if it is truncated or has more than 64 bits.
 #[inline(never)]
 fn long_varint(bytes: &[u8]) -> Option<(u64, NonZeroUsize)> {
     const MORE: u64 = 0x8080_8080_8080_8080;
     let (mut value, mut done) = (0, 0);
-    // Each entry of the log has an id of nine or ten bytes, whose first eight are joined in halves without a
-    // loop.
+    // Every log entry has an id of nine or ten bytes, so decode the first eight without a loop, by merging
+    // adjacent groups of bits.
     if let Some(word) =
         bytes.first_chunk().map(|word| u64::from_le_bytes(*word)).filter(|word| word & MORE == MORE)
     {
@@ -230,23 +229,22 @@ fn long_varint(bytes: &[u8]) -> Option<(u64, NonZeroUsize)> {
     None
 }
 
-/// The contents of the first field of a message, if it has this number and consists of bytes. A later field
-/// may replace it.
+/// The contents of a message's first field, if it has this number and is length-delimited. A later field may
+/// override it.
 #[inline]
 pub fn first_bytes(message: &[u8], number: u32) -> Option<&[u8]> {
     let mut reader = Reader::new(message);
     if reader.key() == Ok((number, BYTES)) { reader.bytes().ok() } else { None }
 }
 
-/// The contents of the first field with this number, if it consists of bytes and the message can be read up
-/// to it.
+/// The contents of the first field with this number, if it is length-delimited and the message is valid up to it.
 pub fn find_bytes(message: &[u8], number: u32) -> Option<&[u8]> {
     let mut reader = Reader::new(message);
     let field = std::iter::from_fn(|| reader.next().ok()?).find(|field| field.number == number)?;
     if let Value::Bytes(bytes) = field.value { Some(bytes) } else { None }
 }
 
-/// Reads the elements of a repeated field of numbers that is packed.
+/// Reads the elements of a packed repeated varint field.
 pub fn packed_varints(bytes: &[u8], mut each: impl FnMut(u64)) -> Result<(), DecodeError> {
     let mut reader = Reader::new(bytes);
     while !reader.is_empty() {
@@ -255,13 +253,13 @@ pub fn packed_varints(bytes: &[u8], mut each: impl FnMut(u64)) -> Result<(), Dec
     Ok(())
 }
 
-/// Checks that a field of type `string` is valid UTF-8, and gives its text.
+/// Checks that a field of type `string` is valid UTF-8, and returns its text.
 #[inline]
 pub fn text(bytes: &[u8]) -> Result<&str, DecodeError> {
     std::str::from_utf8(bytes).map_err(|_| DecodeError::InvalidUtf8)
 }
 
-/// The levels of messages that a decoder may still enter. Each of them takes a part of the stack.
+/// The remaining nesting depth for a decoder. Each level uses stack space.
 #[derive(Clone, Copy, Debug)]
 pub struct Depth(usize);
 
@@ -270,8 +268,7 @@ impl Depth {
     /// contains it), and one for the contents of the innermost operation.
     pub const REQUEST: Depth = Depth(2 * TXN_LEVELS_MAX + 1);
 
-    /// This bound with `more` additional levels, for a message that contains one which was
-    /// already accepted.
+    /// This limit plus `more` levels, for a message that wraps an already accepted one.
     pub const fn plus(self, more: usize) -> Depth {
         Depth(self.0 + more)
     }
@@ -281,7 +278,7 @@ impl Depth {
         self.0
     }
 
-    /// The bound for a message that is nested in this one. It is an error if there may be none.
+    /// The limit for a message nested in this one. Fails if no further nesting is allowed.
     #[inline]
     pub fn inside(self) -> Result<Depth, DecodeError> {
         // The outermost message counts as one level, as in Go.

@@ -88,8 +88,8 @@ fn lengths_are_those_of_what_is_written() {
             put_varint(&mut out, value);
             assert_eq!(out.len(), varint_len(value), "{value:#x}");
             assert_eq!(Reader::new(&out).varint(), Ok(value));
-            // A buffer with room is written in another way, and bytes that follow may be read together with
-            // the number.
+            // A buffer with spare capacity takes another write path, and the reader may load trailing bytes
+            // together with the number.
             let (mut roomy, mut expected) = (Vec::with_capacity(32), Vec::new());
             put_varint(&mut roomy, value);
             prost::encoding::encode_varint(value, &mut expected);
@@ -121,7 +121,7 @@ fn depth_counts_the_outermost_message() {
     assert_eq!(depth.inside().map(|_| ()), Err(DecodeError::TooDeep));
 }
 
-/// The reader comes to an end with any bytes, and gives fields or an error.
+/// On any input, the reader terminates with fields or an error.
 #[test]
 fn noise_never_panics() {
     let mut prng = Prng::new(3);

@@ -1,5 +1,5 @@
-//! Writes fields. For every function `put_x` there is a function `x_len`, which tells how many bytes it
-//! appends. So the lengths of nested messages are known before their bytes are written.
+//! Writes fields. Every function `put_x` has a counterpart `x_len` that returns how many bytes it appends, so the
+//! lengths of nested messages are known before they are written.
 //!
 //! The `*_field` functions follow proto3 and write nothing for a zero or for empty bytes. The members of a
 //! `oneof` have to be written even if they are zero. Callers do that with [`put_key`] and a value.
@@ -30,10 +30,10 @@ pub fn put_varint(out: &mut Vec<u8>, value: u64) {
     }
 }
 
-/// Appends a varint of at least two bytes without a loop over them. Each response has two ids of nine or ten.
+/// Appends a varint of at least two bytes, without a loop. Every response has two ids of nine or ten bytes.
 #[inline(never)]
 fn put_long_varint(out: &mut Vec<u8>, value: u64) {
-    // The lower 56 bits are moved apart in halves, until each byte has seven of them.
+    // Spread the lower 56 bits by repeated halving, until each byte holds seven of them.
     let halves = value & 0x0fff_ffff | (value & 0x00ff_ffff_f000_0000) << 4;
     let quarters = halves & 0x0000_3fff_0000_3fff | (halves & 0x0fff_c000_0fff_c000) << 2;
     let low = quarters & 0x007f_007f_007f_007f | (quarters & 0x3f80_3f80_3f80_3f80) << 1;
@@ -41,12 +41,12 @@ fn put_long_varint(out: &mut Vec<u8>, value: u64) {
     let more = 0x8080_8080_8080_8080 >> (8 * 9_usize.saturating_sub(length));
     let mut bytes = [0; 10];
     bytes[..8].copy_from_slice(&(low | more).to_le_bytes());
-    // The highest bit is the tenth byte, and also tells in the ninth that one follows.
+    // The highest bit is both the tenth byte and the continuation bit of the ninth.
     (bytes[8], bytes[9]) = ((value >> 56) as u8, (value >> 63) as u8);
     if out.capacity() - out.len() < bytes.len() {
         return out.extend_from_slice(&bytes[..length]);
     }
-    // A copy of a fixed length needs no call.
+    // A fixed-length copy needs no `memcpy` call.
     out.extend_from_slice(&bytes);
     out.truncate(out.len() - bytes.len() + length);
 }

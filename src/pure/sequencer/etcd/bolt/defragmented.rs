@@ -7,7 +7,7 @@ use super::{ELEMENT_BYTES, PAGE_BYTES, PAGE_HEADER_BYTES};
 
 const FILLED_BYTES: usize = PAGE_BYTES * 9 / 10;
 const PAIRS_MIN: usize = 2;
-/// The meta pages, the last leaf of each bucket, and the copies of pages that the first writes make.
+/// The meta pages, the last leaf of each bucket, and the pages that the first writes copy.
 const EXTRA_PAGES: u64 = 64;
 
 /// The prediction for the pairs so far.

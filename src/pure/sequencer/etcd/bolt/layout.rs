@@ -6,19 +6,18 @@
 
 use super::{BUCKET_HEADER_BYTES, ELEMENT_BYTES, PAGE_BYTES, PAGE_HEADER_BYTES};
 
-/// The number of children that each branch keeps at least, because bbolt panics when it merges a branch with
-/// a single child.
+/// The minimum number of children per branch, because bbolt panics when it merges a branch with a single child.
 const CHILDREN_MIN: usize = 2;
-/// A leaf may end when at most one part in this many of its bytes stays empty. So it takes at most this many
-/// pages, in addition to its last pair.
+/// A leaf may end once its unused space is at most 1/`UNUSED_PARTS` of its size. It therefore takes at most this
+/// many pages, plus its last pair.
 const UNUSED_PARTS: usize = 16;
-/// The first two pages say where everything is.
+/// The first two pages are meta pages.
 const META_PAGES: u64 = 2;
 
-/// The measures of a file that have to be known before its first byte is written.
+/// What must be known about a file before its first byte is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
-    /// The page with the root of the bucket of buckets.
+    /// The root page of the root bucket, which contains all other buckets.
     pub(super) root: u64,
     /// The number of pages.
     pub(super) pages: u64,
@@ -56,16 +55,16 @@ pub(super) enum Page<K> {
     Branch { id: u64, children: Vec<(K, u64)> },
 }
 
-/// The place of a bucket's pairs.
+/// Where a bucket's pairs are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Root {
     Page(u64),
-    /// The pairs are so few that they are stored in the bucket of buckets. Their leaf has this many bytes.
+    /// The bucket is small enough to be stored inline in the root bucket. The value is its leaf's size in bytes.
     Inline(usize),
 }
 
 impl Root {
-    /// Bytes of the value that the bucket of buckets has for this bucket.
+    /// The size of this bucket's value in the root bucket.
     pub(crate) fn value_bytes(self) -> usize {
         match self {
             Root::Page(_) => BUCKET_HEADER_BYTES,
@@ -74,8 +73,7 @@ impl Root {
     }
 }
 
-/// Distributes the pairs of one bucket after the other to pages. It holds only those pages of the current
-/// bucket that are not complete.
+/// Packs pairs into pages, one bucket at a time. It holds only the incomplete pages of the current bucket.
 pub(super) struct Packer<K> {
     /// The next page number.
     next_page: u64,
@@ -101,7 +99,7 @@ impl<K: Key> Packer<K> {
         self.next_page
     }
 
-    /// Adds the next pair. Gives the pages that are complete without it, in the order of their numbers.
+    /// Adds the next pair. Returns the pages that were completed before it, in page number order.
     pub(crate) fn add(
         &mut self,
         key: impl FnOnce() -> K,
@@ -110,7 +108,7 @@ impl<K: Key> Packer<K> {
     ) -> Vec<Page<K>> {
         let mut complete = Vec::new();
         let bytes = ELEMENT_BYTES + key_bytes + value_bytes;
-        // A leaf continues on a further page if its last page would otherwise stay largely empty.
+        // A leaf continues on an overflow page if its last page would otherwise stay largely empty.
         let space = self.leaf_bytes.next_multiple_of(PAGE_BYTES) - self.leaf_bytes;
         if bytes > space
             && space <= self.leaf_bytes / UNUSED_PARTS
@@ -124,7 +122,7 @@ impl<K: Key> Packer<K> {
         complete
     }
 
-    /// Ends the current bucket. If its pairs are few, they need no page.
+    /// Ends the current bucket. A small one is stored inline.
     pub(crate) fn end(&mut self) -> (Root, Vec<Page<K>>) {
         if self.branches.is_empty() && self.leaf_bytes <= PAGE_BYTES / 4 {
             self.first = None;
@@ -134,8 +132,7 @@ impl<K: Key> Packer<K> {
         (Root::Page(root), complete)
     }
 
-    /// Ends the current bucket. Gives the page that leads to all its pairs, and the last pages that are
-    /// now complete.
+    /// Ends the current bucket. Returns its root page, and the last pages, which are now complete.
     pub(crate) fn end_in_pages(&mut self) -> (u64, Vec<Page<K>>) {
         let mut complete = Vec::new();
         let first = self.first.take();
@@ -196,7 +193,7 @@ impl<K: Key> Packer<K> {
         id
     }
 
-    /// Gives the number for a page of this many bytes.
+    /// Allocates the page number for a page of this many bytes.
     fn allocate(&mut self, bytes: usize) -> u64 {
         let id = self.next_page;
         self.next_page += bytes.div_ceil(PAGE_BYTES) as u64;
@@ -221,11 +218,11 @@ impl<K: Key> Branch<K> {
     }
 }
 
-/// The first pass over the pairs: measures a file. The same pairs have to come in the same order when the
-/// file is written.
+/// The first pass over the pairs, which computes the layout. The second pass must see the same pairs in the same
+/// order.
 pub struct Plan {
     packer: Packer<usize>,
-    /// The lengths of the buckets' names, and those of their values in the bucket of buckets.
+    /// For each bucket, the lengths of its name and of its value in the root bucket.
     buckets: Vec<(usize, usize)>,
 }
 
@@ -248,7 +245,7 @@ impl Plan {
         self.buckets.push((name.len(), root.value_bytes()));
     }
 
-    /// Ends the file after its last bucket, and gives its layout.
+    /// Ends the file after its last bucket, and returns its layout.
     pub fn finish(mut self) -> Layout {
         for (name_bytes, value_bytes) in std::mem::take(&mut self.buckets) {
             self.pair(name_bytes, value_bytes);

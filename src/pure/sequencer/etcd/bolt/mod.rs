@@ -29,7 +29,7 @@ pub use layout::{Layout, Plan};
 pub use read::{Database, Error, PageError, Pair, Pairs, TransactionId, announced_bytes};
 pub use write::Writer;
 
-/// Bytes of the pages that we write. Files with other sizes can be read, too.
+/// The page size that we write. Files with other page sizes can be read, too.
 const PAGE_BYTES: usize = 4096;
 const PAGE_HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
@@ -47,8 +47,7 @@ const BUCKET: u32 = 0x01;
 const META_BYTES: usize = 56;
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
-/// A page number which says that there is no free list. Programs that open the file search for free
-/// pages themselves.
+/// The page number that means "no free list". Programs that open the file scan for free pages themselves.
 const NO_FREE_LIST: u64 = u64::MAX;
 
 /// The checksum of meta pages, FNV-1a with 64 bits.

@@ -12,9 +12,9 @@ use etchd_stdx::limits::etcd::TREE_DEPTH_MAX;
 /// What is wrong with a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// Nothing in the file says that it is a bbolt database.
+    /// The file has no bbolt magic number.
     NotBolt,
-    /// Both meta pages, which say where everything is, are damaged.
+    /// Both meta pages are corrupt.
     NoMeta,
     /// The file is shorter than its pages.
     CutShort {
@@ -23,7 +23,7 @@ pub enum Error {
         /// Bytes that the file has.
         found: u64,
     },
-    /// A page is damaged that leads to the pairs.
+    /// A page on the path to the pairs is corrupt.
     Page {
         /// The number of the page.
         page: u64,
@@ -37,15 +37,15 @@ pub enum Error {
 pub enum PageError {
     /// The page does not belong to the file, or extends beyond its pages.
     Outside,
-    /// The page has the number of another one.
+    /// The page header has the wrong page number.
     Number(u64),
     /// The page is neither a leaf nor a branch.
     Kind(u16),
     /// The page has no elements, although another page refers to it.
     Empty,
-    /// The page has no room for this many elements.
+    /// The page is too small for this many elements.
     Count(u16),
-    /// The page is below more branches than a tree can have.
+    /// The page exceeds the maximum tree depth.
     TooDeep,
     /// The key or the value of this element is outside of the page, or overlaps with that of another element.
     Element(u16),
@@ -118,7 +118,7 @@ impl<'a> Database<'a> {
     /// Opens a file with its newest intact meta page.
     ///
     /// # Errors
-    /// Both meta pages are damaged, or the file is shorter than its pages.
+    /// Both meta pages are corrupt, or the file is shorter than its pages.
     pub fn open(bytes: &'a [u8]) -> Result<Database<'a>, Error> {
         let first = Meta::at(bytes, 0);
         // The second meta page follows the first one, but only an intact meta page says how long a page is.
@@ -154,7 +154,7 @@ impl<'a> Database<'a> {
     /// All buckets with their names, in order.
     ///
     /// # Errors
-    /// A page that leads to them is damaged.
+    /// A page on the path to them is corrupt.
     pub fn buckets(&self) -> Result<Vec<(&'a [u8], Pairs<'a>)>, Error> {
         let mut elements =
             Elements { database: *self, open: vec![Frame::new(self.page(self.root)?)], last_key: &[] };
@@ -166,7 +166,7 @@ impl<'a> Database<'a> {
         Ok(buckets)
     }
 
-    /// The bucket for which an element stands; `None` if it stands for none.
+    /// The bucket that an element represents; `None` if it is not a bucket.
     fn bucket_of(&self, element: &Element<'a>) -> Option<Result<Pairs<'a>, Error>> {
         let header = element.value.get(..BUCKET_HEADER_BYTES).filter(|_| element.is_bucket)?;
         let root = match u64_at(header, 0) {
@@ -227,7 +227,7 @@ impl Meta {
     }
 }
 
-/// A leaf or a branch that has room for all its elements.
+/// A leaf or a branch, checked to be large enough for all its elements.
 #[derive(Clone, Copy, Debug)]
 struct Page<'a> {
     /// The page's number. For an inline bucket, it is the number of the page that contains the bucket.
@@ -260,8 +260,8 @@ impl<'a> Page<'a> {
 #[derive(Clone, Copy, Debug)]
 struct Frame<'a> {
     page: Page<'a>,
-    /// The number of the next element, and the first position that its data may have. Without this check, a
-    /// small file could have elements that share their data and give huge results.
+    /// The index of the next element, and the lowest offset at which its data may start. Without this check,
+    /// elements could share their data, and a small file could yield huge results.
     next: u16,
     data_at: usize,
 }
@@ -276,7 +276,7 @@ impl<'a> Frame<'a> {
         u32_at(self.page.bytes, PAGE_HEADER_BYTES + usize::from(self.next) * ELEMENT_BYTES + 4 * index)
     }
 
-    /// Reads the next element. Gives its key, and in a leaf its value.
+    /// Reads the next element. Returns its key, and in a leaf its value.
     fn pass(&mut self) -> Result<[&'a [u8]; 2], Error> {
         let data = if self.page.is_leaf {
             self.data(self.field(1), [self.field(2), self.field(3)])?
@@ -287,7 +287,7 @@ impl<'a> Frame<'a> {
         Ok(data)
     }
 
-    /// Gives bytes of these lengths from a position that is relative to the next element.
+    /// Returns slices of these lengths, starting at `position` relative to the next element.
     fn data(&mut self, position: u32, lengths: [u32; 2]) -> Result<[&'a [u8]; 2], Error> {
         let page = &self.page;
         let error = Error::Page { page: page.id, error: PageError::Element(self.next) };
@@ -326,8 +326,8 @@ struct Elements<'a> {
 }
 
 impl<'a> Elements<'a> {
-    /// `leave` gets the byte range of each page that the walk has finished with. That excludes the root, which
-    /// may lie inside another page.
+    /// `leave` gets the byte range of each page that the walk has finished with. That excludes the root, which may
+    /// be inline in another page.
     fn next(&mut self, mut leave: impl FnMut(Range<u64>)) -> Result<Option<Element<'a>>, Error> {
         while let Some(frame) = self.open.last_mut() {
             let (page, number) = (frame.page, frame.next);
@@ -372,7 +372,7 @@ impl<'a> Elements<'a> {
         Ok(())
     }
 
-    /// Goes from the beginning to the first element whose key is not less than `key`.
+    /// Seeks from the beginning to the first element whose key is not less than `key`.
     fn seek(&mut self, key: &[u8]) -> Result<(), Error> {
         while let Some(frame) = self.open.last_mut() {
             let mut here = *frame;
@@ -398,7 +398,7 @@ impl<'a> Elements<'a> {
         Ok(())
     }
 
-    /// The part of all pages that was read, from 0 to 1.
+    /// The fraction of all pages that was read, from 0 to 1.
     fn part(&self) -> f64 {
         let (mut part, mut all) = (0.0, 1.0);
         for frame in &self.open {
@@ -422,7 +422,7 @@ impl<'a> Pairs<'a> {
     /// The next pair; `None` at the end.
     ///
     /// # Errors
-    /// A page that leads to the pair is damaged. After an error, the position is undefined.
+    /// A page on the path to the pair is corrupt. After an error, the position is undefined.
     #[allow(clippy::should_implement_trait, reason = "an iterator of results invites to skip errors")]
     pub fn next(&mut self) -> Result<Option<Pair<'a>>, Error> {
         self.next_leaving(drop)
@@ -440,16 +440,16 @@ impl<'a> Pairs<'a> {
         }
     }
 
-    /// Goes to the first pair whose key is not less than `key`. No pair may have been read before.
+    /// Seeks to the first pair whose key is not less than `key`. No pair may have been read before.
     ///
     /// # Errors
-    /// A page that leads to the pair is damaged.
+    /// A page on the path to the pair is corrupt.
     pub fn seek(&mut self, key: &[u8]) -> Result<(), Error> {
         self.0.seek(key)
     }
 
-    /// The part of the pairs that was read, from 0 to 1. It is an estimate, because not all pages are
-    /// equally full.
+    /// The fraction of the pairs that was read, from 0 to 1. It is an estimate, because not all pages are equally
+    /// full.
     pub fn part(&self) -> f64 {
         self.0.part()
     }

@@ -49,7 +49,7 @@ fn read(file: &[u8]) -> Result<Vec<Bucket>, Error> {
     Ok(buckets)
 }
 
-/// Makes `count` pairs with ascending keys; `length` gives the length of each value.
+/// Builds `count` pairs with ascending keys; `length` returns the length of each value.
 fn pairs(count: u32, mut length: impl FnMut(u32) -> usize) -> Vec<(Vec<u8>, Vec<u8>)> {
     (0..count).map(|n| (n.to_be_bytes().to_vec(), vec![n as u8; length(n)])).collect()
 }
@@ -137,7 +137,7 @@ fn no_branch_has_an_only_child() {
     }
 }
 
-/// The first page of a snapshot that etcd 3.5.1 made, up to its checksum.
+/// The first page of a snapshot from etcd 3.5.1, up to its checksum.
 #[test]
 fn etcds_own_meta_page_is_understood() {
     let mut file = vec![0; 5 * 4096];
@@ -168,7 +168,7 @@ fn the_newer_whole_meta_page_counts() {
         file[corrupt + 40] ^= 1;
         assert_eq!(read(&file).unwrap(), buckets);
     }
-    // The second meta page has the higher transaction, so a root in it is used.
+    // The second meta page has the higher transaction id, so its root is used.
     file[4096 + 32] = 1;
     let sum = checksum(&file[4096 + 16..4096 + 72]);
     file[4096 + 72..4096 + 80].copy_from_slice(&sum.to_le_bytes());
@@ -179,7 +179,7 @@ fn the_newer_whole_meta_page_counts() {
 fn corruption_is_found_where_it_is() {
     let buckets = [(b"b".to_vec(), pairs(300, |_| 100))];
     let file = write(&buckets, &mut Prng::new(1));
-    // Page 2 is the first leaf. The last two pages are the branch above the leaves and the bucket of buckets.
+    // Page 2 is the first leaf. The last two pages are the branch above the leaves and the root bucket.
     let (leaf, branch) = (2 * 4096, file.len() - 2 * 4096);
     let cases: [(usize, u8, &str); 8] = [
         (leaf, 9, "page 2 is marked as page 9"),
@@ -218,7 +218,7 @@ fn no_corruption_makes_it_panic() {
     for _ in 0..3_000 {
         let mut file = file.clone();
         for _ in 0..=random.below(3) {
-            // Most damage is done at the beginnings of pages, which have their structure.
+            // Mostly corrupt the beginnings of pages, where their structure is stored.
             let page = random.below(file.len() as u64 / 4096) as usize * 4096;
             let within = if random.chance(3, 4) { 100 } else { 4096 };
             let at = page + random.below(within) as usize;

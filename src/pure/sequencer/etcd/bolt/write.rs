@@ -8,7 +8,7 @@ use super::{
     PAGE_HEADER_BYTES, VERSION, checksum,
 };
 
-/// Bytes of a value up to which it is copied at once. Larger values are held until their bytes are taken.
+/// Values up to this size are copied at once. Larger ones are held until their bytes are taken.
 const COPIED_BYTES_MAX: usize = PAGE_BYTES;
 
 /// Writes a file. If the caller takes all bytes before it adds the next pair, no more than one leaf and one
@@ -19,7 +19,7 @@ pub struct Writer<V> {
     leaf: Leaf<V>,
     /// The last key of the current bucket. The next one has to be greater.
     last_key: Vec<u8>,
-    /// The names of the finished buckets, and their values in the bucket of buckets.
+    /// The names of the finished buckets, and their values in the root bucket.
     buckets: Vec<(Vec<u8>, Vec<u8>)>,
     output: VecDeque<Piece<V>>,
     /// Bytes of the first piece that were taken already.
@@ -96,8 +96,7 @@ impl<V: AsRef<[u8]>> Writer<V> {
     /// Ends the file after its last bucket. The remaining bytes still have to be taken.
     ///
     /// # Panics
-    /// When the pairs are not those from which the layout was made, or when the names of the buckets are not
-    /// in ascending order.
+    /// When the pairs differ from those of the layout, or when the bucket names are not in ascending order.
     pub fn finish(&mut self) {
         for (name, value) in std::mem::take(&mut self.buckets) {
             assert!(self.last_key < name, "buckets come in the order of their names");
@@ -195,8 +194,7 @@ impl<V: AsRef<[u8]>> Leaf<V> {
         self.elements.push((flags, length(key_bytes), length(value_bytes)));
     }
 
-    /// Gives all pairs as one page. It is filled up with zeros to the page size, unless it is an inline page
-    /// (`id` 0).
+    /// Takes all pairs as one page, zero-padded to the page size unless it is an inline page (`id` 0).
     fn take(&mut self, id: u64) -> Vec<Piece<V>> {
         let count = self.elements.len();
         let data_at = PAGE_HEADER_BYTES + count * ELEMENT_BYTES;
@@ -234,8 +232,7 @@ fn length(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("a page is smaller than 4 GiB")
 }
 
-/// The header of a page with this many elements and bytes. Its buffer has room for the rest of the
-/// first page.
+/// The header of a page with this many elements and bytes. The buffer has capacity for one whole page.
 fn page_header(id: u64, flags: u16, count: usize, bytes: usize) -> Vec<u8> {
     let mut header = Vec::with_capacity(PAGE_BYTES);
     header.extend_from_slice(&id.to_le_bytes());

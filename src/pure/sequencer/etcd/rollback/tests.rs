@@ -1,4 +1,4 @@
-//! Tests of which entries a rollback applies, and which versions it refuses.
+//! Tests of which entries a rollback applies, and which versions it rejects.
 
 use super::*;
 use crate::etcd::wal::{Log, Segment, SegmentName};

@@ -1,8 +1,8 @@
 //! The contents of etcd's database: its buckets, their keys and their values.
 //!
 //! Owns: the formats, in both directions between a database's pairs and the replicated state.
-//! Always true: what is written is read back equal. A pair that etcd would not have written is refused with
-//! the name of its bucket and its key.
+//! Always true: what is written is read back equal. A pair that etcd would not have written is rejected with the
+//! name of its bucket and its key.
 //! Not here: pages (`bolt`), and which records of the key space a snapshot has (`mvcc`).
 
 mod records;
@@ -31,14 +31,14 @@ pub const BUCKETS: [&str; 10] = [
     "meta",
 ];
 
-/// Why a database is not etcd's, or is damaged.
+/// Why a database is not etcd's, or is corrupt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// The structure of the file is damaged.
+    /// The structure of the file is corrupt.
     Bolt(bolt::Error),
-    /// A bucket is missing that every etcd has.
+    /// A required bucket is missing.
     NoBucket(&'static str),
-    /// A pair has no meaning, or an impossible one.
+    /// A pair cannot be decoded, or has impossible values.
     Pair {
         /// The name of the bucket.
         bucket: &'static str,
@@ -71,13 +71,13 @@ impl std::error::Error for Error {}
 /// them is a [`Record`].
 ///
 /// # Errors
-/// The file is damaged, or is not etcd's.
+/// The file is corrupt, or is not etcd's.
 pub fn read<'a>(database: &Database<'a>) -> Result<(Tables, Pairs<'a>), Error> {
     let mut key_space = None;
     let mut has_meta = false;
     let mut tables = Tables::default();
     for (name, mut pairs) in database.buckets()? {
-        // etcd ignores buckets that others have made, and so do we.
+        // etcd ignores buckets that other programs have created, and so do we.
         let Some(bucket) = BUCKETS.into_iter().find(|bucket| bucket.as_bytes() == name) else { continue };
         if bucket == "key" {
             key_space = Some(pairs);

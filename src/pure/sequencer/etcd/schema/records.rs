@@ -11,7 +11,7 @@ pub struct RevisionKey {
     length: usize,
 }
 
-/// Bytes that an encoded message has at most in addition to its key and value, when etcd writes it.
+/// The maximum size of a message written by etcd, beyond its key and value.
 const NUMBERS_BYTES_MAX: usize = 60;
 const PUT_BYTES: usize = 17;
 const TOMBSTONE_BYTES: usize = 18;
@@ -33,8 +33,8 @@ impl RevisionKey {
         &self.bytes[..self.length]
     }
 
-    /// Reads the revision, the number of the change, and whether the record is a tombstone. `None` if the
-    /// bytes are no such key.
+    /// Parses the revision, the sub-revision, and whether the record is a tombstone. `None` if the bytes are not a
+    /// revision key.
     pub fn parse(bytes: &[u8]) -> Option<(Revision, i64, bool)> {
         let main = i64::from_be_bytes(*bytes.first_chunk()?);
         let sub = i64::from_be_bytes(*bytes.get(9..)?.first_chunk()?);
@@ -79,7 +79,7 @@ impl<'a> Record<'a> {
     /// Decodes a pair of the bucket.
     ///
     /// # Errors
-    /// The pair is none that etcd would write.
+    /// etcd would not have written this pair.
     pub fn decode(key: &[u8], value: &'a [u8]) -> Result<Record<'a>, Error> {
         Record::parse(key, value).ok_or_else(|| Error::Pair { bucket: "key", key: key.to_vec() })
     }
@@ -104,8 +104,7 @@ impl<'a> Record<'a> {
             return Some(Record { main, sub, key, change: Change::Delete });
         }
         if message.is_empty() {
-            // etcdutl writes such a record to raise the revision. Its key has no name, so no client can
-            // ask for it.
+            // etcdutl writes such a record to raise the revision. Its key is empty, so no client can request it.
             return Some(Record {
                 main,
                 sub,

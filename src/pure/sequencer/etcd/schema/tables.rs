@@ -21,8 +21,8 @@ pub type Pair = (Vec<u8>, Vec<u8>);
 /// The contents of all buckets but the key space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tables {
-    /// The last log entry whose effects are in the database. 0 means that there is none, or that the etcd was
-    /// too old to note it.
+    /// The last log entry whose effects are in the database. 0 if there is none, or if the etcd was too old to
+    /// record it.
     pub consistent_index: LogIndex,
     /// The term of that entry. 0 means that it is unknown, as in databases before 3.5.
     pub term: Term,
@@ -32,7 +32,7 @@ pub struct Tables {
     pub storage_version: Option<String>,
     /// The revision of the last compaction that was requested.
     pub scheduled_compaction: Option<Revision>,
-    /// The revision of the last compaction that has removed all that it had to remove.
+    /// The revision of the last compaction that has finished.
     pub finished_compaction: Option<Revision>,
     /// The leases in the order of the file: by id, with negative ids at the end.
     pub leases: Vec<Lease>,
@@ -80,8 +80,8 @@ pub struct Downgrade {
 }
 
 impl Tables {
-    /// Reads a pair of a bucket other than the key space; `None` if it cannot be understood. Unknown keys
-    /// belong to later releases and are ignored, as in etcd.
+    /// Reads a pair of a bucket other than the key space; `None` if it cannot be decoded. Unknown keys belong to
+    /// later releases and are ignored, as in etcd.
     pub(super) fn read(&mut self, bucket: &'static str, key: &[u8], value: &[u8]) -> Option<()> {
         match (bucket, key) {
             ("meta", b"consistent_index") => self.consistent_index = LogIndex(number(value)?),
@@ -187,7 +187,7 @@ impl From<&auth::Auth> for Auth {
 }
 
 impl Auth {
-    /// Users and roles in the form in which members hold them.
+    /// Converts users and roles to the member's in-memory form.
     pub fn state(self) -> auth::Auth {
         auth::Auth::restore(self.is_enabled, self.revision, self.users, self.roles)
     }

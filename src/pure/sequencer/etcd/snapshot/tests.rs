@@ -71,7 +71,7 @@ fn change(store: &mut Store, random: &mut Prng) {
     store.end_txn();
 }
 
-/// Makes the file slice by slice. Between the slices, `meanwhile` may change the store and clean it up to the
+/// Generates the file slice by slice. Between slices, `meanwhile` may change the store and clean it up to the
 /// pinned revision.
 fn file(
     store: &mut Store,
