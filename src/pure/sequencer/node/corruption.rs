@@ -1,9 +1,9 @@
 //! Compares the data of the members, which etcd calls corruption checks.
 //!
-//! Always true: only hashes of the same revision with the same compact revision are compared, and every
-//! comparison ends. A member is repaired only if a majority of all voters agrees against it: the leader raises
-//! the alarm for whoever differs from itself, and may be the one that is wrong.
-//! Not here: how hashes are computed (`hashes`), and what the alarm CORRUPT refuses (`apply`).
+//! Always true: only hashes of the same revision with the same compact revision are compared, and every comparison
+//! ends. A member is repaired only if a majority of all voters agrees against it: the leader raises the alarm for
+//! any member that differs from it, but may itself be the corrupt one.
+//! Not here: how hashes are computed (`hashes`), and what the CORRUPT alarm rejects (`apply`).
 
 use std::ops::Range;
 use std::time::Duration;
@@ -23,27 +23,27 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::HistoryHash;
 
-/// The pause between the comparisons during an alarm begins at one election timeout, and doubles this often.
+/// The pause between comparisons during an alarm starts at one election timeout, and doubles this many times.
 const ALARM_DOUBLINGS_MAX: u32 = 8;
 
-/// Compares this member's data with that of the others, one comparison after the other.
+/// Compares this member's data with its peers', one comparison at a time.
 #[derive(Default)]
 pub(super) struct CorruptionChecker {
     running: Option<Running>,
-    /// True if the data with which this member started is that of the others.
+    /// True if the data with which this member started matches its peers'.
     is_start_same: bool,
     present_at: Option<Monotonic>,
     compactions_at: Option<Monotonic>,
-    /// During a CORRUPT alarm: when this member compares next, and how often it has.
+    /// During a CORRUPT alarm: the time of the next comparison, and the number made so far.
     alarm_at: Option<(Monotonic, u32)>,
-    /// Wrong data can put this member at a revision that no peer has reached. It then bisects between a
-    /// revision with equal hashes and one without responses.
+    /// Corrupt data can put this member at a revision that no peer has reached. It then bisects between a revision
+    /// with equal hashes and one for which no peer returns a hash.
     alarm_search: Option<Range<Revision>>,
     /// The newest compaction for which all members had the same hash.
     same_at: Revision,
 }
 
-/// A comparison that has not ended.
+/// A comparison in progress.
 struct Running {
     what: Compared,
     /// This member's hash, once it is known.
@@ -52,12 +52,12 @@ struct Running {
     earlier: Vec<HistoryHash>,
     /// The number of compactions that were compared, including the current one.
     count: usize,
-    /// The number of members that have not answered.
+    /// The number of members that have not responded.
     awaited: usize,
     responses: Vec<(MemberId, Option<Theirs>)>,
-    /// True if different hashes prove nothing. After a compaction that left no key, etcd has two different
-    /// hashes, that of the compaction and that of the current data, and a member may answer with either. Data
-    /// that was compacted further can't be compared at all. A later comparison decides.
+    /// True if a mismatch is inconclusive, so that a later comparison has to decide. After a compaction that left
+    /// no key, etcd has two different hashes, that of the compaction and that of the current data, and a member
+    /// may return either. Data that was compacted further can't be compared at all.
     is_vague: bool,
 }
 
@@ -69,7 +69,7 @@ impl Running {
         self.own.expect("the others are asked with it")
     }
 
-    /// The members that have other data, as far as this comparison can tell.
+    /// The members whose data differs, according to this comparison.
     fn others(&self) -> impl Iterator<Item = (MemberId, HistoryHash)> {
         let own = self.own();
         let theirs = self.responses.iter().filter_map(|(member, theirs)| Some((*member, (*theirs)?.1)));
@@ -98,7 +98,7 @@ impl CorruptionChecker {
 
     /// True if this member may serve. If it has to compare its data before that, this begins the comparison.
     pub(super) fn may_serve(&mut self, core: &mut Core, hashes: &mut Hashes) -> bool {
-        // A shadow has to serve most of all when its data differs, in order to report that.
+        // A shadow must serve especially when its data differs, in order to report that.
         let is_wanted = core.policy.corruption_checks.at_start || core.repair.is_some();
         if !is_wanted || !has_others(core) || core.is_shadow() {
             return true;
@@ -123,7 +123,7 @@ impl CorruptionChecker {
             at.replace(at.filter(|at| *at > now).unwrap_or(next)).filter(|at| *at <= now)
         };
         let compactions = is_due(&mut self.compactions_at, checks.compactions).is_some();
-        // If both comparisons are due, the other one is still due when this one has ended.
+        // If both comparisons are due, the second stays due until the first has ended.
         let present = !compactions && is_due(&mut self.present_at, checks.present).is_some();
         if core.leads() && compactions {
             self.begin(core, hashes, Compared::Compactions);
@@ -173,7 +173,7 @@ impl CorruptionChecker {
         }
     }
 
-    /// Asks the other members for their hash of the revision for which this member has the hash `own`.
+    /// Requests the other members' hashes of the revision for which this member has the hash `own`.
     pub(super) fn compare(&mut self, core: &mut Core, own: HistoryHash) {
         let awaited =
             core.query_others(QueryOrigin::Comparison, &PeerQuery::HashKv { revision: own.revision });
@@ -187,7 +187,7 @@ impl CorruptionChecker {
         }
     }
 
-    /// Handles the answer of a member, or the failure to ask it.
+    /// Handles a member's response; `None` if the query failed.
     pub(super) fn handle_hash(
         &mut self,
         core: &mut Core,
@@ -200,15 +200,15 @@ impl CorruptionChecker {
         running.responses.push((member, theirs));
         running.awaited -= 1;
         match (running.awaited, running.what) {
-            // A follower must not be ahead of what is committed, so the leader first has to know what that
-            // is.
+            // A follower must not be ahead of the commit index, so the leader first confirms that with a
+            // ReadIndex.
             (0, Compared::Present) => reads.add(core, Reader::Comparison),
             (0, _) => self.evaluate(core),
             _ => {}
         }
     }
 
-    /// Evaluates the comparison when all members have answered.
+    /// Evaluates the comparison once all members have responded.
     pub(super) fn evaluate(&mut self, core: &mut Core) {
         let running = self.running.as_mut().expect("only a comparison asks for this");
         let (what, own) = (running.what, running.own());
@@ -266,7 +266,7 @@ impl CorruptionChecker {
             Compared::Present => {
                 let store = core.applier.store();
                 let present = (store.revision(), store.compact_revision());
-                // As in etcd, one alarm is raised at a time.
+                // As in etcd, only one alarm is raised at a time.
                 if let Some(member) = first_other(running, present) {
                     raise_alarm(core, member.0);
                 }
@@ -292,7 +292,7 @@ impl CorruptionChecker {
         } else if hashes.len() == members {
             self.same_at = own.revision;
         } else {
-            // Some members could not answer. All of them may know the hash of an earlier compaction.
+            // Some members returned no comparable hash. They may all have that of an earlier compaction.
             return self.compare_next(core);
         }
         self.end(core);
@@ -304,14 +304,14 @@ impl CorruptionChecker {
         core.report(Report::DataCompared { what, members, compactions: count });
     }
 
-    /// Ends the comparison, because no leader has confirmed in time what is committed, or its revision is gone.
+    /// Abandons the comparison, because its ReadIndex timed out or its revision is gone.
     pub(super) fn give_up(&mut self) {
         (self.running, self.alarm_search) = (None, None);
     }
 }
 
-/// The other voters that have this hash. Only those of this release count, because a difference between
-/// releases is no corruption.
+/// The number of other voters with this hash. Only those of this release count, because a difference between
+/// releases is not corruption.
 fn votes_for(core: &Core, running: &Running, hash: u32) -> usize {
     let own = running.own();
     let agrees = |theirs: Theirs| is_comparable(&own, &theirs.1) && theirs.1.hash == hash;
@@ -351,8 +351,8 @@ fn raise_alarm(core: &mut Core, member_id: u64) {
     core.propose(Operation::Alarm(alarm), None);
 }
 
-/// The first member that has other data than the leader, or is ahead of it. `present` is the revision and the
-/// compact revision of the leader.
+/// The first member whose data differs from the leader's, or is ahead of it. `present` is the leader's revision
+/// and compact revision.
 fn first_other(running: &Running, present: (Revision, Revision)) -> Option<MemberId> {
     let is_ahead = |(revision, theirs): Theirs| revision > present.0 || theirs.compact_revision > present.1;
     let is_other = |id| running.others().any(|(other, _)| other == id);

@@ -9,16 +9,15 @@ use etchd_stdx::histogram::Histogram;
 /// Counters since the process began. They never decrease.
 #[derive(Clone)]
 pub struct Counters {
-    /// Proposals that were refused for a reason of this member, and those of the member itself that were
-    /// lost. The shards count those of clients that were lost.
+    /// Proposals that this member rejected for a local reason, plus its own proposals that were lost. The shards
+    /// count lost client proposals.
     pub proposals_failed: u64,
-    /// How often another leader was found while linearizable reads waited for the former one.
+    /// How often the leader changed while linearizable reads were waiting for the previous one.
     pub read_indexes_failed: u64,
-    /// How often linearizable reads were given up because no leader has confirmed them in time. All that are
-    /// given up within the time for one request count as one, because etcd confirms all waiting reads
-    /// together.
+    /// How often linearizable reads timed out waiting for a leader's confirmation. All that time out within one
+    /// request timeout count as one, because etcd confirms all waiting reads together.
     pub slow_read_indexes: u64,
-    /// How often another leader was found.
+    /// How often the leader changed.
     pub leader_changes: u64,
     /// Messages from other leaders and candidates that this member has ignored as the sole voter.
     pub foreign_leader_messages: u64,
@@ -26,7 +25,7 @@ pub struct Counters {
     pub corrupt_files: u64,
     /// Those that were replaced from memory.
     pub repairs_from_memory: u64,
-    /// Repairs that have got all data from the peers.
+    /// Completed repairs from peers.
     pub repairs_from_peers: u64,
     /// Leases that were granted.
     pub leases_granted: u64,
@@ -40,21 +39,21 @@ pub struct Counters {
     pub leases_expired: u64,
     /// Puts that were applied, those of transactions included.
     pub puts: u64,
-    /// The budget of memory in bytes at the last measurement, if records may move to files.
+    /// The memory budget in bytes at the last measurement, if records may be evicted to files.
     pub memory_budget: Option<u64>,
-    /// The bytes of records that lay in mapped files then.
+    /// The bytes of records that were in mapped files at that time.
     pub bytes_in_files: u64,
     /// Deletes that were applied, those of transactions included.
     pub deletes: u64,
-    /// Transactions that were applied and did more than one thing, which is how etcd counts them.
+    /// Applied transactions with more than one operation, which is how etcd counts them.
     pub txns: u64,
     /// Entries whose apply took longer than `--warning-apply-duration`.
     pub slow_applies: u64,
     /// Heartbeats that were sent late, counted for each member.
     pub late_heartbeats: u64,
-    /// Learners that got their vote while this member led.
+    /// Learners that were promoted while this member led.
     pub promotions: u64,
-    /// How often this member refused a learner its vote while it led, for each reason.
+    /// How often this member rejected a promotion while it led, by reason.
     pub rejected_promotions: BTreeMap<String, u64>,
     /// The durations of applying entries.
     pub apply_times: ApplyTimes,

@@ -1,8 +1,8 @@
-//! How old the data of a learner is that serves clients.
+//! Measures how stale the data of a serving learner is.
 //!
-//! Heartbeats can't tell, because a leader never announces more than the learner has. So the learner asks for
-//! a ReadIndex again and again. When that index is applied, the data is as new as the moment of the question.
-//! This finds a lost leader, a deposed one and a slow line alike.
+//! Heartbeats can't show that, because a leader never announces a commit index beyond the learner's log. So the
+//! learner requests a ReadIndex periodically. Once that index is applied, the data is as fresh as the time of the
+//! request. This detects a lost leader, a deposed one and a slow link alike.
 
 use std::time::Duration;
 
@@ -11,33 +11,33 @@ use super::read_index::{ReadIndex, Reader};
 use super::reports::Report;
 use etchd_stdx::time::Monotonic;
 
-/// The time between two questions, unless a quarter of the limit is shorter.
+/// The time between two ReadIndex requests, unless a quarter of the limit is shorter.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The most questions that are open. A learner that is far behind has no use for more.
+/// The most requests in flight. A learner that is far behind has no use for more.
 const OPEN_MAX: usize = 64;
 
-/// The age of the data, and the questions that measure it.
+/// The age of the data, and the ReadIndex requests that measure it.
 #[derive(Default)]
 pub(super) struct DataAge {
-    /// All that any client was told before this time is visible. `None` unless the member is a learner that
-    /// serves.
+    /// Everything acknowledged to any client before this time is visible. `None` unless the member is a serving
+    /// learner.
     pub fresh_at: Option<Monotonic>,
     pub is_too_old: bool,
-    /// The first turn. A member is ready only after an entry that it has proposed since then.
+    /// The time of the first turn. A member is ready only after applying an entry that it has proposed since then.
     began: Option<Monotonic>,
     send_at: Monotonic,
     open: usize,
 }
 
 impl DataAge {
-    /// The next question, or the moment at which the data gets too old.
+    /// The time of the next request, or that at which the data becomes too stale.
     pub(crate) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
         let too_old_at = (self.fresh_at? + core.policy.learner_age_max?, !self.is_too_old);
         let times = [too_old_at, (self.send_at, self.open < OPEN_MAX)];
         times.into_iter().filter(|(at, counts)| *counts && *at < Monotonic(u64::MAX)).map(|(at, _)| at).min()
     }
 
-    /// Asks through `read_index` if that is due, and judges the age.
+    /// Requests a ReadIndex through `read_index` if one is due, and checks the age against the limit.
     pub(crate) fn turn(&mut self, core: &mut Core, read_index: Option<&mut ReadIndex>) {
         let Some(limit) = core.policy.learner_age_max else { return };
         let began = *self.began.get_or_insert(core.now);
@@ -59,7 +59,7 @@ impl DataAge {
         }
     }
 
-    /// Handles the end of a question. `asked` is its time, if its index is applied now.
+    /// Handles the end of a request. `requested` is the time at which it was made, if its index is now applied.
     pub(crate) fn note_response(&mut self, core: &mut Core, requested: Option<Monotonic>) {
         self.open -= 1;
         let requested =

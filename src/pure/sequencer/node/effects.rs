@@ -1,4 +1,4 @@
-//! The events that the loop reports to the node, and the effects that the node requests from the loop.
+//! The events that the event loop reports to the node, and the effects that the node requests from it.
 
 use std::sync::Arc;
 
@@ -19,66 +19,66 @@ use etchd_stdx::types::LogIndex;
 use etchd_store::files::{FileJob, JobToken, StoredFile};
 use etchd_store::mvcc::Retired;
 
-/// An event that the loop reports with `Node::handle_event`. Requests, messages and completions of the disk
-/// have methods of their own.
+/// An event that the loop reports with `Node::handle_event`. Requests, messages and disk completions have their
+/// own methods.
 pub enum Event {
-    /// Another member has answered an [`Effect::Ask`], or could not be asked.
+    /// Another member has responded to an [`Effect::Query`], or the query failed.
     Responded {
-        /// The member that was asked.
+        /// The member that was queried.
         member: MemberId,
-        /// The part of this member that has asked.
+        /// The component that sent the query.
         requester: QueryOrigin,
-        /// The answer.
+        /// The response.
         response: Result<peers::Reply, CallFailed>,
     },
-    /// For each of the other members, the time since which it has been heard without a break. Members that
-    /// are away are not in the list.
+    /// For each connected peer, the time since which it has been continuously connected.
     Connected(Vec<(MemberId, Monotonic)>),
-    /// What the other voters have said about themselves.
+    /// The capabilities that the other voters have announced.
     Voters(Vec<(MemberId, peers::PeerCapabilities)>),
-    /// The stream to the leader takes this many bytes of proposals now.
+    /// The stream to the leader can now accept this many bytes of proposals.
     ForwardingBudget(usize),
-    /// A message to this member was lost.
+    /// A message to the given member was lost.
     Unreachable(MemberId),
-    /// This member's connections have ended, and nothing listens at its addresses: its process is gone.
+    /// The given member's connections have closed, and nothing listens at its addresses: its process is gone.
     Gone(MemberId),
     /// The transfer of a snapshot has ended.
     SnapshotSent {
-        /// The member for which the snapshot was.
+        /// The snapshot's recipient.
         member: MemberId,
         /// True if the member has received it.
         has_arrived: bool,
     },
-    /// The leader's snapshot, which ends with this entry, could not be stored. The disk or the memory may
-    /// have no room for it.
+    /// The leader's snapshot, which ends with this entry, could not be stored, possibly for lack of disk space or
+    /// memory.
     SnapshotRejected(LogIndex),
     /// [`Effect::AcceptSnapshot`] was carried out, and this is the writer of the new WAL.
     WalReplaced(Box<Writer>),
-    /// [`Effect::InstallSnapshot`] was carried out. There is no state if it does not fit beside the old one.
+    /// [`Effect::InstallSnapshot`] was carried out. `None` if the new state does not fit next to the old one.
     SnapshotLoaded(Option<Box<Restored>>),
     /// The scrubber has found a file corrupt, as the text describes. Its job ends as usual.
     FileCorrupt(StoredFile, String),
-    /// It has found a file missing. Its job ends as usual.
+    /// The scrubber has found a file missing. Its job ends as usual.
     FileMissing(StoredFile),
     /// The loop has not handled clients for this long.
     Blocked(Duration),
-    /// Whether a shard does not read a connection that renews leases, because its earlier requests wait.
+    /// Whether a shard has stopped reading a connection that renews leases, because of backpressure from its
+    /// earlier requests.
     KeepAlivesHeld(bool),
-    /// A peer outside this member's membership has asked for a stream, with this member's id and cluster id.
+    /// A peer outside this member's membership has requested a stream, with this member's id and cluster id.
     UnknownPeer(MemberId),
     /// Each entry of the last turn took this long to be applied.
     ApplyTimed(Duration),
     /// The server begins to stop.
     Stopping,
-    /// The server has done its last turn for clients. It takes no more entries, or its log would never end in
-    /// a busy cluster.
+    /// The server has run its last turn for clients. It accepts no more entries, or in a busy cluster its log
+    /// would never end.
     Stopped,
 }
 
-/// An order to the loop. The loop carries them out in the order in which they come.
+/// A command for the event loop, which carries them out in order.
 #[must_use]
 pub enum Effect {
-    /// Carry out this job on a file on another thread, and answer with `Node::handle_file_done`.
+    /// Run this file job on another thread, and reply with `Node::handle_file_done`.
     File(JobToken, FileJob),
     /// Fetch records from their files on another thread, and run a turn afterwards.
     Fetch(Fetch),
@@ -90,34 +90,34 @@ pub enum Effect {
     RetireLease(Arc<Lease>),
     /// Send a message to another member.
     Send(Message),
-    /// Send the state that `Node::state_for` returns to a member that lacks too much of the log.
+    /// Send the state that `Node::state_for` returns to a member that is too far behind.
     SendSnapshot(Message),
-    /// Make the next start use the received snapshot with this term and vote, replace the WAL, and answer with
+    /// Make the next start use the received snapshot with this term and vote, replace the WAL, and reply with
     /// [`Event::WalReplaced`].
     AcceptSnapshot(HardState),
-    /// Install and load that snapshot, and answer with [`Event::SnapshotLoaded`].
+    /// Install and load that snapshot, and reply with [`Event::SnapshotLoaded`].
     InstallSnapshot {
         /// True if the old state is still in memory.
         has_old_state: bool,
     },
     /// Call [`Garbage::free`] on another thread.
     Free(Box<Garbage>),
-    /// Ask another member, and answer with [`Event::Answered`].
+    /// Query another member, and reply with [`Event::Responded`].
     Query {
-        /// The member to ask.
+        /// The member to query.
         member: MemberId,
-        /// The part of this member that asks.
+        /// The component that sends the query.
         requester: QueryOrigin,
-        /// The question.
+        /// The query.
         query: PeerQuery,
     },
-    /// Give up the questions to the leader, because it has changed. Each still gets its [`Event::Answered`].
+    /// Cancel the queries to the leader, because it has changed. Each still gets its [`Event::Responded`].
     WithdrawQueries,
-    /// Answer a question of another member that had to wait (see `Node::respond_to_member`).
+    /// Send a deferred response to another member's request (see `Node::respond_to_member`).
     Response(PeerRequest, PeerResponse),
     /// Send these replies to their shards, in this order.
     Replies(Vec<FromSequencer>),
-    /// Write something into the operator's log.
+    /// Write a message to the operator's log.
     Report(Report),
 }
 

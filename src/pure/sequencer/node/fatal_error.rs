@@ -1,5 +1,5 @@
-//! The reasons why a member can't continue. Unless a repair from its peers helps, it ends again after each
-//! start until an operator has solved the problem.
+//! The reasons why a member can't continue. Unless a repair from its peers helps, it exits again after each start
+//! until an operator has solved the problem.
 
 use etchd_consensus::raft::MemberId;
 use etchd_stdx::types::{LogIndex, Revision};
@@ -13,8 +13,7 @@ pub enum FatalError {
         /// The leader of the other members.
         leader: MemberId,
     },
-    /// A part of the member's log is gone. Its vote could elect a leader that lacks writes which clients were
-    /// told of.
+    /// A part of the member's log is gone. Its vote could elect a leader that lacks acknowledged writes.
     LogLost {
         /// The member has acknowledged its log up to at least this entry.
         acknowledged: LogIndex,
@@ -24,8 +23,8 @@ pub enum FatalError {
     /// The cluster has decided on this version, which is above the member's own. Its log may hold entries
     /// that this member does not know.
     TooOld(String),
-    /// The member has caught up, and its list of members is still contradicted. It could take a minority for
-    /// a majority.
+    /// The member has caught up, and a peer still contradicts its member list. It could mistake a minority for a
+    /// quorum.
     OtherList {
         /// A member that has another list.
         reporter: MemberId,
@@ -37,7 +36,7 @@ pub enum FatalError {
         /// The revision that was compared.
         revision: Revision,
     },
-    /// A file is damaged whose records are no longer in memory.
+    /// A file is corrupt, and its records are no longer in memory.
     Corrupt {
         /// The file's name.
         name: FileName,

@@ -17,7 +17,7 @@ use etchd_consensus::raft::{MemberId, MessageKind};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Term;
 
-/// The error is repeated at this interval while the messages keep coming.
+/// The error is logged again at this interval while the messages keep arriving.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Election timeouts without a message from a leader after which the member serves again. The others may need
 /// several to elect a new leader, which then has to connect.
@@ -86,9 +86,9 @@ impl ForeignLeader {
     }
 }
 
-/// Stops a follower that has reached its leader's term and is still the sole voter. The entry that gave the
-/// leader its vote came earlier, so this member has another one at that index. Raft misses that if both sides
-/// have led a term with the same number.
+/// Stops a follower that has reached its leader's term and is still the sole voter. The entry that made the leader
+/// a voter came earlier, so this member has a different one at that index. Raft misses that if both sides have led
+/// a term with the same number.
 pub(super) fn check_history(core: &mut Core) {
     // The entries of term 1 add the first members one by one.
     if !core.leads()

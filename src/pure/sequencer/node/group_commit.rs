@@ -1,9 +1,9 @@
-//! Decides whether a busy leader collects proposals until its log write has ended.
+//! Decides whether a busy leader batches proposals until its WAL write has completed.
 //!
-//! While the leader writes entries that are not committed yet, its followers write them, too. A further entry
-//! would wait there for the next write. If it waits here instead, it shares a message with others, and nobody
-//! is woken for it alone. The wait ends with the leader's write, with the commit, or after [`WAIT`], so that
-//! neither a slow disk nor a long round trip stretches it.
+//! While the leader writes uncommitted entries, its followers write them, too. A further entry would wait there
+//! for the next write. If it waits here instead, it shares a message with others, and causes no wakeup of its own.
+//! The wait ends with the leader's write, with the commit, or after [`WAIT`], so that neither a slow disk nor a
+//! long round trip extends it.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const UNCOMMITTED_MIN: u64 = 3;
 /// This many proposals are worth a message of their own.
 const PROPOSALS_MAX: usize = 32;
 
-/// The time until which the queued proposals wait at most, or `None` if there are none or they need not wait.
+/// The latest time until which the queued proposals wait, or `None` if there are none or they need not wait.
 pub(super) fn waits_until(core: &Core, writing_since: Option<Monotonic>) -> Option<Monotonic> {
     let began = writing_since?;
     if core.is_alone || !core.leads() {

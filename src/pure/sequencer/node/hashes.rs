@@ -1,8 +1,8 @@
 //! Computes hashes of the key space, a slice at a time.
 //!
 //! There are two kinds. The first is for the newest compactions. It covers the history up to the compacted
-//! revision as it was before the compaction, so that HashKV has the same answer before and after it. The
-//! second is for members that ask with HashKV.
+//! revision as it was before the compaction, so that HashKV returns the same result before and after it. The
+//! second is for HashKV requests from members.
 //!
 //! Always true: the cleaner removes nothing that a hash still has to read.
 
@@ -28,10 +28,11 @@ pub(super) struct Hashes {
     /// The requested hashes. The first one may have begun.
     requested: VecDeque<(Requester, Revision)>,
     walk: Option<Box<HashWalk>>,
-    /// True from the end of a requested hash to the end of the cleaner's next pass. Hashes of data on the
-    /// disk can take longer than the interval of comparisons, and no compaction would ever free its space.
+    /// True from the completion of a requested hash to the end of the cleaner's next pass. Hashing data on disk
+    /// can take longer than the comparison interval, so the cleaner could otherwise starve and never free
+    /// compacted space.
     pub(super) lets_cleaner_go_first: bool,
-    /// True if a key is known to be live at the revision of the last hash that was found.
+    /// True if a key is known to be live at the revision of the last hash that was computed.
     pub(super) had_keys: bool,
 }
 
@@ -42,7 +43,7 @@ pub(super) enum Requester {
     Member(PeerRequest),
     /// The comparison of the members' data.
     Comparison,
-    /// The comparison that a shadow makes.
+    /// A shadow's comparison.
     Shadow,
 }
 
@@ -50,16 +51,15 @@ pub(super) enum Requester {
 pub(super) type Found = Result<HistoryHash, OutOfReach>;
 
 impl Hashes {
-    /// True if a compaction gets its hash. No member asks for those that are replayed. A hash reads all
-    /// records, so with records in files it is made only if members are to compare such hashes.
+    /// True if a compaction should be hashed. No member requests the hashes of replayed ones. A hash reads all
+    /// records, so with records in files it is computed only if members compare such hashes.
     pub(super) fn is_wanted_for_compactions(core: &Core) -> bool {
         let are_compared = core.policy.corruption_checks.compactions.is_some() || core.is_shadow();
         core.is_ready() && (core.counters.bytes_in_files == 0 || are_compared)
     }
 
-    /// Begins the hash of a compaction from the first revision to the second one. While another hash is being
-    /// computed, none is begun. Otherwise a client that compacts all the time would cause a walk over all
-    /// keys each time.
+    /// Starts the hash of a compaction from `previous` to `revision`, unless one is in progress. Otherwise a
+    /// client that compacts constantly would cause a walk over all keys each time.
     pub(super) fn compacted(&mut self, previous: Revision, revision: Revision) {
         if self.taking.is_none() {
             self.taking = Some(CompactionHashWalk::new(previous, revision));
@@ -71,8 +71,8 @@ impl Hashes {
         self.requested.push_back((requester, revision));
     }
 
-    /// Gives up everything that refers to the store, which a snapshot replaces. This member's own requests
-    /// begin again with the new one.
+    /// Drops everything that refers to the store, which a snapshot is replacing. This member's own requests
+    /// restart with the new store.
     pub(super) fn begin_install(&mut self, core: &mut Core) {
         for (requester, revision) in std::mem::take(self).requested {
             match requester {
@@ -82,7 +82,7 @@ impl Hashes {
         }
     }
 
-    /// True while a hash is being computed, or waits for that.
+    /// True while a hash is being computed or is queued.
     pub(super) fn is_taking(&self) -> bool {
         self.taking.is_some() || !self.requested.is_empty()
     }
@@ -142,7 +142,7 @@ impl Hashes {
     }
 }
 
-/// The answer to another member. `present` is the current revision of this member.
+/// The response to another member. `present` is the current revision of this member.
 pub(super) fn response_of(found: Found, present: Revision) -> PeerResponse {
     let rejected = |text: &str| PeerResponse::Failed { status: 400, text: text.to_owned() };
     match found {
@@ -152,8 +152,8 @@ pub(super) fn response_of(found: Found, present: Revision) -> PeerResponse {
     }
 }
 
-/// The answer during a snapshot install. The old state is no longer that of the cluster: if a compaction has
-/// left no key, the member that compares hashes may find another one, as with etcd.
+/// The response during a snapshot install. The old state is no longer the cluster's: if a compaction has left no
+/// key, the comparing member could get a different hash from it, as with etcd.
 pub(super) fn outdated() -> PeerResponse {
     response_of(Err(OutOfReach::Compacted), 0)
 }

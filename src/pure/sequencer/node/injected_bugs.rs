@@ -13,7 +13,7 @@ use etchd_consensus::raft::{self, Message, MessageKind};
 /// compiler removes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InjectedBugs {
-    /// M13: leases go by the wall clock, which is ahead of the monotonic one by this many nanoseconds.
+    /// M13: leases use the wall clock, which is ahead of the monotonic one by this many nanoseconds.
     pub wall_ahead: i64,
     /// M25: after a start the revision is that of the newest key.
     pub revision_of_newest_key: bool,
@@ -28,18 +28,18 @@ pub struct InjectedBugs {
     pub raft: raft::RaftBugs,
     /// M3: messages are sent before the entries that they acknowledge are on disk.
     pub sends_early: bool,
-    /// M6: the leader answers reads without asking the others.
+    /// M6: the leader serves linearizable reads without confirming its leadership.
     pub reads_alone: bool,
     /// M7: all rounds of ReadIndex have the same context.
     pub reuses_rounds: bool,
-    /// M12: a former leader continues to end leases, through the current leader.
+    /// M12: a deposed leader continues to revoke leases, through the current leader.
     pub forwards_revokes: bool,
     /// M27: the state for another member lacks the leases.
     pub sends_no_leases: bool,
     /// M20: nothing checks what a user may do in a nested transaction.
     #[cfg(any(test, feature = "testing"))]
     pub skips_nested: bool,
-    /// M14: only the member whose client waits for a transaction checks whether its reads can be answered.
+    /// M14: only the member whose client waits for a transaction checks whether its reads can be served.
     pub reads_for_own_only: bool,
     /// M21: the member has forgotten which members were removed.
     pub forgets_removed: bool,
@@ -50,15 +50,15 @@ pub struct InjectedBugs {
     pub shadow_raises_alarm: bool,
     /// M41: a lone member that stops waits as long for its clients as a member of a cluster.
     pub stops_slowly: bool,
-    /// M42: the age of a learner's data counts from the leader's answer.
+    /// M42: the age of a learner's data counts from the leader's response.
     pub ages_from_response: bool,
-    /// M44: the alarm NOSPACE ends as soon as the data is below the limit.
+    /// M44: the NOSPACE alarm is cleared as soon as the data is below the limit.
     pub disarms_at_once: bool,
-    /// M47: a call of MoveLeader takes the place of the one before it.
+    /// M47: a MoveLeader call replaces the previous one.
     pub forgets_move_leader: bool,
     /// M48: a round of ReadIndex is forgotten when it is repeated.
     pub forgets_rounds: bool,
-    /// M50: Raft is not told of a promotion.
+    /// M50: Raft is not notified of a promotion.
     pub hides_promotions: bool,
     /// M53: an entry is applied however much memory it needs.
     pub applies_anything: bool,
@@ -68,7 +68,7 @@ pub struct InjectedBugs {
     pub replays_learners: bool,
     /// M54: each request is admitted as if it were the only one.
     pub reserves_nothing: bool,
-    /// M55: the log for other members is kept whatever the limit of memory.
+    /// M55: the log is retained for other members regardless of the memory limit.
     pub keeps_any_log: bool,
     /// M78: a proposal that was forwarded before a snapshot is rejected, although it may be applied.
     pub denies_skipped_proposals: bool,
@@ -132,18 +132,19 @@ impl InjectedBugs {
     };
 }
 
-/// Messages between members, for tests that look at them or repeat them.
+/// Messages between members, for tests that inspect or duplicate them.
 #[cfg(any(test, feature = "testing"))]
 #[derive(Default)]
 pub(super) struct MessageLog {
     pub(super) is_on: bool,
-    /// Messages that this member has sent since the test last asked, and that depend on what it has on disk.
+    /// Messages that this member has sent since the test last collected them, and that depend on its durable
+    /// state.
     pub(super) sent: Vec<Message>,
-    /// The last messages that came, the newest first.
+    /// The last messages received, newest first.
     pub(super) received: VecDeque<Message>,
 }
 
-/// The number of recent messages that can be repeated.
+/// The number of recent messages that can be duplicated.
 #[cfg(any(test, feature = "testing"))]
 const RECEIVED_MAX: usize = 16;
 
@@ -162,7 +163,7 @@ impl MessageLog {
         }
     }
 
-    /// Proposals are left out, because no network repeats them. They would take effect twice, as in etcd.
+    /// Proposals are left out, because no network duplicates them. They would take effect twice, as in etcd.
     pub(super) fn note_received(&mut self, message: &Message) {
         if self.is_on && !matches!(message.kind, MessageKind::Propose | MessageKind::Snapshot) {
             self.received.truncate(RECEIVED_MAX - 1);

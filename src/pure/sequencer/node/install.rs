@@ -23,9 +23,9 @@ use etchd_state::apply::Applier;
 use etchd_state::checkpoint::Restored;
 use etchd_stdx::time::Monotonic;
 
-/// Neither shards nor the background thread report when they let go of a state, so it is polled.
+/// Neither the shards nor the background thread report when they release a state, so that is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How long loading waits for unread responses to give up the old state's segments.
+/// How long loading waits for unread responses to release the old state's segments.
 const ORPHANS_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The progress of an install, and the states that installs have replaced.
@@ -46,7 +46,7 @@ enum Stage {
     Draining(HardState),
     ReplacingWal,
     Loading,
-    /// Waits until the old state's memory is free. The time is set once only orphans are left of it.
+    /// Waits until the old state's memory is free. The deadline is set once only its orphaned segments remain.
     Releasing(Option<Monotonic>),
     /// Waits until Raft knows that the snapshot is durable.
     Loaded(Box<Restored>),
@@ -70,7 +70,7 @@ impl Installer {
         (self.generation, install)
     }
 
-    /// True while file jobs that end still belong to the old WAL or checkpoint.
+    /// True while completing file jobs still belong to the old WAL or checkpoint.
     pub(super) fn is_draining(&self) -> bool {
         matches!(self.stage, Some(Stage::Draining(_)))
     }
@@ -94,7 +94,7 @@ impl Installer {
         core.effects.push_back(Effect::InstallSnapshot { has_old_state: !self.has_no_data });
     }
 
-    /// Takes the new state, or makes room for it if it did not fit.
+    /// Takes the new state, or drops the old one if the new one did not fit next to it.
     pub(super) fn loaded(&mut self, core: &mut Core, storage: &mut Storage, state: Option<Box<Restored>>) {
         if let Some(state) = state {
             self.stage = Some(Stage::Loaded(state));

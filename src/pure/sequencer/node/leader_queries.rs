@@ -1,10 +1,10 @@
-//! Questions that only the leader can answer, such as the remaining time of a lease, or whether a learner may
-//! get a vote.
+//! Queries that only the leader can serve, such as the remaining TTL of a lease, or whether a learner may be
+//! promoted.
 //!
-//! A member that does not lead asks the leader for its clients. The leader first has to confirm that it still
-//! leads, and to apply everything that was committed when the question came. A keepalive for a lease that it
-//! knows waits only for a revoke of that lease. A turn lists only so many keys of leases, so that such
-//! questions hold up nobody else.
+//! A non-leader forwards its clients' queries to the leader. The leader must first confirm that it still leads,
+//! and apply everything that was committed when the query arrived. A keepalive for a known lease only waits for
+//! pending revokes of that lease. A turn lists a limited number of lease keys, so that such queries do not block
+//! other work.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -26,21 +26,21 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LeaseId, LogIndex};
 use etchd_stdx::work::Work;
 
-/// Milliseconds for which another member's question about a lease waits until the leader has applied what is
-/// committed, as in etcd. After that it is refused and asked again, so that the answers behind it can leave.
+/// How long another member's lease query waits for the leader to apply what is committed, as in etcd. After that
+/// it is rejected and retried, so that it does not block the responses queued behind it.
 const APPLY_WAIT_MILLISECONDS: u64 = 1_000;
 
-/// If a leader has not answered, it is asked again after this time.
+/// A query that the leader has failed to serve is retried after this time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Questions that wait, because another member leads, because there is no leader, or because this one has to
-/// confirm first that it leads.
+/// Queries that are waiting because another member leads, because there is no leader, or because this member must
+/// first confirm its leadership.
 #[derive(Default)]
 pub(super) struct LeaderQueries {
     waiting: VecDeque<Waiting>,
-    /// The questions of clients that the leader was asked, by their numbers. The first one is given up first.
+    /// Client queries in flight to the leader, by number. The first one times out first.
     requested: BTreeMap<u64, Waiting>,
-    /// The number of questions that have come.
+    /// The number of queries received so far.
     count: u64,
     revokes: PendingRevokes,
 }
@@ -50,24 +50,24 @@ struct Waiting {
     recipient: Recipient,
     query: PeerQuery,
     came: Monotonic,
-    /// The last entry that was committed when the question came. When it is applied, this member knows all
-    /// leases that were granted or revoked before.
+    /// The commit index when the query arrived. Once it is applied, this member knows all leases that were granted
+    /// or revoked before.
     committed: LogIndex,
-    /// The time at which the question is given up.
+    /// When the query times out.
     until: Monotonic,
-    /// The time at which the leader is asked, for the first time or again.
+    /// When the query is next sent to the leader.
     send_at: Monotonic,
-    /// True if the client has gone. The leader is then asked at most once more.
+    /// True if the client has gone. The query is then sent at most once more.
     is_abandoned: bool,
 }
 
-/// The parts of a leader that have the answers.
+/// The components that a leader needs to serve queries.
 struct Leader<'a> {
     leases: &'a mut Leases,
     reads: &'a mut ReadIndex,
     membership: &'a mut Membership,
     revokes: &'a mut PendingRevokes,
-    /// The work that is left for listing the keys of leases.
+    /// The remaining work budget for listing lease keys.
     listing: Work,
 }
 
@@ -77,27 +77,27 @@ impl LeaderQueries {
         waiting.chain(self.requested.values().take(1).map(|requested| requested.until)).min()
     }
 
-    /// Has the questions to the former leader given up, so that the next one is asked.
+    /// Cancels the queries to the previous leader, so that they are retried with the next one.
     pub(super) fn leader_changed(&self, core: &mut Core) {
         if !self.requested.is_empty() {
             core.effects.push_back(Effect::WithdrawQueries);
         }
     }
 
-    /// Gives up all questions.
+    /// Fails all queries.
     pub(super) fn give_up_all(&mut self, core: &mut Core) {
         let requested = std::mem::take(&mut self.requested).into_values();
         self.waiting.drain(..).chain(requested).for_each(|waiting| give_up(core, &waiting));
     }
 
-    /// Notes that the clients of some questions have gone.
+    /// Marks the queries whose clients have gone.
     pub(super) fn abandon(&mut self, is_gone: impl Fn(Ticket) -> bool) {
         for waiting in self.waiting.iter_mut().chain(self.requested.values_mut()) {
             waiting.is_abandoned |= matches!(waiting.recipient, Recipient::Client(ticket) if is_gone(ticket));
         }
     }
 
-    /// Answers the question if this member can. Otherwise keeps it until the leader has answered.
+    /// Serves the query if this member can. Otherwise queues it until the leader has responded.
     pub(super) fn send_request(
         &mut self,
         core: &mut Core,
@@ -110,7 +110,7 @@ impl LeaderQueries {
         if matches!(query, PeerQuery::RenewLease(_)) && core.leads() {
             reads.note_keepalive(core.now);
         }
-        // Keys are listed only in turns, where earlier questions come first.
+        // Keys are listed only in turns, where earlier queries go first.
         let mut leader =
             Leader { leases, reads, membership, revokes: &mut self.revokes, listing: Work::new(0) };
         let (came, committed, until) = (core.now, core.raft.committed(), core.now + core.request_timeout());
@@ -123,8 +123,8 @@ impl LeaderQueries {
         }
     }
 
-    /// Asks the leader the questions that are due, or answers them if this member leads by now. Returns true
-    /// if another turn has to follow at once.
+    /// Sends due queries to the leader, or serves them if this member leads by now. Returns true if another turn
+    /// must follow at once.
     pub(super) fn turn(
         &mut self,
         core: &mut Core,
@@ -168,7 +168,7 @@ impl LeaderQueries {
         leader.listing.is_spent()
     }
 
-    /// Handles the leader's answer to a client's question, or the failure to ask it.
+    /// Handles the leader's response to a client's query, or the query's failure.
     pub(super) fn handle_response(
         &mut self,
         core: &mut Core,
@@ -176,7 +176,7 @@ impl LeaderQueries {
         number: u64,
         response: Result<peers::Reply, CallFailed>,
     ) {
-        // The question may have timed out.
+        // The query may have timed out.
         let Some(requested) = self.requested.remove(&number) else { return };
         let Recipient::Client(ticket) = requested.recipient else {
             unreachable!("other members are sent away")
@@ -197,7 +197,7 @@ impl LeaderQueries {
             }
         }
         match reply {
-            // The client gets the list of members, and this member may not have the new list yet.
+            // The response includes the member list, and this member may not have applied the change yet.
             Reply::Done => reads.add(core, Reader::Client(ticket)),
             reply => core.reply(ticket, reply),
         }
@@ -205,7 +205,7 @@ impl LeaderQueries {
 }
 
 impl Leader<'_> {
-    /// Answers the question. Returns false if this member does not know the answer, or does not know it yet.
+    /// Serves the query. Returns false if this member cannot, or not yet.
     fn respond(&mut self, core: &mut Core, waiting: &Waiting) -> bool {
         let Waiting { recipient, query, came, committed, .. } = waiting;
         let Some(deadlines) = self.leases.deadlines.as_mut() else { return false };
@@ -216,9 +216,10 @@ impl Leader<'_> {
             return false;
         }
         let reply = match query {
-            // A former leader could renew a lease whose revoke its successor has committed. etcd accepts that
-            // for three heartbeat intervals, and saves this round. Our promise that a renewed lease was not
-            // revoked rests on it. It could also report such a lease as alive, or a new one as expired.
+            // A deposed leader could renew a lease whose revoke its successor has committed. etcd accepts that for
+            // three heartbeat intervals to save this confirmation round, but our guarantee that a renewed lease
+            // was not revoked depends on it. A deposed leader could also report such a lease as alive, or a new
+            // one as expired.
             PeerQuery::RenewLease(_) | PeerQuery::LeaseTimeToLive { .. }
                 if !self.reads.has_led_since(core, *came) =>
             {
@@ -228,8 +229,8 @@ impl Leader<'_> {
                 (Renewal::Renewed(ttl), _) => {
                     core.counters.leases_renewed += 1;
                     if self.leases.is_time_noted(core, *id) {
-                        // The next leader must not use the remaining time that was written to the log before.
-                        // The answer therefore waits until that entry is void.
+                        // The next leader must not use the remaining TTL that was checkpointed in the log, so the
+                        // response waits until that checkpoint is cleared.
                         let cleared = LeaseCheckpoint { id: *id, remaining_ttl: 0 };
                         let waiter = Waiter::KeepAlive(*recipient, *id, core.raft.term());
                         core.propose(Operation::LeaseCheckpoint(vec![cleared]), Some(waiter));
@@ -242,7 +243,7 @@ impl Leader<'_> {
                     self.leases.wait_for_revoke(*ticket, *id);
                     return true;
                 }
-                // The other member asks again until the lease was revoked.
+                // The other member retries until the lease is revoked.
                 (Renewal::Expiring, Recipient::Member(_)) => Reply::Rejected(Rejection::NotLeader),
             },
             PeerQuery::LeaseTimeToLive { with_keys: true, .. } if self.listing.is_spent() => return false,
@@ -275,7 +276,7 @@ fn give_up(core: &mut Core, waiting: &Waiting) {
     notify(core, waiting.recipient, &waiting.query, Reply::Rejected(rejection));
 }
 
-/// Sends an answer to a client or to another member.
+/// Sends a reply to a client or to another member.
 pub(super) fn notify(core: &mut Core, recipient: Recipient, query: &PeerQuery, reply: Reply) {
     match recipient {
         Recipient::Client(ticket) => core.reply(ticket, reply),
@@ -286,7 +287,7 @@ pub(super) fn notify(core: &mut Core, recipient: Recipient, query: &PeerQuery, r
     }
 }
 
-/// The answer to another member that corresponds to this reply to a client.
+/// Converts a reply for a client to the response for another member.
 fn peer_response_of(query: &PeerQuery, reply: Reply) -> PeerResponse {
     match (query, reply) {
         (_, Reply::Renewed(0) | Reply::Remaining(None)) => {
@@ -303,13 +304,13 @@ fn peer_response_of(query: &PeerQuery, reply: Reply) -> PeerResponse {
     }
 }
 
-/// Answers a keepalive, because the remaining time that was noted for the lease is now void.
+/// Responds to a keepalive once the lease's checkpointed TTL has been cleared.
 pub(super) fn renewed(core: &mut Core, recipient: Recipient, lease: LeaseId) {
     let ttl = core.applier.leases().get(lease).map_or(0, |lease| lease.ttl);
     notify(core, recipient, &PeerQuery::RenewLease(lease), Reply::Renewed(ttl));
 }
 
-/// Answers a question that every member can answer.
+/// Responds to a query that any member can serve.
 pub(super) fn immediate_response(core: &Core, query: &PeerQuery) -> PeerResponse {
     match query {
         PeerQuery::Members => PeerResponse::Members(core.members().to_vec()),
@@ -323,7 +324,7 @@ pub(super) fn immediate_response(core: &Core, query: &PeerQuery) -> PeerResponse
     }
 }
 
-/// The reply to the client for the leader's answer, or `None` if the leader has to be asked again.
+/// Converts the leader's response to the reply for the client; `None` if the query must be retried.
 fn reply_of(query: &PeerQuery, response: &peers::Reply) -> Option<Reply> {
     let is_about = |text: &[u8]| response.body.windows(text.len()).any(|part| part == text);
     Some(match (query, response.status) {
@@ -338,15 +339,15 @@ fn reply_of(query: &PeerQuery, response: &peers::Reply) -> Option<Reply> {
         (PeerQuery::Promote { .. }, 412) => Reply::Rejected(Rejection::NotLearner),
         (PeerQuery::RenewLease(_), 200) => Reply::Renewed(response.renewed_seconds()?),
         (PeerQuery::RenewLease(_), 404) => Reply::Renewed(0),
-        // The answer contains the keys, because this member may not know the lease yet, or may know other
-        // keys.
+        // The response contains the keys, because this member may not know the lease yet, or may have different
+        // keys for it.
         (_, 200) => Reply::Remaining(Some(response.lease()?)),
         (_, 404) => Reply::Remaining(None),
         _ => return None,
     })
 }
 
-/// The refusal by a member that does not lead.
+/// The error response of a member that does not lead.
 pub(super) fn not_primary() -> PeerResponse {
     PeerResponse::Failed { status: 400, text: status::NOT_PRIMARY_LESSOR.message.into_owned() }
 }

@@ -1,8 +1,8 @@
-//! Hands the leadership to another voter. Every reason for that comes here, and all but an operator's call
-//! share one choice of the successor.
+//! Transfers leadership to another voter. Every transfer goes through here, and all except an operator's call
+//! choose the successor in the same way.
 //!
-//! Each hand-over fails some requests and gives all leases their time again, so none is made where etcd would
-//! keep its leader, unless a flag asks for it.
+//! Each transfer fails some requests and resets all lease deadlines, so none happens where etcd would keep its
+//! leader, unless a flag requests it.
 
 use std::collections::VecDeque;
 
@@ -13,28 +13,28 @@ use etchd_consensus::raft::{Follower, MemberId, Message, MessageRejected, Transf
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
-/// The pause between the attempts of a leader that avoids leading is doubled so many times at most.
+/// The pause between the attempts of a leader that avoids leading doubles at most this many times.
 const DOUBLINGS_MAX: u32 = 8;
 
-/// The part of an election timeout by which the successor of a leader that avoids leading may lag.
+/// The fraction of an election timeout by which the successor of a leader that avoids leading may lag.
 const LAG_MAX: f64 = 0.8;
 
-/// The state of hand-overs.
+/// The state of leadership transfers.
 #[derive(Default)]
 pub(super) struct LeaderTransfer {
-    /// The calls of MoveLeader that wait, oldest first.
+    /// The pending MoveLeader calls, oldest first.
     calls: Vec<MoveLeader>,
     /// The members that are known to have `--avoid-leading`.
     pub(super) avoiders: Vec<MemberId>,
     /// The time at which this member began to stop.
     stopping_since: Option<Monotonic>,
-    /// The time at which the current leader was found.
+    /// When the current leader became known.
     leader_since: Option<Monotonic>,
     /// The attempts since then.
     attempts: Option<Attempts>,
     /// The commit index at each tick within `LAG_MAX`, the newest first.
     committed: VecDeque<LogIndex>,
-    /// The leader's request to campaign that this member could not follow yet, and when it expires.
+    /// The leader's request to campaign that this member could not act on yet, and when it expires.
     take_over: Option<(Message, Monotonic)>,
 }
 
@@ -44,13 +44,13 @@ struct MoveLeader {
     until: Monotonic,
 }
 
-/// Attempts to hand over. All of them have failed, or the last one is under way.
+/// Transfer attempts. All of them have failed, except that the last may be in progress.
 #[derive(Clone, Copy)]
 struct Attempts {
     count: u32,
     last_at: Monotonic,
     last_to: MemberId,
-    /// True until the last attempt has got more time for the election of a successor that lagged.
+    /// True until the last attempt's timeout has been extended for the election of a lagging successor.
     needs_more_time: bool,
 }
 
@@ -59,8 +59,8 @@ impl LeaderTransfer {
         self.calls.first().map(|call| call.until)
     }
 
-    /// Hands over to the best successor. Does nothing if this member does not lead, hands over already, or
-    /// has no successor.
+    /// Transfers leadership to the best successor. Does nothing if this member does not lead, is already
+    /// transferring, or has no successor.
     pub(super) fn begin(&mut self, core: &mut Core, reason: TransferReason) {
         if !core.raft.is_between_leaders()
             && let Some(to) = self.successor(core, reason)
@@ -73,8 +73,8 @@ impl LeaderTransfer {
         }
     }
 
-    /// Chooses among the voters that this leader reaches. Writes wait until the successor has the whole log,
-    /// so it counts most that it answers and keeps up.
+    /// Chooses among the reachable voters. Writes wait until the successor has the whole log, so it matters most
+    /// that it responds and keeps up.
     fn successor(&self, core: &Core, reason: TransferReason) -> Option<MemberId> {
         let has = |voter: &Follower, index: Option<&LogIndex>| {
             voter.responses && index.is_none_or(|index| voter.matched >= *index)
@@ -107,10 +107,11 @@ impl LeaderTransfer {
         voters.filter(is_better).max_by_key(rank).map(|voter| voter.id)
     }
 
-    /// Hands over if the disk is stuck, if the memory `is_exhausted`, or if this member avoids leading. Call
-    /// it after each tick of Raft.
+    /// Transfers leadership if the disk is stuck, if memory `is_exhausted`, or if this member avoids leading. Call
+    /// it after each Raft tick.
     pub(super) fn tick(&mut self, core: &mut Core, is_exhausted: bool) {
-        // If writes resumed before its vote requests arrived, it would depose this leader and then lose.
+        // If writes resumed before the successor's vote requests arrived, it would depose this leader and then
+        // lose.
         if let Some(attempts) = self.attempts.as_mut().filter(|attempts| attempts.needs_more_time) {
             attempts.needs_more_time = !core.raft.extend_transfer();
         }
@@ -126,8 +127,9 @@ impl LeaderTransfer {
         self.committed.truncate((LAG_MAX * election_ticks).round() as usize);
     }
 
-    /// Campaigns because the leader hands over to this member. The leader asks only once, so its request is
-    /// kept for half an election timeout if this member still has a write or a membership change to finish.
+    /// Campaigns because the leader is transferring leadership to this member. The leader sends its request only
+    /// once, so it is kept for half an election timeout if this member still has a write or a membership change to
+    /// finish.
     ///
     /// # Errors
     /// Raft has not accepted the message, or not yet.
@@ -138,7 +140,7 @@ impl LeaderTransfer {
         taken
     }
 
-    /// Tries again what [`LeaderTransfer::take_over`] has kept.
+    /// Retries the request that [`LeaderTransfer::take_over`] has kept.
     pub(super) fn retry_take_over(&mut self, core: &mut Core) {
         self.take_over.take_if(|(message, until)| {
             *until <= core.now
@@ -146,8 +148,8 @@ impl LeaderTransfer {
         });
     }
 
-    /// A leader that avoids leading first waits, because the former one may be stopping. An attempt that
-    /// fails holds all writes up for an election timeout, so the pauses between attempts grow.
+    /// A leader that avoids leading waits at first, because the previous one may be stopping. A failed attempt
+    /// blocks all writes for an election timeout, so attempts back off exponentially.
     fn has_led_long_enough(&self, core: &Core) -> bool {
         let (since, doublings) = match self.attempts {
             Some(Attempts { count, last_at, .. }) => (Some(last_at), count.min(DOUBLINGS_MAX)),
@@ -156,7 +158,7 @@ impl LeaderTransfer {
         since.is_some_and(|since| core.now.since(since) >= core.config.election_timeout * (1 << doublings))
     }
 
-    /// Hands over to the member that an operator has named. Calls may overlap, and the last one decides.
+    /// Transfers leadership to the member that an operator has named. Calls may overlap, and the last one wins.
     pub(super) fn move_leader(&mut self, core: &mut Core, ticket: Ticket, to: MemberId) {
         if core.bugs().forgets_move_leader {
             self.calls.clear();
@@ -168,8 +170,8 @@ impl LeaderTransfer {
         }
     }
 
-    /// Answers the calls whose member leads, and those whose time ends at `until` or earlier. A member that
-    /// stops does not wait for calls that another one has overtaken.
+    /// Completes the calls whose target now leads, and fails those with a deadline up to `until`. A stopping
+    /// member does not wait for calls that another one has superseded.
     pub(super) fn end_calls(&mut self, core: &mut Core, until: Monotonic) {
         let is_over = core.stop != Stop::No && core.has_leader() && !core.leads();
         self.calls.retain(|call| {
@@ -182,23 +184,23 @@ impl LeaderTransfer {
         });
     }
 
-    /// Notes that another member leads, or that there is no leader.
+    /// Records that the leader has changed, or that there is none.
     pub(super) fn leader_changed(&mut self, has_leader: bool, now: Monotonic) {
         self.leader_since = has_leader.then_some(now);
         self.attempts = None;
     }
 
-    /// Begins the stop of this member, whose clients should not have to wait for an election.
+    /// Starts a transfer at shutdown, so that clients need not wait for an election.
     pub(super) fn begin_stop(&mut self, core: &mut Core) {
         self.begin(core, TransferReason::Stop);
         self.stopping_since = (core.leads() && core.raft.is_between_leaders()).then_some(core.now);
     }
 
-    /// True while other members may still send requests to this stopping one that are meant for the leader.
+    /// True while other members may still send this stopping one requests that are meant for the leader.
     pub(super) fn delays_stop(&self, core: &Core, now: Monotonic) -> bool {
         self.stopping_since.is_some_and(|since| match self.leader_since.filter(|found| *found >= since) {
-            // The others have learned of the new leader at about the same time, and their last messages are
-            // under way.
+            // The others have learned of the new leader at about the same time, and their last messages are in
+            // flight.
             Some(found) if !core.leads() => now < found + core.config.heartbeat / 2,
             _ => now < since + core.config.election_timeout && may_commit(core),
         })
@@ -214,13 +216,14 @@ fn transfer(core: &mut Core, to: MemberId, reason: TransferReason) -> Result<(),
     Ok(())
 }
 
-/// The loss of its connections has made the leader probe a voter that has just stopped. One behind a firewall
-/// may only have those that it has opened itself.
+/// True if a voter is reachable. One that has just stopped is no longer replicating, because the loss of its
+/// connections makes the leader probe it. One behind a firewall may only have the connections that it opened
+/// itself.
 fn is_reached(core: &Core, voter: &Follower) -> bool {
     voter.is_replicating || core.connected_since(voter.id).is_some()
 }
 
-/// False if this member follows no leader and reaches too few voters, so that no request can end before one
+/// False if this member follows no leader and reaches too few voters, so that no request can complete before one
 /// of them returns.
 pub(super) fn may_commit(core: &Core) -> bool {
     if !core.leads() {

@@ -21,17 +21,17 @@ pub(super) struct Leases {
     pub(super) deadlines: Option<Deadlines>,
     /// Leases that have expired, but whose revocation is not in the log yet.
     expired: Vec<LeaseId>,
-    /// The entries with remaining times that are not applied yet, each with its leases.
+    /// The unapplied lease checkpoint entries, each with its leases.
     noting: Vec<(LogIndex, BTreeSet<LeaseId>)>,
-    /// Keepalives that came too late. They wait until the lease is revoked, so that no client is told that
-    /// its lease lives.
+    /// Keepalives that arrived too late. They wait until the lease is revoked, so that no client sees its lease
+    /// reported as alive.
     keepalives: Vec<(Ticket, LeaseId)>,
     /// Requests for the ids of all leases, which wait for a turn.
     listers: VecDeque<Ticket>,
-    /// The end of the last time in which this member could not listen.
+    /// The end of the last period in which this member could not process keepalives.
     deaf_until: Monotonic,
-    /// True while a connection of this member that renews leases is not read, because its earlier requests
-    /// wait.
+    /// True while a connection that renews leases is not being read, because of backpressure from its earlier
+    /// requests.
     pub(super) are_keepalives_held: bool,
 }
 
@@ -41,7 +41,7 @@ impl Leases {
         next.map(|at| core.monotonic_of(at))
     }
 
-    /// Finds leases that have expired, and proposes to write down the remaining time of the others.
+    /// Finds expired leases, and proposes checkpoints of the others' remaining TTLs.
     pub(super) fn turn(&mut self, core: &mut Core) {
         let Some(deadlines) = &mut self.deadlines else { return };
         let now = core.lease_time();
@@ -49,8 +49,7 @@ impl Leases {
         self.expired.extend(deadlines.poll_due(now, keys_of));
         let noted = deadlines.poll_checkpoints(now);
         self.noting.retain(|(index, _)| *index > core.applied);
-        // As with revokes, the times must not be forwarded, because the next leader may have renewed the
-        // leases.
+        // Like revokes, checkpoints must not be forwarded, because the next leader may have renewed the leases.
         if !noted.is_empty() && core.leads() {
             let ids = noted.iter().map(|lease| lease.id).collect();
             let (_, payload) = core.encode(Operation::LeaseCheckpoint(noted));
@@ -60,8 +59,7 @@ impl Leases {
         }
     }
 
-    /// True if the next leader could give this lease less than its TTL, because its remaining time is in the
-    /// log.
+    /// True if the next leader could give this lease less than its TTL, because the log has a checkpoint for it.
     pub(super) fn is_time_noted(&self, core: &Core, id: LeaseId) -> bool {
         core.applier.leases().get(id).is_some_and(|lease| lease.remaining_ttl > 0)
             || self.noting.iter().any(|(_, ids)| ids.contains(&id))
@@ -81,7 +79,7 @@ impl Leases {
         }
     }
 
-    /// Begins to keep deadlines, because this member leads and knows all leases.
+    /// Starts tracking deadlines, now that this member leads and knows all leases.
     pub(super) fn begin_term(&mut self, core: &Core) {
         let now = core.lease_time();
         let deadlines = Deadlines::promote(core.applier.leases(), now, core.config.election_timeout);
@@ -91,8 +89,8 @@ impl Leases {
         });
     }
 
-    /// Returns the keepalives that have waited for a revoke. The next leader may keep their leases, and has
-    /// to be asked.
+    /// Returns the keepalives that were waiting for a revoke. They must go to the next leader, which may keep
+    /// their leases.
     pub(super) fn leader_changed(&mut self, core: &Core) -> Vec<(Ticket, LeaseId)> {
         self.expired.clear();
         self.noting.clear();
@@ -128,16 +126,16 @@ impl Leases {
         self.keepalives.push((ticket, id));
     }
 
-    /// Refuses the keepalives that wait for revocations if an alarm prevents these. In a corrupt cluster this
-    /// may last for any time.
+    /// Rejects the keepalives that wait for revocations if an alarm blocks those. In a corrupt cluster that can
+    /// last indefinitely.
     pub(super) fn alarms_changed(&mut self, core: &mut Core) {
         if core.applier.alarms().reject_change().is_some() {
             self.keepalives.drain(..).for_each(|(ticket, _)| core.reject(ticket, Rejection::Corrupt));
         }
     }
 
-    /// Extends all leases, because this member has not handled clients for this long, and keepalives that
-    /// came in time may still be waiting. A time that has several such causes counts once.
+    /// Extends all leases, because this member has not handled clients for this long, and keepalives that arrived
+    /// in time may still be queued. Overlapping stalls count once.
     pub(super) fn did_not_listen(&mut self, time: Duration, now: Monotonic) {
         let since_last = now.since(std::mem::replace(&mut self.deaf_until, now));
         if let Some(deadlines) = &mut self.deadlines {
@@ -145,9 +143,9 @@ impl Leases {
         }
     }
 
-    /// Notes a log write that has lasted until now. A slow one counts only if keepalives wait behind the
-    /// writes of their connections. For the clients of other members, a long backlog in the log is the only
-    /// sign of that.
+    /// Records a WAL write that has just completed. A slow one counts as a stall only if keepalives are queued
+    /// behind the writes of their connections. For the clients of other members, a long backlog in the log is the
+    /// only sign of that.
     pub(super) fn note_write(&mut self, core: &Core, began: Monotonic) {
         let time = core.now.since(began);
         let has_backlog = || {
@@ -161,9 +159,9 @@ impl Leases {
         }
     }
 
-    /// Renews a lease as soon as its keepalive has come, because the answer may have to wait for other
-    /// members and their disks. That is safe even if this member no longer leads: a lease may always last
-    /// longer than its client was told.
+    /// Renews a lease as soon as its keepalive arrives, because the response may have to wait for other members
+    /// and their disks. That is safe even if this member no longer leads: a lease may always last longer than was
+    /// promised to its client.
     pub(super) fn keepalive_came(&mut self, core: &Core, id: LeaseId) {
         if let Some(deadlines) = self.deadlines.as_mut()
             && !core.is_alone
@@ -172,13 +170,13 @@ impl Leases {
         }
     }
 
-    /// Notes a request for the ids of all leases, which [`Leases::list_ids`] answers.
+    /// Queues a request for the ids of all leases, which [`Leases::list_ids`] serves.
     pub(super) fn request_ids(&mut self, ticket: Ticket) {
         self.listers.push_back(ticket);
     }
 
-    /// Answers as many of those requests as a turn has work for, and returns true if some are left. If this
-    /// member knows the deadlines of the leases, the ids are sorted by these.
+    /// Serves as many of those requests as a turn's work budget allows, and returns true if some are left. The ids
+    /// are sorted by deadline if this member knows the deadlines.
     pub(super) fn list_ids(&mut self, core: &mut Core) -> bool {
         let mut work = Work::new(LEASE_LIST_UNITS);
         while !work.is_spent()

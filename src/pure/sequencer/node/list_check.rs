@@ -1,12 +1,12 @@
-//! Has the other members confirm a list of members that may be wrong.
+//! Verifies a possibly wrong member list against the other members' lists.
 //!
-//! Releases up to 0.4 took the list from the database in a snapshot, where etcd 3.5 has promoted voters as
-//! learners. Such a member counts too few votes for a majority, and nothing in its own data shows that.
+//! Releases up to 0.4 took the list from a snapshot's database, in which etcd 3.5 still lists promoted voters as
+//! learners. Such a member computes too small a quorum, and nothing in its own data shows that.
 //!
-//! Always true: a member does not begin to lead or to serve while another one contradicts its list, or while
-//! two of its learners have not answered. One voter more than it knows does no harm, because the majorities
-//! of the two lists overlap. So it goes on without one learner, asks that one until it answers, and ends if
-//! it has a vote.
+//! Always true: a member does not start to lead or serve while another one contradicts its list, or while two of
+//! its learners have not responded. One unknown voter does no harm, because the majorities of the two lists
+//! overlap. So it proceeds without one learner, keeps querying that one until it responds, and exits if it turns
+//! out to be a voter.
 //! Not here: which data directories have such a list (`member::server`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,20 +23,19 @@ use etchd_consensus::peers::PeerQuery;
 use etchd_consensus::raft::MemberId;
 use etchd_stdx::time::Monotonic;
 
-/// A difference has to last for so many election timeouts, in which the other members apply what this one
-/// has.
+/// A difference must last this many election timeouts, which lets the other members catch up with this one.
 const TIMEOUT_ELECTIONS: u32 = 2;
 
-/// The questions to the other members, and their answers.
+/// The queries to the other members, and their responses.
 #[derive(Default)]
 pub(super) struct ListCheck {
-    /// When the first questions were asked.
+    /// When the first queries were sent.
     began: Option<Monotonic>,
     send_at: Option<Monotonic>,
     awaited: BTreeSet<MemberId>,
-    /// The last list of each member that has answered.
+    /// The latest list of each member that has responded.
     reported: BTreeMap<MemberId, Vec<Member>>,
-    /// The member about which the lists differ, and since when they do.
+    /// The member about which the lists differ, and since when.
     disputed: Option<(MemberId, Monotonic)>,
     is_reading: bool,
     /// This member has applied everything that was committed at this time.
@@ -53,7 +52,7 @@ impl ListCheck {
         self.send_at.is_some() || core.doubts_members()
     }
 
-    /// Handles the list of another member, or the failure to ask for it.
+    /// Handles another member's list; `None` if the query failed.
     pub(super) fn handle_list(&mut self, member: MemberId, list: Option<Vec<Member>>) {
         self.awaited.remove(&member);
         // A new member has no list until a leader sends it one, and that may have to be this member.
@@ -61,13 +60,13 @@ impl ListCheck {
         self.reported.extend(list.map(|list| (member, list)));
     }
 
-    /// Handles the end of a linearizable read, with the time of its beginning if it has succeeded.
+    /// Handles the end of a linearizable read. `requested` is its start time, if it succeeded.
     pub(super) fn read_ended(&mut self, requested: Option<Monotonic>) {
         self.is_reading = false;
         self.caught_up_to = requested;
     }
 
-    /// Judges the answers so far, and asks again when that is due.
+    /// Evaluates the responses so far, and queries again when that is due.
     pub(super) fn turn(&mut self, core: &mut Core, reads: &mut ReadIndex) {
         if self.send_at.is_some() {
             match self.difference(core) {
@@ -91,8 +90,8 @@ impl ListCheck {
         core.effects.extend(others.into_iter().map(request));
     }
 
-    /// Lets this member go on if enough others agree with its list, and ends the check if nothing more can be
-    /// learnt.
+    /// Lets this member proceed if enough others agree with its list, and ends the check if nothing more can be
+    /// learned.
     fn count_responses(&mut self, core: &mut Core) {
         self.disputed = None;
         let conf_state = core.raft.conf_state();
@@ -101,7 +100,7 @@ impl ListCheck {
         };
         let (voters, silent_voters) = (conf_state.voters.len(), silent(&conf_state.voters));
         let silent_learners = silent(&conf_state.learners);
-        // A member that answers late could be the only one with the right list.
+        // A member that responds late could be the only one with the right list.
         let is_late = self.began.is_some_and(|at| core.now.since(at) >= core.config.election_timeout);
         if silent_learners > 1 || 2 * silent_voters > voters || !self.awaited.is_empty() && !is_late {
             return;
@@ -116,7 +115,7 @@ impl ListCheck {
         }
     }
 
-    /// Finds out whether this member only lacks the entry that made the difference, and ends it if not.
+    /// Checks whether this member merely lacks the entry that explains the difference, and makes it exit if not.
     fn dispute(&mut self, core: &mut Core, reads: &mut ReadIndex, reporter: MemberId, member: MemberId) {
         let Some((_, since)) = self.disputed.filter(|(disputed, _)| *disputed == member) else {
             self.disputed = Some((member, core.now));
@@ -133,7 +132,7 @@ impl ListCheck {
 
     /// Another member, and the member about which its list contradicts that of this one.
     fn difference(&self, core: &Core) -> Option<(MemberId, MemberId)> {
-        // No vote is ever taken back, so one list is proof of it, however old that list is.
+        // A voter is never demoted, so a single list proves that a member votes, however old that list is.
         let (voters, removed) = (&core.raft.conf_state().voters, core.removed_members());
         let is_unknown = |id: &MemberId| !voters.contains(id) && !removed.contains(id);
         let unknown_vote = self.reported.iter().find_map(|(reporter, list)| {
@@ -141,7 +140,7 @@ impl ListCheck {
                 list.iter().filter(|listed| !listed.is_learner).map(|listed| MemberId(listed.id));
             Some((*reporter, voters.find(is_unknown)?))
         });
-        // In all else a single member may be behind.
+        // For any other difference, a single member may just be behind.
         let is_denied = |own: &&Member| {
             let knows =
                 |list: &Vec<Member>| list.iter().any(|it| it.id == own.id && it.peer_urls == own.peer_urls);

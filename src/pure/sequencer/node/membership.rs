@@ -1,6 +1,6 @@
-//! Changes of the cluster's members.
+//! Membership changes.
 //!
-//! A change is checked twice. The member that proposes it checks whether it could cost the quorum
+//! A change is checked twice. The proposing member checks whether it could lose quorum
 //! (`--strict-reconfig-check`), and every member checks it when it is applied.
 
 use std::collections::VecDeque;
@@ -23,37 +23,37 @@ use etchd_state::apply::{ApplyError, Outcome};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Term};
 
-/// A member counts as connected after it was heard without a break for this long, as in etcd.
+/// A member counts as connected once it has been continuously connected for this long, as in etcd.
 const STABLE: Duration = Duration::from_secs(5);
-/// A member that was removed continues for this long, so that the others learn of the removal.
+/// A removed member keeps running for this long, so that the others learn of the removal.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// The election timeouts for which it waits for the last voter's next vote request.
+/// The election timeouts for which a removed member waits for the last voter's next vote request.
 const FAREWELL_ELECTIONS: u32 = 10;
-/// A learner that got no vote asks again after this time.
+/// A learner whose promotion failed retries after this time.
 const PROMOTION_RETRY: Duration = Duration::from_secs(1);
 
-/// etcd's texts for promotions that are not possible.
+/// etcd's error texts for rejected promotions.
 const NOT_LEARNER: &str = "membership: can only promote a learner member";
 const NOT_FOUND: &str = "membership: ID not found";
 
-/// The changes of members that this member wants.
+/// The membership changes that this member has pending.
 #[derive(Default)]
 pub(super) struct Membership {
-    /// Changes that were not applied yet. They are proposed one after the other.
+    /// Changes that were not applied yet. They are proposed one at a time.
     wanted: VecDeque<Wanted>,
     /// When this member stops, because it was removed from the cluster.
     leaves_at: Option<Monotonic>,
     /// Set on a member that continues without the others. Changes up to this entry have no effect in Raft.
     former: Option<LogIndex>,
-    /// The next time at which this learner tries to get its vote.
+    /// When this learner next requests its promotion.
     vote_at: Option<Monotonic>,
 }
 
 struct Wanted {
     change: ConfChange,
-    /// The term of the leader that was given the change, and the time when it was.
+    /// The term and time at which the change was last sent to a leader.
     given: Option<(Term, Monotonic)>,
-    /// True if the change removes this member, which led and has already tried to hand over the leadership.
+    /// True if the change removes this member, which led and has already tried to transfer leadership.
     has_given_way: bool,
 }
 
@@ -70,12 +70,12 @@ impl Membership {
         [again, self.leaves_at, self.vote_at].into_iter().flatten().min()
     }
 
-    /// True until every change that this member wants has been applied or has timed out.
+    /// True until every pending change has been applied or has timed out.
     pub(super) fn has_pending_change(&self) -> bool {
         !self.wanted.is_empty()
     }
 
-    /// Proposes a change of the members, if enough of them would be left for a quorum.
+    /// Proposes a membership change, if enough members would be left for a quorum.
     pub(super) fn change(&mut self, core: &mut Core, change: ConfChange, waiter: Waiter) {
         let Err(rejection) = Membership::may_change(core, &change) else {
             core.wait_for(change.id, waiter);
@@ -117,8 +117,8 @@ impl Membership {
         true
     }
 
-    /// Gives a learner its vote. This is proposed by the leader, if the learner has enough of the log, or by
-    /// the learner itself.
+    /// Promotes a learner. The leader proposes this if the learner has enough of the log, or the learner itself
+    /// does.
     pub(super) fn promote(&mut self, core: &mut Core, learner: MemberId, waiter: Waiter) {
         let context = context::encode_promotion(learner.0).into();
         let id = core.requests.next_id();
@@ -126,9 +126,8 @@ impl Membership {
         self.change(core, change, waiter);
     }
 
-    /// Lets this learner get its vote as soon as it has applied everything that is committed now. The learner
-    /// proposes this itself. The leader would accept such a request only from a user with the permission, and
-    /// a member is not a user.
+    /// Promotes this learner as soon as it has applied everything that is committed now. The learner proposes that
+    /// itself: the leader would accept such a request only from an authorized user, and a member is not a user.
     pub(super) fn request_promotion(&mut self, core: &Core, reads: &mut ReadIndex, lacks_space: bool) {
         let is_learner = core.raft.conf_state().learners.contains(&core.own_id());
         if !core.policy.requests_promotion
@@ -145,8 +144,8 @@ impl Membership {
         }
     }
 
-    /// Notes that this learner has got no vote yet, because there is no quorum or too few members have
-    /// started.
+    /// Schedules a retry of this learner's promotion, which failed because there is no quorum or too few members
+    /// have started.
     pub(super) fn vote_rejected(&mut self, core: &Core) {
         self.vote_at = Some(core.now + PROMOTION_RETRY);
     }
@@ -192,7 +191,7 @@ impl Membership {
                 if started < majority(others().count()) {
                     return Err(Rejection::NotEnoughStarted);
                 }
-                // Removing a member that is away does not weaken the quorum.
+                // Removing a disconnected member does not weaken the quorum.
                 if member.id != own && core.connected_since(MemberId(member.id)).is_none() {
                     return Ok(());
                 }
@@ -215,11 +214,11 @@ impl Membership {
             ConfChangeKind::AddLearnerNode => {}
         }
         let (there, all) = (voters().filter(|member| is_there(member)).count(), voters().count());
-        // The new member counts as away at first.
+        // The new member counts as disconnected at first.
         if all == 1 || there >= majority(all + 1) { Ok(()) } else { Err(Rejection::Unhealthy) }
     }
 
-    /// Notes that the client of a change has gone. If no leader has the change yet, it is dropped.
+    /// Handles a change whose client has gone. If no leader has the change yet, it is dropped.
     pub(super) fn give_up(&self, core: &mut Core, ticket: Ticket) {
         let is_its =
             |id: &u64| matches!(core.requests.waiter(*id), Some(Waiter::Client(of)) if *of == ticket);
@@ -229,30 +228,30 @@ impl Membership {
         }
     }
 
-    /// Passes changes to Raft, one after the other.
+    /// Passes changes to Raft, one at a time.
     pub(super) fn turn(&mut self, core: &mut Core, transfer: &mut LeaderTransfer) {
-        // If a change has no waiter, it was applied or given up.
+        // A change without a waiter was applied or abandoned.
         self.wanted.retain(|wanted| core.requests.waiter(wanted.change.id).is_some());
         if let Some(wanted) = self.wanted.front_mut() {
             hand_to_leader(core, transfer, wanted);
         }
     }
 
-    /// Stops repeating changes that a leader already has, because a snapshot may contain them. That snapshot
-    /// comes from a member which must not be removed as a former one.
+    /// Stops resending changes that a leader already has, because the snapshot may contain them. Also stops
+    /// removing the other members after `leave_others`: the snapshot's sender must not be removed.
     pub(super) fn begin_install(&mut self) {
         self.wanted.retain(|wanted| wanted.given.is_none());
         self.former = None;
     }
 
-    /// Continues as the only member of the cluster, even if the cluster has others. Raft already knows that
-    /// no other member has a vote.
+    /// Continues as the only member of the cluster, even if the cluster has others. Raft's configuration already
+    /// has no other voter.
     pub(super) fn leave_others(&mut self, core: &Core) {
         self.former = Some(core.raft.last_index());
     }
 
-    /// Removes the next of the members without which this one continues. Returns false if none is left. They
-    /// are removed one after the other before this member publishes itself.
+    /// Removes the next of the members left behind by `leave_others`. Returns false if none is left. They are
+    /// removed one at a time before this member publishes its attributes.
     pub(super) fn remove_next_former(&mut self, core: &mut Core) -> bool {
         let (own, members) = (core.config.member_id, core.members());
         let Some(itself) = members.iter().find(|member| member.id == own) else { return false };
@@ -269,8 +268,7 @@ impl Membership {
         true
     }
 
-    /// Applies an entry that changes the members. Returns the id of its request, if it has one, and the
-    /// outcome.
+    /// Applies a membership change. Returns the id of its request, if it has one, and the outcome.
     pub(super) fn apply(&mut self, core: &mut Core, entry: &Entry) -> (Option<u64>, Outcome) {
         let change = ConfChange::decode(&entry.payload);
         let (learners_max, members) = (core.policy.learners_max, core.members().len());
@@ -313,8 +311,8 @@ impl Membership {
         self.leaves_at.is_some_and(|at| at <= now)
     }
 
-    /// Keeps a removed member running while the only voter that is left asks for its vote. That voter has
-    /// not learned that the removal is committed, and could never be elected alone.
+    /// Keeps a removed member running while the only remaining voter requests its vote. That voter has not learned
+    /// that the removal is committed, and could never be elected alone.
     pub(super) fn see_message(&mut self, core: &Core, message: &Message) {
         let Some(at) = self.leaves_at.as_mut().filter(|_| core.raft.conf_state().voters.len() == 1) else {
             return;
@@ -355,14 +353,13 @@ fn is_ready_to_vote(core: &Core, learner: MemberId) -> bool {
     !core.raft.conf_state().learners.contains(&learner) || has.0 * 10 >= core.raft.last_index().0 * 9
 }
 
-/// When the leader gets a change again, because it may have lost it, or had to finish another one first.
+/// When to resend a change, because the leader may have lost it, or had to finish another one first.
 fn send_again_at(core: &Core, given: Monotonic) -> Monotonic {
     given + core.config.election_timeout / 2
 }
 
-/// Passes a change to the leader, and repeats this if the former leader may have lost it. The repetition is
-/// harmless: the second of two equal changes has no effect, unless a later change of the same URLs came
-/// between them.
+/// Sends a change to the leader, and resends it if the previous leader may have lost it. That is harmless: the
+/// second of two equal changes has no effect, unless a later change of the same URLs came between them.
 fn hand_to_leader(core: &mut Core, transfer: &mut LeaderTransfer, wanted: &mut Wanted) {
     let term = core.raft.term();
     let is_due = wanted.given.is_none_or(|(given, since)| {
@@ -372,9 +369,9 @@ fn hand_to_leader(core: &mut Core, transfer: &mut LeaderTransfer, wanted: &mut W
     if !is_due {
         return;
     }
-    // Members of etcd notice only after an election timeout that their leader was removed. Another member
-    // therefore takes over first, and gets the change. If none does in time, this member proposes the change
-    // itself.
+    // etcd members notice only after an election timeout that their leader was removed. So leadership is
+    // transferred first, and the new leader gets the change. If none takes over in time, this member proposes the
+    // change itself.
     if core.leads() && removes_itself(core, &wanted.change) && !wanted.has_given_way {
         wanted.has_given_way = true;
         transfer.begin(core, TransferReason::Removal);
@@ -385,7 +382,7 @@ fn hand_to_leader(core: &mut Core, transfer: &mut LeaderTransfer, wanted: &mut W
     }
 }
 
-/// Tells another member the result of the promotion that it has requested.
+/// Sends another member the result of the promotion that it requested.
 pub(super) fn respond_to_promotion(core: &mut Core, request: PeerRequest, outcome: &Outcome) {
     let response = match outcome {
         Outcome::Failed(ApplyError::Members(MembershipError::NotLearner)) => {
@@ -397,8 +394,8 @@ pub(super) fn respond_to_promotion(core: &mut Core, request: PeerRequest, outcom
     core.effects.push_back(Effect::Response(request, response));
 }
 
-/// True if another member has one of this member's peer URLs in another spelling. The check of an applied
-/// change finds only equal texts, because members of etcd have to come to the same result.
+/// True if another member has one of this member's peer URLs in a different spelling. The check at apply time only
+/// finds identical strings, because etcd members must reach the same result.
 fn respells_url(member: &Member, members: &[Member]) -> bool {
     let mut taken = members.iter().filter(|other| other.id != member.id).flat_map(|other| &other.peer_urls);
     taken.any(|taken| member.peer_urls.iter().any(|url| url != taken && urls::are_same(url, taken)))

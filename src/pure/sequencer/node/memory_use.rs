@@ -1,23 +1,23 @@
-//! A measurement of the memory, and what follows from it before a member runs. `storage/memory.rs` has the
-//! rules for one that runs.
+//! A memory measurement, and the decisions based on it before a member runs. `storage/memory/` has the rules for a
+//! running member.
 
 use etchd_stdx::limits::log::SEGMENT_BYTES;
 use etchd_stdx::limits::memory::{MARGIN_BYTES_MAX, MARGIN_BYTES_MIN, MARGIN_PART};
 use etchd_store::mvcc::Store;
 
-/// About the bytes of memory that a short key takes beside its records.
+/// The approximate memory that a short key takes, excluding its records.
 const KEY_BYTES: u64 = 130;
 
-/// Bytes that a start needs for each key beyond those, to sort the keys.
+/// The extra bytes per key that startup needs to sort the keys.
 pub const START_BYTES_PER_KEY: u64 = 32;
 
-/// The bytes that a start with this store needs beyond what its keys take now.
+/// The bytes that starting with this store needs beyond what its keys take now.
 pub(super) fn start_bytes(store: &Store) -> u64 {
     store.known_keys() * START_BYTES_PER_KEY + store.bytes_freed_in_pass()
 }
 
-/// About the bytes of memory in which so many bytes of records with so many keys stay, instead of moving to
-/// their files.
+/// The approximate memory needed to keep `records` bytes of records with `keys` keys resident, instead of evicting
+/// them to their files.
 pub fn memory_to_hold(records: u64, keys: u64) -> u64 {
     let keys = keys.saturating_mul(KEY_BYTES + START_BYTES_PER_KEY);
     records.saturating_mul(2).saturating_add(keys).saturating_add(MARGIN_BYTES_MAX / 2)
@@ -28,10 +28,10 @@ pub fn memory_to_hold(records: u64, keys: u64) -> u64 {
 pub struct MemoryUse {
     /// The bytes that the keys have to fit into.
     pub limit: u64,
-    /// The bytes beyond which the kernel kills the process. They are more than `limit` if that only slows the
-    /// process down, or is a flag.
+    /// The usage at which the kernel kills the process. It exceeds `limit` if that only throttles the process, or
+    /// comes from a flag.
     pub hard_limit: u64,
-    /// The bytes that the process has and the kernel can't take back. Cached files are not among them.
+    /// The process's memory that the kernel can't reclaim. It excludes the page cache.
     pub used: u64,
     /// The bytes that the process should stay within, or `None` if all records have to stay in memory.
     pub budget: Option<u64>,
@@ -43,49 +43,47 @@ impl MemoryUse {
         MemoryUse { limit, hard_limit: limit, used, budget }
     }
 
-    /// The bytes that are kept free for requests, for cleaning, and for the log that the next start reads.
+    /// The bytes that are kept free for requests, for cleaning, and for the WAL that the next start reads.
     pub fn margin(self) -> u64 {
         (self.limit / MARGIN_PART).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX).min(self.limit / 4)
     }
 
-    /// The limit that this use needs.
+    /// The smallest limit that this usage needs.
     pub fn needed(self) -> u64 {
         self.used.saturating_add(self.margin())
     }
 
-    /// The bytes that the data may always take, whatever else fills the memory. Refusing writes would not
-    /// help then.
+    /// The bytes that the data may always take, whatever else fills the memory. Below that, rejecting writes would
+    /// not help.
     pub fn data_budget_min(self) -> u64 {
         self.limit / 8
     }
 
-    /// The bytes that answers may take. They may use most of the margin, because they give their memory back.
+    /// The bytes that responses may take. They may use most of the margin, because their memory is freed again.
     pub fn response_budget(self) -> u64 {
         self.hard_limit.saturating_sub(self.used).saturating_sub(self.margin() / 4)
     }
 
-    /// True if a start may lack the memory for so many bytes of records or of the log, with so many keys. It
-    /// can't know how long the keys are and how many versions they have, which may take more memory than the
-    /// records.
+    /// True if startup may lack the memory for `bytes` of records or WAL with `keys` keys. The estimate is
+    /// generous, because key lengths and version counts are unknown, and may take more memory than the records.
     pub fn is_tight_for_start(self, bytes: u64, keys: u64) -> bool {
         let most = (bytes / 2).saturating_mul(5).saturating_add(keys.saturating_mul(KEY_BYTES));
         !self.can_spare(most)
     }
 
-    /// True if so many more bytes would leave a quarter of the budget free.
+    /// True if `bytes` more would still leave a quarter of the budget free.
     pub fn can_spare(self, bytes: u64) -> bool {
         bytes.saturating_add(self.used) <= self.budget.unwrap_or(self.limit) / 4 * 3
     }
 
-    /// If a start has to leave a checkpoint of so many bytes and keys in its files, returns the bytes to read
-    /// at a time.
+    /// If startup must leave a checkpoint of `records` bytes and `keys` keys in its files, returns how many bytes
+    /// to read at a time.
     pub fn start_step(self, records: u64, keys: u64) -> Option<u64> {
         (self.budget.is_some() && self.is_tight_for_start(records, keys)).then(|| self.margin() / 4)
     }
 
-    /// The bytes of the log that a start may hold in memory beside so many keys, and beside the two copies of
-    /// a segment that it is reading. A member hardly writes more between two checkpoints, unless it had a
-    /// higher limit then.
+    /// The bytes of WAL that startup may hold in memory, in addition to `keys` keys and two copies of the segment
+    /// being read. A member rarely writes more between two checkpoints, unless it had a higher limit then.
     pub fn replay_budget(self, keys: u64) -> u64 {
         let keys = keys.saturating_mul(KEY_BYTES + START_BYTES_PER_KEY);
         let left =
@@ -103,7 +101,7 @@ impl MemoryUse {
         self.needed() > self.limit
     }
 
-    /// Says that something does not fit, with both figures.
+    /// The message that `what` does not fit, with the memory needed and the limit.
     pub fn shortage(self, what: &str) -> String {
         let (needed, limit) = (self.needed().div_ceil(1 << 20), self.limit >> 20);
         format!("{what} needs about {needed} MiB of memory, but the memory limit is {limit} MiB")

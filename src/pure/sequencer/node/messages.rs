@@ -22,24 +22,24 @@ pub struct Ticket {
     pub request: u64,
 }
 
-/// The part of this member that has asked another member.
+/// The component of this member that has queried another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QueryOrigin {
-    /// A client's question that only the leader can answer, by its number among those questions.
+    /// A client's query that only the leader can serve, by its number among those queries.
     Client(u64),
-    /// The decision of the leader about the cluster's version, which depends on the versions of the members.
+    /// The leader's decision on the cluster version, which depends on the members' versions.
     Version,
     /// The comparison of the members' data.
     Comparison,
-    /// The comparison that a shadow makes, for a hash.
+    /// A shadow's comparison of hashes.
     Shadow,
-    /// The comparison that a shadow makes, for a list of members.
+    /// A shadow's comparison of member lists.
     ShadowList,
     /// The check of a list of members that may be wrong.
     ListCheck,
 }
 
-/// The recipient of an answer that only the leader can give.
+/// The recipient of a response that only the leader can give.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Recipient {
     Client(Ticket),
@@ -63,7 +63,7 @@ const _: () = assert!(size_of::<ToSequencer>() <= 128);
 pub enum SequencerRequest {
     /// Write this entry to the log and apply it.
     Propose(Proposal),
-    /// Reply when the published state shows everything that any client was told before this request.
+    /// Reply when the published state includes everything acknowledged to any client before this request.
     ReadIndex,
     /// Renew a lease.
     KeepAlive(LeaseId),
@@ -74,14 +74,14 @@ pub enum SequencerRequest {
         /// True if the keys that are attached to the lease are wanted, too.
         with_keys: bool,
     },
-    /// Return the ids of all leases. The lease that ends first comes first.
+    /// Return the ids of all leases, soonest expiry first.
     Leases,
     /// Change the members. The change's id is that of the request.
     ChangeMembers(ConfChange),
-    /// Refuse the proposals and changes of members with these tickets unless a leader may have them, because
-    /// their clients have gone. Keepalives with these tickets are not repeated.
+    /// The clients with these tickets have gone. Reject their proposals and membership changes unless a leader may
+    /// have them, and do not retry their keepalives.
     GiveUp(Vec<Ticket>),
-    /// Give a learner its vote. Only the leader can decide whether it may have one.
+    /// Promote a learner. Only the leader can decide whether it is ready.
     Promote {
         /// The learner.
         learner: MemberId,
@@ -106,26 +106,26 @@ pub struct Proposal {
     /// The encoded `InternalRaftRequest`. Its header has the id, the user, and the revision of users and
     /// roles with which the shard has checked the permission.
     pub payload: Bytes,
-    /// Determines how many entries may wait to be applied before the request is refused.
+    /// Determines how many entries may wait to be applied before the request is rejected.
     pub priority: Priority,
-    /// The number of bytes that the request may add to the data. 0 means that it needs no room.
+    /// The number of bytes that the request may add to the data. 0 means that it needs no space.
     pub cost: u64,
     /// False for a transaction that may need far more memory than its size (see `apply::need::is_plain`).
     pub is_plain: bool,
-    /// The request frees space (a physical compaction), and is answered when that is back.
+    /// The request frees space (a physical compaction), and gets its reply once that space is reclaimed.
     pub until_clean: bool,
 }
 
-/// The sequencer's answer.
+/// The sequencer's reply.
 pub struct FromSequencer {
     /// The request's ticket.
     pub ticket: Ticket,
     /// The reply. The view that shows its effect was published before.
     pub reply: Reply,
-    /// The way of the request's entry through the log, while the access log is on.
+    /// The stages that the request's entry went through, while the access log is on.
     pub stages: Option<Box<Stages>>,
-    /// The units of work that the sequencer has done for the request, mostly to apply its entry. A shard
-    /// can't tell them from the request.
+    /// The work units that the sequencer has spent on the request, mostly to apply its entry. A shard can't derive
+    /// them from the request.
     pub units: u32,
 }
 
@@ -140,22 +140,22 @@ impl FromSequencer {
 pub enum Reply {
     /// The entry was applied.
     Applied(Outcome),
-    /// The answer to a keepalive: the granted TTL in seconds, or 0 if the lease does not exist.
+    /// The result of a keepalive: the granted TTL in seconds, or 0 if the lease does not exist.
     Renewed(i64),
     /// What the leader knows about a lease, or `None` if there is no such lease.
     Remaining(Option<LeaseLeft>),
     /// The ids of the leases.
     Leases(Vec<LeaseId>),
-    /// The published state shows everything that any client was told before the request.
+    /// The published state includes everything acknowledged to any client before the request.
     ReadIndex,
     /// The request was carried out.
     Done,
-    /// The request was refused, or its result is unknown.
+    /// The request was rejected, or its result is unknown.
     Rejected(Rejection),
 }
 
 impl Reply {
-    /// The units of work for making the list in this reply: one for each key or lease.
+    /// The work units for building the list in this reply: one for each key or lease.
     pub(super) fn units(&self) -> u32 {
         let listed = match self {
             Reply::Remaining(Some(left)) => left.keys.len(),
@@ -166,10 +166,10 @@ impl Reply {
     }
 }
 
-/// The reason why a request was refused, with the text for the client.
+/// Why a request was rejected, with the text for the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejection {
-    /// The log or the quota has no room: `etcdserver: mvcc: database space exceeded`.
+    /// The WAL is out of space or the quota is exceeded: `etcdserver: mvcc: database space exceeded`.
     NoSpace,
     /// The request needs more memory than this member has left. It was not proposed.
     NoMemory,
@@ -182,12 +182,12 @@ pub enum Rejection {
     TooManyRequests,
     /// The server is stopping: `etcdserver: server stopped`.
     Stopped,
-    /// The other members did not answer in time. A proposal may still be applied.
-    /// `etcdserver: request timed out`.
+    /// The other members did not respond in time. A proposal may still be applied. `etcdserver: request timed
+    /// out`.
     TimedOut,
     /// No leader was found in time, and the request will never be proposed: `context deadline exceeded`.
     NotProposed,
-    /// No leader was found in time, and only the leader knows the answer: `etcdserver: no leader`.
+    /// No leader was found in time, and only the leader can serve the request: `etcdserver: no leader`.
     NoLeader,
     /// The request timed out, and a leader was lost meanwhile.
     LeaderFailed,
@@ -195,22 +195,22 @@ pub enum Rejection {
     NotEnoughStarted,
     /// Too many members are not connected.
     Unhealthy,
-    /// The learner has too little of the log to get a vote.
+    /// The learner is too far behind to be promoted.
     LearnerNotReady,
     /// The leader knows no such member.
     MemberNotFound,
     /// Another member has one of the peer URLs, in another spelling.
     UrlTaken,
-    /// The member has a vote already.
+    /// The member is already a voter.
     NotLearner,
     /// Another member leads.
     NotLeader,
-    /// The member that is to lead has no vote.
+    /// The target of a leadership transfer is not a voter.
     BadTransferee,
 }
 
 impl Rejection {
-    /// True if the request was given up because no answer came in time.
+    /// True if the request timed out.
     pub fn is_loss(self) -> bool {
         matches!(self, Rejection::TimedOut | Rejection::NotProposed | Rejection::LeaderFailed)
     }

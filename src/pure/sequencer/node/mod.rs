@@ -1,19 +1,18 @@
-//! The sequencer: one member, which gets events and returns effects. The server and the simulator use the
-//! same code.
+//! The sequencer: one member as a state machine that takes events and returns effects. The server and the
+//! simulator use the same code.
 //!
-//! Owns: Raft, the log's writer, all replicated state, the deadlines of leases, and the requests that wait
-//! for entries.
-//! Takes: requests of shards, messages and questions of other members, completions of the disk, times, and
-//! the oldest revision that running reads pin.
-//! Gives: log writes, views, replies, messages, and memory to drop once its readers have left.
-//! Always true: a reply is sent after the view that shows its effect. Nothing is published while an entry is
-//! half applied. Only what is synced on the disks of a majority is applied, and no checkpoint is ahead of
-//! this member's log.
+//! Owns: Raft, the WAL writer, all replicated state, lease deadlines, and the requests that wait for entries.
+//! Takes: requests from shards, messages and queries from other members, disk completions, the time, and the
+//! oldest revision that running reads pin.
+//! Gives: WAL writes, views, replies, messages, and memory to drop once its readers have left.
+//! Always true: a reply is sent after the view that shows its effect. Nothing is published while an entry is half
+//! applied. Only entries that are durable on a quorum are applied, and no checkpoint is ahead of this member's
+//! WAL.
 //! Not here: sockets, files, clocks, and the encodings for clients.
 //!
-//! [`Node`] determines the order of the steps in a turn. Each part has its state, its methods and its timers,
-//! and gets the [`Core`] that all of them share. If a part needs another one, the node passes it as an
-//! argument. No file uses one that uses it back.
+//! [`Node`] determines the order of the steps in a turn. Each component has its own state, methods and timers, and
+//! gets the shared [`Core`]. If a component needs another one, the node passes it as an argument. There are no
+//! cyclic dependencies between the files.
 
 mod apply;
 mod apply_times;
@@ -132,9 +131,8 @@ use etchd_stdx::work::Work;
 use etchd_store::files::{JobToken, NoSpace};
 use etchd_store::mvcc::KvView;
 
-/// Units for the view that is published before an entry that may take long, such as a revoke. They include
-/// the nodes of the index and of the table of leases that the entry has to copy, because the view shares
-/// them.
+/// Work units charged for the view that is published before a potentially long entry, such as a revoke. They
+/// include the index and lease table nodes that the entry has to copy, because the view shares them.
 const VIEW_UNITS: u32 = 32;
 
 /// One member.
@@ -155,7 +153,7 @@ pub struct Node {
     versions: Versions,
     corruption: CorruptionChecker,
     self_repair: SelfRepair,
-    /// It is there if the member was started as a shadow.
+    /// Set if the member was started as a shadow.
     shadow: Option<Box<Shadow>>,
     hashes: Hashes,
     /// Cleaning and hashing get no slice while records are fetched for one of them.
@@ -167,10 +165,10 @@ pub struct Node {
     timeline: Timeline,
 }
 
-/// The methods for the loop.
+/// The methods for the event loop.
 impl Node {
-    /// Creates a member from its last checkpoint, which is empty if there is none, and the log after it.
-    /// `raft` was made from what `log` recovered, or is new, and campaigns by itself.
+    /// Creates a member from its last checkpoint, which is empty if there is none, and the WAL after it. `raft`
+    /// was built from what `log` recovered, or is new, and campaigns by itself.
     pub fn new(config: Config, raft: Raft, log: Writer, ids: RequestIds, restored: Restored) -> Node {
         let Restored { store, replicated, applied, log: log_start, checkpointer, .. } = restored;
         let sizes = (store.cleaned_to(), store.bytes().total);
@@ -252,7 +250,7 @@ impl Node {
         self.shadow = Some(Box::new(Shadow::new(config, verdict)));
     }
 
-    /// Continues the repair whose floor Raft has got. This has to be called before the first turn.
+    /// Resumes the repair whose floor Raft was given. This has to be called before the first turn.
     pub fn start_repair(&mut self, marker: RepairMarker) {
         self.core.counters.corrupt_files += u64::from(marker.file.is_some());
         self.core.repair = Some(marker);
@@ -350,8 +348,8 @@ impl Node {
         if self.membership.take_forwarded(core, &message) {
             return Ok(());
         }
-        // The links deliver a removed member's messages for a moment longer. A sole voter would take a late
-        // one for proof of a larger cluster. Forwarded requests have no term.
+        // The links deliver a removed member's messages for a moment longer. A sole voter would mistake a late one
+        // for proof of a larger cluster. Forwarded requests have no term.
         if core.raft.is_sole()
             && message.term != Term(0)
             && core.applier.removed_members().ids.contains(&message.from.0)
@@ -368,17 +366,17 @@ impl Node {
         if taken == Err(MessageRejected::SoleVoter) {
             self.foreign_leader.ignored(core, from, kind);
         }
-        // Only a loss of data causes this, and never the order of events. An entry that a leader counts for
-        // this member was acknowledged in the leader's own term, when it was on disk, and in that term no
-        // other member makes this one drop it. In a later term the message is not accepted.
+        // Only data loss causes this, never reordering. An entry that a leader counts for this member was
+        // acknowledged in the leader's own term, once it was durable, and within that term no other member makes
+        // this one drop it. In a later term the message is not accepted.
         if taken == Err(MessageRejected::LogLost) {
             core.fatal_error = Some(FatalError::LogLost { acknowledged, last: core.raft.last_index() });
         }
         taken
     }
 
-    /// Handles the message of a snapshot that is durable and has `bytes`. If Raft accepts it, the install
-    /// begins (see [`Core::is_installing`]).
+    /// Handles the message of a snapshot of size `bytes` that is durable. If Raft accepts it, the install begins
+    /// (see [`Core::is_installing`]).
     ///
     /// # Errors
     /// Returns an error if the message was not accepted.
@@ -396,8 +394,8 @@ impl Node {
         Ok(())
     }
 
-    /// Answers another member. Returns `None` if the answer follows later as an [`Effect::Answer`] that names
-    /// `request`. `signed_for` is the user of the signed token that came with the question.
+    /// Responds to another member's query. Returns `None` if the response follows later as an [`Effect::Response`]
+    /// for `request`. `signed_for` is the user of the signed token that came with the query.
     pub fn respond_to_member(
         &mut self,
         request: PeerRequest,
@@ -415,13 +413,14 @@ impl Node {
                 self.membership.promote(core, *member, Waiter::Member(request));
             }
             PeerQuery::RenewLease(_) | PeerQuery::LeaseTimeToLive { .. } => {
-                // A member that knows no others may run on an old copy of the asker's leader.
+                // A member that knows no others may be running on an old copy of the data of the requester's
+                // leader.
                 if self.leases.deadlines.is_none() || core.members().len() == 1 {
                     return Some(leader_queries::not_primary());
                 }
                 self.query_leader(Recipient::Member(request), query.clone());
             }
-            // A leader raises the alarm CORRUPT for a hash that differs, and skips a member that gives none.
+            // A leader raises the CORRUPT alarm for a hash that differs, but skips a member that returns none.
             PeerQuery::HashKv { .. } if core.is_shadow() => {
                 return Some(PeerResponse::Failed {
                     status: 400,
@@ -430,7 +429,7 @@ impl Node {
             }
             PeerQuery::HashKv { .. } if core.is_installing() => return Some(hashes::outdated()),
             PeerQuery::HashKv { revision } => self.hashes.send_request(Requester::Member(request), *revision),
-            // Its list may be from the cluster's past, and a corrupt peer would take it for an intact member.
+            // Its list may be from the cluster's past, and a corrupt peer would mistake it for an intact member.
             PeerQuery::Members if core.raft.repair().is_some() => {
                 return Some(PeerResponse::Failed {
                     status: 503,
@@ -498,8 +497,8 @@ impl Node {
             Event::UnknownPeer(peer) => core.raft.handle_unknown_peer(peer),
             Event::ForwardingBudget(bytes) => core.raft.set_forwarding_budget(bytes),
             Event::Unreachable(member) => core.raft.handle_unreachable(member),
-            // If most members seem to be gone at once, their proxies may be restarting. Nobody could be
-            // elected meanwhile anyway.
+            // If most members seem to be gone at once, their proxies may be restarting. No leader could be elected
+            // meanwhile anyway.
             Event::Gone(_) if !core.hears_majority() => {}
             Event::Gone(member) => core.raft.handle_peer_dead(member),
             Event::SnapshotSent { member, has_arrived } => {
@@ -521,7 +520,7 @@ impl Node {
         }
     }
 
-    /// Handles the completion of a log write, which is durable now.
+    /// Handles the completion of a WAL write, which is now durable.
     ///
     /// # Panics
     /// Panics if the write was short. That has to be reported as a failure.
@@ -536,7 +535,7 @@ impl Node {
         self.outbox.persisted(&mut self.core, persisted);
     }
 
-    /// Handles the failure of a log write, which stops the process.
+    /// Handles the failure of a WAL write, which stops the process.
     ///
     /// # Errors
     /// Always returns an error, unless a test has injected a bug.
@@ -558,8 +557,8 @@ impl Node {
         }
     }
 
-    /// Calls `measure` if the memory of the process has to be measured, and tells it whether writes are
-    /// refused or wait for lack of memory. Without such calls the memory counts as endless.
+    /// Calls `measure` if the process's memory is due to be measured. The argument says whether writes are being
+    /// rejected or delayed for lack of memory. Without such calls, memory counts as unlimited.
     pub fn watch_memory(&mut self, now: Monotonic, measure: impl FnOnce(bool) -> MemoryUse) {
         if self.storage.wants_memory_measured(&self.core, now) {
             self.core.now = now;
@@ -569,12 +568,12 @@ impl Node {
         }
     }
 
-    /// The next log write. Returns `None` if there is nothing to write, or if another write has not ended.
+    /// The next WAL write. Returns `None` if there is nothing to write, or if another write is in flight.
     pub fn poll_log_write(&mut self, buffer: &mut impl BatchBuffer, now: Monotonic) -> Option<WriteBatch> {
         self.storage.log.poll_write(buffer, now)
     }
 
-    /// Makes the next log write prove that all writes before it were durable, if none does yet (see
+    /// Makes the next WAL write prove that all earlier writes were durable, if none does yet (see
     /// [`Writer::needs_idle_batch`]), and updates the end mark. Returns true until both are on disk.
     pub fn prove_end(&mut self) -> bool {
         self.storage.log.prove_end(&mut self.core)
@@ -605,7 +604,7 @@ impl Node {
             foreign_leader::check_history(&mut self.core);
         }
         self.reported_alarms.turn(&mut self.core);
-        // The results of applying, such as an election or proposals of this member, do not have to wait for
+        // Whatever applying has triggered, such as an election or this member's own proposals, should not wait for
         // another event.
         self.transfer.retry_take_over(&mut self.core);
         self.feed_raft();
@@ -613,11 +612,11 @@ impl Node {
             readers.for_each(|reader| self.respond_to_read(reader));
         }
         let queries_wait = self.turn_leader_queries();
-        // This comes before the replies are sent, because some of them wait for a checkpoint.
+        // This runs before the replies are sent, because some of them wait for a checkpoint.
         self.storage.turn_checkpoints(&mut self.core);
         self.flush();
         self.storage.end_turn(&mut self.core);
-        // Views show whether the disk is full. A member that is alone may have no other turn for long.
+        // Views show whether the disk is full, and a sole member may not get another turn for a long time.
         if self.core.is_view_outdated {
             self.flush();
         }
@@ -634,7 +633,7 @@ impl Node {
 
     /// The time at which [`Node::turn`] has to be called if nothing else happens.
     pub fn next_timeout(&self) -> Option<Monotonic> {
-        // This names every part, so that the compiler reports a new one that is missing.
+        // This names every component, so that the compiler reports a new one that is missing.
         let Node {
             core,
             apply: _,
@@ -744,8 +743,8 @@ impl Node {
         }
     }
 
-    /// The state for a member that lacks too much of the log, and the message that goes with it. Returns
-    /// `None` while an entry is half applied. The caller then has to ask again.
+    /// The state for a member that is too far behind, and its snapshot message. Returns `None` while an entry is
+    /// half applied. The caller must then retry.
     pub fn state_for(&mut self, message: &Message) -> Option<(Message, View)> {
         if self.core.applier.is_busy() {
             return None;
@@ -907,8 +906,8 @@ impl Node {
         let core = &mut self.core;
         self.auto_compactor.turn(core);
         self.list_check.turn(core, &mut self.read_index);
-        // A leader has to apply the first entry of its term before. It may have published itself to the
-        // leader before it, with whom that was lost.
+        // A leader must first apply the first entry of its term. It may have sent its attributes to the previous
+        // leader, where they were lost.
         let may_publish = !core.leads() || core.applied_term == core.raft.term();
         if core.startup == Startup::Replaying && may_publish && core.has_caught_up() {
             self.publish_if(Startup::Replaying);
@@ -943,7 +942,7 @@ impl Node {
             let core = &mut self.core;
             match effect {
                 RaftEffect::Persist(persist) => self.storage.log.append(core, persist),
-                // All proposals of a member that does not lead pass here, whoever has made them.
+                // All proposals of a non-leader pass through here, whatever their origin.
                 RaftEffect::Send { message, .. }
                     if core.is_shadow()
                         && !shadow::may_send(&message)
@@ -1013,7 +1012,7 @@ impl Node {
 
     /// Continues with the state of the leader's snapshot.
     fn replace_state(&mut self, state: Restored) {
-        // This names every part, so that the compiler reports a new one that is missing.
+        // This names every component, so that the compiler reports a new one that is missing.
         let Node {
             core,
             apply: _,
@@ -1059,7 +1058,7 @@ impl Node {
         installer.retire(core, old);
     }
 
-    /// Gives up all requests and reads, because the server stops.
+    /// Fails all requests and reads, because the server is stopping.
     fn give_up_all(&mut self) {
         let reject = |core: &mut Core, ticket, _| core.reject(ticket, Rejection::Stopped);
         let until = self.core.now + self.core.request_timeout();
@@ -1104,7 +1103,7 @@ impl Node {
                     self.flush();
                 }
                 Next::TermBegins { index, term } => {
-                    // Reads may be served here and leases end from now on.
+                    // From now on this member may serve reads and expire leases.
                     if term == self.core.raft.term() && self.core.leads() {
                         #[cfg(any(test, feature = "testing"))]
                         self.core.forget_revision_by_bug();
@@ -1128,7 +1127,7 @@ impl Node {
         self.core.counters.apply_times.end_slice();
     }
 
-    /// Finishes an entry that was applied: notifies the parts that it concerns, and serves its waiter.
+    /// Finishes an applied entry: notifies the affected components, and completes its waiter.
     fn finish_entry(&mut self, index: LogIndex, id: Option<u64>, mut outcome: Outcome) {
         let core = &mut self.core;
         core.applied = index;
@@ -1169,7 +1168,7 @@ impl Node {
         }
     }
 
-    /// Serves the waiter of an entry with its outcome.
+    /// Completes the waiter of an entry with its outcome.
     fn complete(&mut self, waiter: Waiter, outcome: Outcome, stages: Option<Stages>) {
         let core = &mut self.core;
         match waiter {
@@ -1189,7 +1188,7 @@ impl Node {
                 self.auto_compactor.ended(core, revision, since, &outcome);
             }
             Waiter::FormerMemberRemoved => self.publish_if(Startup::RemovingFormerMembers),
-            // A later leader has appended the entry, after it had set the deadline from the old checkpoint.
+            // A later leader appended the entry, after it had set the deadline from the old lease checkpoint.
             Waiter::KeepAlive(recipient, lease, term) if term != core.applied_term => {
                 self.query_leader(recipient, PeerQuery::RenewLease(lease));
             }
@@ -1197,15 +1196,14 @@ impl Node {
             Waiter::Published => {
                 let Startup::Publishing(left) = core.startup else { unreachable!("own entries are counted") };
                 core.startup = if left > 1 { Startup::Publishing(left - 1) } else { Startup::Ready };
-                // The replay had all entries of the log here at once.
+                // During replay this queue held all entries of the WAL at once.
                 core.committed.shrink_to_fit();
                 versions::check_own(core);
             }
         }
     }
 
-    /// Gives up the requests whose time ends at `until` or earlier. `refuse` gets those for which nothing was
-    /// done.
+    /// Times out the requests with a deadline up to `until`. `reject` gets those that were never proposed.
     fn give_up_requests(&mut self, until: Monotonic, mut reject: impl FnMut(&mut Core, Ticket, Rejection)) {
         while let Some((waiter, is_withdrawn)) = self.core.requests.take_late(until) {
             let core = &mut self.core;
@@ -1243,8 +1241,8 @@ impl Node {
         }
     }
 
-    /// Answers a linearizable read whose index was applied. The client reads the view that is published
-    /// before the reply is sent.
+    /// Completes a linearizable read whose index was applied. The client reads the view that is published before
+    /// the reply is sent.
     fn respond_to_read(&mut self, reader: Reader) {
         let core = &mut self.core;
         match reader {
@@ -1272,8 +1270,8 @@ impl Node {
         }
     }
 
-    /// Publishes this member to the cluster if its start has reached this step, and nothing else has to be
-    /// done before.
+    /// Publishes this member's attributes to the cluster if its startup has reached this step, and nothing else
+    /// has to be done first.
     fn publish_if(&mut self, reached: Startup) {
         let core = &mut self.core;
         if core.startup != reached || !self.corruption.may_serve(core, &mut self.hashes) {
@@ -1305,7 +1303,7 @@ impl Node {
         if !is_busy && std::mem::take(&mut self.core.is_view_outdated) {
             let view = Box::new(self.view());
             self.core.effects.push_back(Effect::Publish(view));
-            // It outlives the last view that has it.
+            // The lease must outlive the last view that contains it.
             if let Some(lease) = self.core.applier.take_revoked() {
                 self.core.effects.push_back(Effect::RetireLease(lease));
             }

@@ -1,5 +1,4 @@
-//! Keeps messages of Raft until the entries and votes that they acknowledge are durable, and leaves out
-//! needless ones.
+//! Holds Raft messages until the entries and votes that they acknowledge are durable, and drops redundant ones.
 
 use std::collections::VecDeque;
 
@@ -11,11 +10,11 @@ use etchd_stdx::types::{LogIndex, Term};
 /// The messages that wait for the disk.
 #[derive(Default)]
 pub(super) struct Outbox {
-    /// The log is on disk up to this ticket.
+    /// The WAL is durable up to this ticket.
     persisted: Ticket,
     /// The messages in their order, each with the ticket for which it waits.
     held: VecDeque<(Ticket, Message)>,
-    /// The term and the index of the last answer to an append, unless that was a rejection.
+    /// The term and the index of the last append response, unless that was a rejection.
     acknowledged: Option<(Term, LogIndex)>,
     /// The commit index at the time of the last message.
     committed: LogIndex,
@@ -33,9 +32,9 @@ impl Outbox {
         }
     }
 
-    /// True for an acknowledgement that repeats the last one because the leader has announced a commit. It
-    /// would wake the leader for nothing. A leader that lacks the last one asks again after its next
-    /// heartbeat, without a new commit, and gets an answer.
+    /// True for an acknowledgement that only repeats the last one, in response to a new commit index. It would
+    /// wake the leader for nothing. A leader that missed the last one resends after its next heartbeat, without a
+    /// new commit, and gets a response.
     fn acknowledges_only_a_commit(&mut self, message: &Message, committed: LogIndex) -> bool {
         let has_committed = std::mem::replace(&mut self.committed, committed) < committed;
         if message.kind != MessageKind::AppendResponse {
@@ -47,7 +46,7 @@ impl Outbox {
             && has_committed
     }
 
-    /// Tells Raft how far the log is on disk, and sends the messages that have waited for that.
+    /// Reports to Raft how far the WAL is durable, and sends the messages that have waited for that.
     pub(super) fn persisted(&mut self, core: &mut Core, persisted: Persisted) {
         core.raft.handle_persisted(persisted).expect("the log reports what it was given, in order");
         let ticket = persisted.ticket;

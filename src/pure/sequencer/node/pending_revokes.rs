@@ -1,8 +1,8 @@
-//! Finds the revokes of leases among the entries that are committed and not applied yet.
+//! Finds lease revokes among the committed but unapplied entries.
 //!
 //! A keepalive has to wait only for a revoke of its own lease. Otherwise a client with expensive writes could
-//! hold it up until the lease has ended. The entries are looked at only when a keepalive finds some, and each
-//! of them once.
+//! delay it until the lease has expired. Entries are scanned only when a keepalive finds some pending, and each
+//! only once.
 
 use std::collections::VecDeque;
 
@@ -10,19 +10,19 @@ use etchd_consensus::raft::Entry;
 use etchd_state::api::log_payload;
 use etchd_stdx::types::{LeaseId, LogIndex};
 
-/// What was found so far.
+/// The results of the scan so far.
 #[derive(Default)]
 pub(super) struct PendingRevokes {
-    /// The last entry that was looked at.
+    /// The last entry that was scanned.
     seen: LogIndex,
-    /// The entries that revoke a lease. `None` stands for an entry whose applying had begun before it was
-    /// looked at.
+    /// The entries that revoke a lease. `None` stands for an entry that was already being applied before it could
+    /// be scanned.
     found: VecDeque<(LogIndex, Option<LeaseId>)>,
 }
 
 impl PendingRevokes {
     /// True if an entry after `applied` and up to `until` may revoke the lease. `waiting` are the committed
-    /// entries whose applying has not begun.
+    /// entries that have not started to be applied.
     pub(super) fn may_revoke(
         &mut self,
         lease: LeaseId,

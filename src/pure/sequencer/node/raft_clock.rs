@@ -15,7 +15,7 @@ impl RaftClock {
         self.next_tick
     }
 
-    /// Returns true if Raft has had a tick.
+    /// Returns true if Raft was ticked.
     pub(super) fn turn(&mut self, core: &mut Core) -> bool {
         if core.is_alone && core.leads() {
             self.next_tick = None;
@@ -30,8 +30,8 @@ impl RaftClock {
         if now.since(at) > heartbeat && core.leads() {
             core.counters.late_heartbeats += core.members().len() as u64 - 1;
         }
-        // There is only one tick, even if several were missed, so that a member that was stopped for a while
-        // first listens.
+        // Tick only once, even if several ticks were missed, so that a member that was paused for a while first
+        // processes its incoming messages.
         core.raft.handle_tick();
         self.next_tick = Some(now + heartbeat);
         true

@@ -1,9 +1,9 @@
 //! ReadIndex: finds the log index from which a read is linearizable, without a write to the log.
 //!
-//! The leader confirms with a round of heartbeats that it still leads, and returns the index up to which
-//! entries are committed. Reads that wait when a round begins share it. A read can't use a round that began
-//! before it came, so rounds overlap. A round stays open until its readers are given up, because its answer
-//! may only be late. A member that is alone needs no round (see `View::local_read_ok`).
+//! The leader confirms with a round of heartbeats that it still leads, and returns its commit index. All reads
+//! that are waiting when a round begins share it. A read can't use a round that began before it arrived, so rounds
+//! overlap. A round stays open until its readers time out, because its response may just be late. A sole member
+//! needs no round (see `View::local_read_ok`).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,45 +13,44 @@ use super::messages::Ticket;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
-/// If the newest round has no answer after this time, another one begins, as in etcd.
+/// If the newest round has no response after this time, another one begins, as in etcd.
 const ROUND_RETRY: Duration = Duration::from_millis(500);
-/// The least time between the beginnings of rounds that overlap. Under load each turn would begin one
-/// otherwise.
+/// The minimum time between the starts of overlapping rounds. Otherwise every turn would start one under load.
 const SPACING_MIN: Duration = Duration::from_micros(200);
-/// That time is also at least this part of the time over which the open rounds began. A read then waits for a
-/// small part of a round trip, and the number of open rounds grows slowly if none is answered.
+/// The spacing is also at least 1/`SPACING_PART` of the time between the oldest and the newest open round. A read
+/// then waits only a small fraction of a round trip, and open rounds accumulate slowly if none is confirmed.
 const SPACING_PART: u32 = 8;
 
-/// The least time between rounds that only keepalives need, while those are frequent. A round costs the three
+/// The minimum time between rounds that only keepalives need, while those are frequent. A round costs the three
 /// members as much CPU as ten keepalives.
 const KEEPALIVE_SPACING: Duration = Duration::from_millis(1);
 /// Keepalives count as frequent for this long after one has arrived during a round. A client that waits for
 /// each response therefore causes no delay.
 const FREQUENT_FOR: Duration = Duration::from_millis(10);
 
-/// The part that needs a linearizable read.
+/// The component that needs a linearizable read.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Reader {
     Client(Ticket),
     /// The comparison of the members' data.
     Comparison,
-    /// This learner, which wants its vote.
+    /// This learner, before it proposes its own promotion.
     Learner,
-    /// This learner, which measures the age of its data, and has asked at this time.
+    /// This learner, measuring the age of its data, with the time of the request.
     Age(Monotonic),
-    /// The check of the list of members, which has asked at this time.
+    /// The check of the member list, with the time of the request.
     ListCheck(Monotonic),
 }
 
-/// The time at which a reader is given up, and the reader.
+/// A reader with its deadline.
 type Waiting = (Monotonic, Reader);
 
 /// The readers that wait for a round or for its index.
 #[derive(Default)]
 pub(super) struct ReadIndex {
-    /// Readers that wait for a round, in the order of their times.
+    /// Readers that wait for a round, ordered by deadline.
     waiting: VecDeque<Waiting>,
-    /// The rounds without an answer, oldest first.
+    /// The unconfirmed rounds, oldest first.
     rounds: VecDeque<Round>,
     /// True if a round is needed although no reader waits for it.
     is_wanted: bool,
@@ -59,9 +58,9 @@ pub(super) struct ReadIndex {
     paused_until: Option<Monotonic>,
     /// The time until which keepalives count as frequent.
     frequent_until: Monotonic,
-    /// The time at which the last round began in which a majority confirmed the leader.
+    /// The start time of the last round in which a quorum confirmed the leader.
     confirmed: Monotonic,
-    /// The time until which readers that are given up count as those of one round of etcd.
+    /// Readers that time out before this time count as one slow ReadIndex, as they would share a round in etcd.
     counted_until: Monotonic,
     /// Readers whose index is known but not applied yet.
     known: VecDeque<(LogIndex, Vec<Waiting>)>,
@@ -71,9 +70,9 @@ struct Round {
     /// The number of the round in Raft's messages.
     context: u64,
     began: Monotonic,
-    /// Its readers in the order of their times, none of which is later than `until`.
+    /// Its readers, ordered by deadline, none of which is later than `until`.
     readers: Vec<Waiting>,
-    /// The time at which the round is given up.
+    /// When the round times out.
     until: Monotonic,
 }
 
@@ -92,8 +91,7 @@ impl ReadIndex {
         self.is_wanted && self.paused_until.is_none() || !self.waiting.is_empty()
     }
 
-    /// The time for a round beside the open ones. It is `None` if none is open, or if nobody needs another
-    /// one.
+    /// When to start a round in addition to the open ones. `None` if none is open, or if no other is needed.
     fn next_round_at(&self) -> Option<Monotonic> {
         let (oldest, newest) = (self.rounds.front()?.began, self.rounds.back()?.began);
         if self.is_needed() {
@@ -112,8 +110,8 @@ impl ReadIndex {
         self.waiting.push_back((core.now + core.request_timeout(), reader));
     }
 
-    /// Begins a round if one is due. Returns the readers whose time is over. `writing_since` is the beginning
-    /// of the log write that is under way.
+    /// Begins a round if one is due. Returns the readers that have timed out. `writing_since` is the start of the
+    /// WAL write in flight.
     pub(super) fn turn(&mut self, core: &mut Core, writing_since: Option<Monotonic>) -> Vec<Reader> {
         while core.bugs().forgets_rounds
             && self.rounds.front().is_some_and(|round| round.began + ROUND_RETRY <= core.now)
@@ -152,7 +150,7 @@ impl ReadIndex {
         given_up
     }
 
-    /// Counts the readers that wait while another leader is found. etcd refuses them.
+    /// Counts a failed ReadIndex if readers are waiting when the leader changes, because etcd would fail them.
     pub(super) fn leader_found(&self, core: &mut Core) {
         core.counters.read_indexes_failed +=
             u64::from(!self.waiting.is_empty() || self.rounds.iter().any(|round| !round.readers.is_empty()));
@@ -177,22 +175,22 @@ impl ReadIndex {
         });
     }
 
-    /// Handles a round in which a majority has confirmed the leader. Its readers now wait for `index`, and so
-    /// do those of earlier rounds, whose answers may be lost.
+    /// Handles a round in which a quorum has confirmed the leader. Its readers now wait for `index`, and so do
+    /// those of earlier rounds, whose responses may be lost.
     pub(super) fn round_confirmed(&mut self, context: u64, index: LogIndex) {
         let Some(place) = self.rounds.iter().rposition(|round| round.context == context) else { return };
         self.confirmed = self.rounds[place].began;
         self.known.extend(self.rounds.drain(..=place).map(|round| (index, round.readers)));
     }
 
-    /// Handles a round that will get no answer. Its readers wait for another one.
+    /// Handles a round that will get no response. Its readers wait for another one.
     pub(super) fn round_dropped(&mut self, context: u64) {
         if let Some(place) = self.rounds.iter().position(|round| round.context == context) {
             self.wait_again(place);
         }
     }
 
-    /// Ends the round at this place among the open ones.
+    /// Ends the open round at position `place`, and requeues its readers.
     fn wait_again(&mut self, place: usize) {
         self.waiting.extend(self.rounds.remove(place).into_iter().flat_map(|round| round.readers));
         self.waiting.make_contiguous().sort_by_key(|(until, _)| *until);
@@ -205,7 +203,7 @@ impl ReadIndex {
         Some(readers.into_iter().map(|(_, reader)| reader))
     }
 
-    /// Removes and returns all readers, which have to be given up.
+    /// Removes and returns all readers, which the caller must fail.
     pub(super) fn take_all(&mut self) -> Vec<Reader> {
         let known = self.known.drain(..).flat_map(|(_, readers)| readers);
         let requested = self.rounds.drain(..).flat_map(|round| round.readers);
@@ -219,8 +217,8 @@ impl ReadIndex {
         }
     }
 
-    /// True if this member, which leads as far as it knows, led at that time or later. Otherwise a round
-    /// finds out, which begins unless one has begun since then, and only a short while ago.
+    /// True if this member, which believes that it leads, is confirmed to have led at `time` or later. Otherwise
+    /// it requests a round, unless the newest one began after `time` and is still recent.
     pub(super) fn has_led_since(&mut self, core: &Core, time: Monotonic) -> bool {
         let has_led = core.is_alone || time <= self.confirmed;
         let is_useless = |newest: &Round| newest.began < time || newest.began + ROUND_RETRY <= core.now;

@@ -1,4 +1,4 @@
-//! The running member's part in a repair from its peers: it ends one, and stops the process to begin one.
+//! The running member's part in a repair from its peers: it completes one, and stops the process to start one.
 //!
 //! Always true: the marker stays until the durable log has reached the floor, and the data was compared with
 //! that of the peers.
@@ -14,7 +14,7 @@ use etchd_state::apply::alarms::kind;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
 
-/// The job on the marker, and the stop of a member that has found its data corrupt.
+/// The job that writes the marker, and the shutdown of a member that has found its data corrupt.
 #[derive(Default)]
 pub(super) struct SelfRepair {
     is_writing: bool,
@@ -70,7 +70,7 @@ impl SelfRepair {
         core.start_job(JobToken::RepairMarker, FileJob::WriteRepairMarker(content));
     }
 
-    /// Handles the end of the job. If the disk was full, the former marker stays, which is only stricter.
+    /// Handles the end of the job. If the disk was full, the previous marker stays, which is only stricter.
     pub(super) fn marker_written(&mut self, core: &mut Core) {
         self.is_writing = false;
         if core.repair.is_none() {
@@ -80,7 +80,7 @@ impl SelfRepair {
     }
 }
 
-/// The marker for a repair after the member has stopped, if its intact files hide why it needs one.
+/// The marker for a repair after the member has stopped, if its files look intact and would not trigger one.
 pub(super) fn marker_for(core: &Core, identity: Identity) -> Option<RepairMarker> {
     let error = core.fatal_error.as_ref().filter(|_| core.policy.self_repair && !core.is_installing())?;
     let (floor, reason) = match error {

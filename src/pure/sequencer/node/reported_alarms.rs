@@ -10,10 +10,10 @@ use etchd_stdx::limits;
 use etchd_stdx::types::{LogIndex, Revision};
 use etchd_stdx::work::{Step, Work};
 
-/// Prefixes that the log names when the quota is reached.
+/// The number of prefixes that are logged when the quota is reached.
 const LARGEST_LOGGED: usize = 5;
 
-/// The alarms of which the operator knows.
+/// The alarms that have been reported to the operator.
 pub(super) struct ReportedAlarms {
     active: Vec<AlarmMember>,
     /// Those among them that were raised before the process began, and that it has not reported yet.
@@ -41,7 +41,7 @@ impl ReportedAlarms {
         }
     }
 
-    /// Reports the alarms that the entry `index` has raised or ended, unless the entry is replayed.
+    /// Reports the alarms that the entry `index` has raised or cleared, unless the entry is replayed.
     pub(super) fn changed(&mut self, core: &mut Core, index: LogIndex) {
         let alarms = core.applier.alarms().list(kind::NONE);
         let before = std::mem::replace(&mut self.active, alarms);
@@ -55,7 +55,7 @@ impl ReportedAlarms {
         ended.into_iter().for_each(|alarm| core.report(Report::AlarmDisarmed(alarm)));
     }
 
-    /// Reports the alarms that a snapshot has changed, and gives up the search in the former store.
+    /// Reports the alarms that a snapshot has changed, and abandons the search in the old store.
     pub(super) fn state_replaced(&mut self, core: &mut Core) {
         (self.largest, self.found) = (None, None);
         self.changed(core, core.applied);
@@ -84,7 +84,7 @@ impl ReportedAlarms {
         }
     }
 
-    /// True while the search for the largest prefixes can go on.
+    /// True while the search for the largest prefixes can make progress.
     pub(super) fn is_measuring(&self) -> bool {
         self.largest.is_some() && self.wait.is_over()
     }

@@ -1,5 +1,5 @@
-//! Events that an operator may want to find in the log. The loop writes them, with etcd's texts if there are
-//! any.
+//! Events that an operator may want to find in the log. The event loop logs them, with etcd's texts where there
+//! are any.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +17,14 @@ use etchd_store::mvcc::HistoryHash;
 /// An event that no client has requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// The data of a learner that serves has become too old, or is new enough again.
+    /// A serving learner's data has become too stale, or is fresh enough again.
     DataAge {
         /// True in the first case.
         is_too_old: bool,
         /// The value of `--learner-max-age`.
         limit: std::time::Duration,
     },
-    /// This member ends its alarm NOSPACE, because of `--auto-disarm`.
+    /// This member clears its NOSPACE alarm, because of `--auto-disarm`.
     Disarming,
     /// A checkpoint is complete, and the next start will use it.
     Checkpointed {
@@ -33,14 +33,14 @@ pub enum Report {
     },
     /// An operator has changed settings of this member.
     SettingsChanged(Box<SettingsChanged>),
-    /// The member begins to compact by itself.
+    /// An automatic compaction begins.
     AutoCompactionBegins {
         /// The amount of history that is kept.
         kept: AutoCompaction,
         /// The revision that it compacts to.
         revision: Revision,
     },
-    /// A compaction that the member made by itself has ended.
+    /// An automatic compaction has ended.
     AutoCompactionEnds {
         /// The amount of history that is kept.
         kept: AutoCompaction,
@@ -53,12 +53,12 @@ pub enum Report {
     },
     /// A cluster of several members has found or lost its leader.
     LeaderChanged {
-        /// The new leader, or `None` if the last one is not heard any more.
+        /// The new leader, or `None` if contact with the last one was lost.
         leader: Option<MemberId>,
-        /// The present term.
+        /// The current term.
         term: Term,
     },
-    /// This leader begins to hand the leadership over.
+    /// This leader begins to transfer leadership.
     LeaderTransfer {
         /// The successor.
         to: MemberId,
@@ -71,10 +71,9 @@ pub enum Report {
     MemberRemoved(Member),
     /// The peer URLs of a member have changed to these.
     MemberUpdated(Member),
-    /// A learner got its vote.
+    /// A learner was promoted.
     MemberPromoted(MemberId),
-    /// The list of members, which an earlier release has stored, is contradicted. This member may only be
-    /// behind.
+    /// A peer contradicts the member list that an earlier release has stored. This member may just be behind.
     OtherList {
         /// A member that has another list.
         reporter: MemberId,
@@ -92,20 +91,20 @@ pub enum Report {
     ForeignLeaderSilent,
     /// A cluster that was restored has a second voter, so its data no longer counts as restored.
     RestoredClusterGrew,
-    /// The cluster has another version.
+    /// The cluster version has changed.
     ClusterVersion {
-        /// The former version, or `None` if this is the first one.
+        /// The previous version, or `None` if this is the first one.
         from: Option<Arc<str>>,
         /// The version that the cluster has now.
         to: Arc<str>,
     },
-    /// All members have the version to which the cluster goes down.
+    /// All members have the target version of the downgrade.
     Downgraded(String),
     /// A client has set a key through the v2 API of an etcd member.
     DroppedV2Key,
     /// The old state is dropped, because the leader's snapshot does not fit beside it.
     DroppingOldState,
-    /// The leader's snapshot ends a shadow's agreement so far.
+    /// The leader's snapshot resets a shadow's record of equal comparisons.
     ShadowReset,
     /// The member serves the state of the leader's snapshot.
     SnapshotApplied {
@@ -118,12 +117,12 @@ pub enum Report {
     DataCompared {
         /// The part of the data that was compared.
         what: Compared,
-        /// The number of members that have answered.
+        /// The number of members that have responded.
         members: usize,
         /// The number of compactions that were compared.
         compactions: usize,
     },
-    /// Another member has other data.
+    /// Another member has different data.
     DataDiffers {
         /// The part of the data that differs.
         what: Compared,
@@ -141,7 +140,7 @@ pub enum Report {
         /// The result.
         finding: Finding,
     },
-    /// A member that was started as a shadow has a vote, and is an ordinary member.
+    /// A member that was started as a shadow has become a voter, and is now an ordinary member.
     ShadowHasVote,
     /// An alarm was raised.
     AlarmRaised(AlarmMember),
@@ -149,18 +148,18 @@ pub enum Report {
     AlarmActive(AlarmMember),
     /// The prefixes with the most bytes, and these bytes, after the alarm NOSPACE was reported.
     LargestPrefixes(Vec<(Vec<u8>, u64)>),
-    /// An alarm was ended.
+    /// An alarm was cleared.
     AlarmDisarmed(AlarmMember),
-    /// A disk has no room left, so that nothing is added to the data.
+    /// A disk is full, so no data is added.
     DiskFull {
-        /// The disk that lacks room.
+        /// The disk that is full.
         disk: Disk,
         /// True if there is no other member that could serve instead.
         is_alone: bool,
     },
-    /// There is room on the disk again.
+    /// The disk has free space again.
     DiskHasSpace,
-    /// Older records lie in mapped files from now on.
+    /// From now on, older records are read from mapped files.
     ReadsFromDisk {
         /// The bytes of all records.
         bytes: u64,
@@ -181,23 +180,23 @@ pub enum Report {
         /// True if a defragmentation has started it.
         was_requested: bool,
     },
-    /// The member has got its data back from its peers.
+    /// The member has recovered its data from its peers.
     Repaired {
         /// Its revision now.
         revision: Revision,
     },
     /// All voters have the same hash again, so this member clears the CORRUPT alarm.
     ClearingCorruptAlarm,
-    /// The memory is so short that nothing is added to the data.
+    /// Memory is so short that no data is added.
     MemoryFull(MemoryUse),
-    /// A request was refused, because it does not fit into the memory.
+    /// A request was rejected, because it does not fit in memory.
     RequestTooLarge {
         /// The bytes that it would take.
         needed: u64,
         /// The bytes that are left for it.
         left: u64,
     },
-    /// The next entry does not fit into the memory, so that this member applies no more.
+    /// The next entry does not fit in memory, so this member has stopped applying.
     EntryWaits {
         /// The bytes that it would take.
         needed: u64,
@@ -206,7 +205,7 @@ pub enum Report {
     },
     /// There is enough memory again.
     MemoryHasSpace,
-    /// The data is larger than the quota of this member, which has no vote and goes on.
+    /// The data exceeds the quota of this member, which is a learner and continues.
     LearnerOverQuota {
         /// Bytes of all records.
         bytes: u64,
@@ -235,7 +234,7 @@ pub enum Report {
     },
 }
 
-/// Why a leader hands the leadership over.
+/// Why a leader transfers leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferReason {
     /// An operator has called MoveLeader.
@@ -246,9 +245,9 @@ pub enum TransferReason {
     Removal,
     /// Its disk is stuck.
     StuckDisk,
-    /// Its memory has no room for the next entry, or for the proposals of another member.
+    /// It lacks the memory for the next entry, or for the proposals of another member.
     Memory {
-        /// That member, which would have refused its clients if it had no room.
+        /// That member. It has memory to spare, or it would have rejected its clients' requests itself.
         has_space: Option<MemberId>,
     },
     /// It has found its data corrupt.
@@ -257,10 +256,10 @@ pub enum TransferReason {
     Reluctance,
 }
 
-/// The disk that lacks room. The log and the data may be on the same one.
+/// The disk that is full. The WAL and the data may be on the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disk {
-    /// The one with the log.
+    /// The one with the WAL.
     Log,
     /// The one with the checkpoints.
     Data,
@@ -271,9 +270,9 @@ pub enum Disk {
 pub enum Compared {
     /// The data with which this member starts.
     Start,
-    /// The present data of the leader.
+    /// The current data of the leader.
     Present,
-    /// The present data of any member, while there is a CORRUPT alarm.
+    /// The current data of any member, while there is a CORRUPT alarm.
     Alarm,
     /// The compactions since the last one that was the same everywhere. Their hashes are known, so that this
     /// costs little.
@@ -283,12 +282,12 @@ pub enum Compared {
 /// The result of a shadow's comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// All voters that could answer have the shadow's hash.
+    /// All voters that returned a comparable hash have the shadow's.
     Equal {
         /// Their number, which is at least 1.
         members: usize,
     },
-    /// None of the voters that could answer has the shadow's hash.
+    /// None of the voters that returned a comparable hash has the shadow's.
     Different {
         /// One of them.
         member: MemberId,
@@ -304,7 +303,7 @@ pub enum Finding {
     },
     /// The hashes are equal, but the shadow does not catch up, so they are those of old data.
     Behind {
-        /// The revision that a voter had when it answered.
+        /// The revision that a voter had when it responded.
         revision: Revision,
     },
     /// The hashes are equal, but a voter has another list of members.
@@ -312,6 +311,6 @@ pub enum Finding {
         /// That voter.
         member: MemberId,
     },
-    /// No voter has given a hash that proves anything.
+    /// No voter has returned a conclusive hash.
     Unknown,
 }

@@ -1,7 +1,7 @@
-//! Decides when requests are given up that wait for their entries.
+//! Timeouts for requests that wait for their entries.
 //!
-//! Requests can get lost between members, so in a cluster each has a timeout. A member that is alone needs no
-//! timeouts, and therefore has no timer. Its requests get theirs when another member joins.
+//! Requests can get lost between members, so in a cluster each has a timeout. A sole member needs no timeouts, and
+//! therefore has no timer. Its requests get theirs when another member joins.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use etchd_stdx::time::Monotonic;
 /// The timeouts of waiting requests.
 #[derive(Default)]
 pub(super) struct RequestTimeouts {
-    /// The ids of requests in the order of the times at which they are given up.
+    /// The ids of requests, ordered by deadline.
     queue: VecDeque<(Monotonic, u64)>,
     /// The time at which a leader was last lost. Requests that were sent before may be lost, too.
     leader_lost: Option<Monotonic>,
-    /// The time at which the current leader was found. It is `None` once all earlier requests are known to be
-    /// applied or lost.
+    /// When the current leader became known. It is `None` once all earlier requests are known to be applied or
+    /// lost.
     unsettled_since: Option<Monotonic>,
 }
 
@@ -26,7 +26,7 @@ impl RequestTimeouts {
         self.queue.push_back((deadline, id));
     }
 
-    /// The next request whose time ends at `until` or earlier. It may have been applied meanwhile.
+    /// The next request with a deadline up to `until`. It may have been applied meanwhile.
     pub(super) fn take_late(&mut self, until: Monotonic) -> Option<u64> {
         self.queue.front().filter(|(at, _)| *at <= until)?;
         self.queue.pop_front().map(|(_, id)| id)
@@ -36,7 +36,7 @@ impl RequestTimeouts {
         self.queue.front().map(|(until, _)| *until)
     }
 
-    /// Notes that another member leads, or that there is no leader.
+    /// Records that the leader has changed, or that there is none.
     pub(super) fn leader_changed(&mut self, has_leader: bool, now: Monotonic) {
         self.unsettled_since = has_leader.then_some(now);
         if !has_leader {
@@ -44,9 +44,9 @@ impl RequestTimeouts {
         }
     }
 
-    /// Returns once for each leader the time at which it was found. Requests from before that time are lost
-    /// unless they are applied by now. `is_settled` is true if this member has applied all entries of earlier
-    /// terms. A request may still be on its way to the current leader for the time `transit`.
+    /// Returns, once per leader, the time at which it became known. Requests from before that time are lost unless
+    /// they are applied by now. `is_settled` is true if this member has applied all entries of earlier terms.
+    /// `transit` is how long a request may be in flight to the current leader.
     pub(super) fn take_settled(
         &mut self,
         is_settled: bool,

@@ -1,4 +1,4 @@
-//! Requests on their way into the log, and the waiter of each.
+//! Pending requests, and the waiter of each.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -15,33 +15,33 @@ use etchd_state::api::rpcs::Priority;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LeaseId, Revision, Term};
 
-/// What has to be done when the entry of a request was applied, or when its time is over.
+/// What to do when a request's entry was applied, or when the request times out.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Waiter {
-    /// Answer the client.
+    /// Reply to the client.
     Client(Ticket),
-    /// Answer the client when the space that its compaction frees is available.
+    /// Reply to the client once the space that its compaction frees is available.
     ClientAfterCleaning(Ticket),
-    /// Answer the member that has sent this request.
+    /// Respond to the member that has sent this request.
     Member(PeerRequest),
-    /// Continue the start, because this member's attributes or the cluster version are in the log.
+    /// Continue startup, because this member's attributes or the cluster version are in the log.
     Published,
-    /// Answer a keepalive, because the lease has its full TTL again. It was renewed in this term.
+    /// Respond to a keepalive, because the lease has its full TTL again. It was renewed in this term.
     KeepAlive(Recipient, LeaseId, Term),
-    /// Continue the start, because one of the members without which this one continues was removed.
+    /// Continue startup, because one of the members that `--force-new-cluster` drops was removed.
     FormerMemberRemoved,
     /// Do nothing. Another member has forwarded this membership change, and waits for the entry itself.
     ForwardedChange,
-    /// Note the end of an automatic compaction to this revision that began at this time.
+    /// Record the end of an automatic compaction to this revision that began at this time.
     AutoCompaction(Revision, Monotonic),
-    /// Refuse the requests for which the quota has no room, because the alarm was raised.
+    /// Reject the requests that exceed the quota, because the alarm was raised.
     NoSpaceAlarm,
-    /// Try again later if this learner has not got its vote.
+    /// Retry later if this learner was not promoted.
     Vote,
 }
 
-/// Hashes the id of a request so that successive ids lie side by side in a table, where the processor
-/// foresees them. Only this member makes the ids that are inserted.
+/// Hashes a request id so that successive ids are adjacent in the table, where the CPU prefetches them. Only this
+/// member generates the ids that are inserted.
 #[derive(Default)]
 struct IdHasher(u64);
 
@@ -51,7 +51,7 @@ impl Hasher for IdHasher {
     }
 
     fn write_u64(&mut self, id: u64) {
-        // The table takes the place from the lowest bits, and a tag from the highest seven.
+        // The table takes the bucket index from the lowest bits, and a tag from the highest seven.
         self.0 = id ^ id << 57;
     }
 
@@ -66,7 +66,7 @@ pub(super) struct Requests {
     ids: RequestIds,
     /// Encoded requests that Raft has not taken yet, with their ids.
     queue: VecDeque<(u64, Bytes)>,
-    /// True if Raft has accepted nothing the last time, for lack of a leader or of room.
+    /// True if Raft accepted nothing last time, for lack of a leader or of capacity.
     is_raft_full: bool,
     /// The waiters, each with the bytes of memory that are reserved for its request, and the sum of those.
     waiters: HashMap<u64, (Waiter, u64), BuildHasherDefault<IdHasher>>,
@@ -95,8 +95,8 @@ impl Requests {
         self.queue.push_back((id, payload));
     }
 
-    /// Registers the waiter of a request. `deadline` is `None` for a request that can't get lost: if a member
-    /// is alone, everything in its log is applied in the end.
+    /// Registers the waiter of a request. `deadline` is `None` for a request that can't get lost: on a sole
+    /// member, everything in the log is eventually applied.
     ///
     /// # Panics
     /// Panics if another request with this id has a waiter.
@@ -143,8 +143,8 @@ impl Requests {
         self.waiters.retain(|_, (waiter, _)| !matches!(waiter, Waiter::Published));
     }
 
-    /// The next waiter whose time ends at `until` or earlier. The flag is true if there was no leader to whom
-    /// the request could be sent. It was then withdrawn, and its client may repeat it.
+    /// The next waiter with a deadline up to `until`. The flag is true if there was no leader to send the request
+    /// to. It was then withdrawn, and its client may retry it.
     pub(super) fn take_late(&mut self, until: Monotonic) -> Option<(Waiter, bool)> {
         while let Some(id) = self.timeouts.take_late(until) {
             if let Some(waiter) = self.take_waiter(id) {
@@ -189,7 +189,7 @@ impl Requests {
         if self.queue.is_empty() {
             return;
         }
-        // Refused requests stay in the queue. Cloning them instead would cost an allocation each.
+        // Rejected requests stay in the queue. Cloning them instead would cost an allocation each.
         let taken = raft.propose(std::iter::from_fn(|| Some(self.queue.pop_front()?.1)));
         self.is_raft_full = taken.is_err();
     }
@@ -204,7 +204,7 @@ impl Requests {
         !self.queue.is_empty() && !self.is_raft_full
     }
 
-    /// True if Raft has refused the requests that wait.
+    /// True if Raft has rejected the queued requests.
     pub(super) fn are_held(&self) -> bool {
         !self.queue.is_empty() && self.is_raft_full
     }

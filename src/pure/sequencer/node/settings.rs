@@ -1,5 +1,5 @@
-//! The settings that an operator can change while the member runs (`etchd set`). A restart begins with the
-//! flags again.
+//! The settings that an operator can change while the member runs (`etchd set`). A restart resets them to the
+//! flags.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,14 +23,14 @@ pub struct Settings {
     pub auto_compaction: AutoCompaction,
     /// The limits for each client.
     pub client_limits: ClientLimits,
-    /// `--greedy-client-percent`: the part of each core that a greedy client gets while it is paced; `None`
-    /// paces nobody.
+    /// `--greedy-client-percent`: the share of each core that a greedy client gets while it is paced; `None` turns
+    /// pacing off.
     pub greedy_percent: Option<u64>,
-    /// What the access log has.
+    /// What the access log records.
     pub access_log: AccessLogSettings,
 }
 
-/// What the access log has.
+/// What the access log records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessLogSettings {
     /// `--access-log-sample`: one request in this many is logged, and none with 0.
@@ -63,12 +63,12 @@ impl Settings {
     };
 }
 
-/// The operator who asks for a change of settings.
+/// The operator who requests a change of settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Operator {
     /// The name of the client: its user, or else its certificate's common name and its address.
     pub client: Arc<[u8]>,
-    /// The client's address. `None` on a socket file.
+    /// The client's address. `None` on a Unix socket.
     pub address: Option<Arc<str>>,
 }
 
@@ -79,11 +79,11 @@ pub struct SettingsChanged {
     pub before: Settings,
     /// The settings that apply now.
     pub after: Settings,
-    /// The operator who asked for the change.
+    /// The operator who requested the change.
     pub by: Operator,
 }
 
-/// A change of settings. What is `None` stays as it is.
+/// A change of settings. A `None` field leaves its setting unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields are those of `Settings`")]
 pub struct SettingsChange {
@@ -127,7 +127,7 @@ impl SettingsChange {
     /// Reads the message of a request, in which zero and the empty text leave a setting as it is.
     ///
     /// # Errors
-    /// Returns the status for a message that makes no sense.
+    /// The status for an invalid message.
     pub fn read(message: &SettingsMessage) -> Result<SettingsChange, Status> {
         let SettingsMessage {
             ref log_level,
@@ -221,10 +221,10 @@ impl From<&Settings> for SettingsMessage {
     }
 }
 
-/// How much history the member keeps when it compacts by itself.
+/// How much history automatic compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// It keeps all history and never compacts by itself.
+    /// It keeps all history, and never runs.
     Off,
     /// It keeps the history of this last period, which is longer than zero.
     Periodic(Duration),
@@ -232,8 +232,7 @@ pub enum AutoCompaction {
     Revisions(i64),
 }
 
-/// The levels of the log that differ in etchd. etcd has three levels above `error`, which all are `Fatal`
-/// here.
+/// The log levels that etchd distinguishes. etcd has three levels above `error`, which are all `Fatal` here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the levels are their own words")]
 pub enum LogLevel {

@@ -4,8 +4,8 @@
 //! verdict. Equal hashes count only if the shadow keeps up with the voters, and has their list of members.
 //! Not here: how hashes are computed (`hashes`), and the comparisons that raise alarms (`corruption`).
 //!
-//! etcd stores the hashes of its last compactions, so comparing those costs it nothing. For the present data
-//! it has to read its whole database. That is therefore compared seldom, and with one follower.
+//! etcd stores the hashes of its last compactions, so comparing those costs it nothing. To hash the current data
+//! it must read its whole database, so that is compared rarely, and with one follower.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +27,8 @@ use etchd_stdx::types::Revision;
 use etchd_store::files::{FileJob, JobToken, NoSpace};
 use etchd_store::mvcc::HistoryHash;
 
-/// The most hashes of compactions that wait. etcd keeps ten, so with so many the oldest one is compared at
-/// once.
+/// The most compaction hashes that wait to be compared. etcd keeps only ten, so at this number the oldest one is
+/// compared at once.
 const WAITING_MAX: usize = 5;
 
 /// The comparisons of a shadow, and their verdict.
@@ -38,11 +38,11 @@ pub(super) struct Shadow {
     /// The hashes of compactions that the voters may not have finished yet, the oldest first.
     compactions: Vec<Own>,
     present: Present,
-    /// The shortest time between two comparisons of the present data. It grows while they fail.
+    /// The shortest time between two comparisons of the current data. It grows while they fail.
     pause: Duration,
     running: Option<Running>,
-    /// The last equal comparison of this process, unless the shadow has been behind or had other members
-    /// since.
+    /// The time of this process's last equal comparison, unless the shadow has since been behind or had a
+    /// different member list.
     equal_at: Option<Monotonic>,
     /// When the verdict has to be written, if its file is outdated.
     write_at: Option<Monotonic>,
@@ -54,42 +54,42 @@ pub(super) struct Shadow {
 #[derive(Clone, Copy)]
 struct Own {
     hash: HistoryHash,
-    /// If no key is live at the revision, etcd has two different hashes of it, and may answer with either.
+    /// If no key is live at the revision, etcd has two different hashes of it, and may return either.
     has_keys: bool,
-    /// When the voters are asked.
+    /// When the voters are queried.
     due: Monotonic,
 }
 
-/// The steps of comparing the present data.
+/// The steps of comparing the current data.
 #[derive(Clone, Copy)]
 enum Present {
-    /// The last comparison has ended at the first time, and the next one begins at the second.
+    /// The end time of the last comparison, and the start time of the next.
     Paused(Monotonic, Monotonic),
     Hashing,
     Hashed(Own),
     Requested,
 }
 
-/// A comparison whose questions are under way.
+/// A comparison whose queries are in flight.
 struct Running {
     own: Own,
     is_of_present: bool,
-    /// The voters that are asked only if the first one has another hash.
+    /// The voters that are queried only if the first one has a different hash.
     spared: Vec<MemberId>,
     awaited: usize,
-    /// The hashes that can be compared with the own one.
+    /// The hashes that are comparable with this member's.
     responses: Vec<(MemberId, u32)>,
-    /// The highest revision that a voter had when it answered.
+    /// The highest revision that a voter had when it responded.
     present: Revision,
     lists: Vec<(MemberId, Vec<Member>)>,
-    /// Until when the shadow may catch up with the answers, once all of them are there.
+    /// The deadline for the shadow to catch up with the voters, set once all responses have arrived.
     until: Option<Monotonic>,
     /// True if a snapshot has replaced the data that was hashed.
     is_outdated: bool,
 }
 
 impl Running {
-    /// What is known now. Only a shadow that is behind, or has other members, can still get a better result.
+    /// The result so far. It can still improve only if the shadow is behind or has a different member list.
     fn finding(&self, core: &Core) -> Finding {
         let has_other_list = |(_, list): &&(MemberId, Vec<Member>)| !are_same_members(list, core.members());
         match (classify(self.own, &self.responses), self.lists.iter().find(has_other_list)) {
@@ -118,8 +118,8 @@ pub(super) fn may_send(message: &Message) -> bool {
 }
 
 impl Shadow {
-    /// Continues with the verdict of earlier processes. The first comparison waits, so that a shadow which is
-    /// started again and again does not keep a follower reading.
+    /// Continues with the verdict of earlier processes. The first comparison is delayed, so that a shadow that
+    /// keeps restarting does not keep a follower reading its database.
     pub(super) fn new(config: ShadowConfig, verdict: Verdict) -> Shadow {
         let began = config.began.0;
         Shadow {
@@ -140,7 +140,7 @@ impl Shadow {
         &self.verdict
     }
 
-    /// True while the verdict is on its way to the disk.
+    /// True while the verdict is being written to disk.
     pub(super) fn is_writing(&self) -> bool {
         self.is_writing
     }
@@ -158,7 +158,7 @@ impl Shadow {
         [comparison, caught_up, write_at].into_iter().flatten().min()
     }
 
-    /// Begins what is due.
+    /// Starts the work that is due.
     pub(super) fn turn(&mut self, core: &mut Core, hashes: &mut Hashes) {
         self.write(core);
         if !core.is_shadow() {
@@ -190,8 +190,8 @@ impl Shadow {
         }
     }
 
-    /// Ends the agreement so far, because the leader's snapshot is about to replace the data. The install waits
-    /// for the write, so that no kill leaves the new data with the verdict about the old.
+    /// Resets the record of equal comparisons, because the leader's snapshot is about to replace the data. The
+    /// install waits for the write, so that a crash cannot leave the new data with the verdict about the old.
     pub(super) fn begin_install(&mut self, core: &mut Core) {
         self.compactions.clear();
         self.running.iter_mut().for_each(|running| running.is_outdated = true);
@@ -212,8 +212,8 @@ impl Shadow {
         (began_unix + core.now.since(began)).as_secs()
     }
 
-    /// Takes the hash of the present data. A follower learns what is committed with the next heartbeat at the
-    /// latest.
+    /// Takes the hash of the current data. The query is delayed, because a follower may learn the commit index
+    /// only with the next heartbeat.
     pub(super) fn present_hashed(&mut self, core: &Core, hash: HistoryHash, has_keys: bool) {
         self.present = Present::Hashed(Own { hash, has_keys, due: core.now + 2 * core.config.heartbeat });
     }
@@ -233,7 +233,7 @@ impl Shadow {
         let mut voters: Vec<MemberId> = voters(core).collect();
         let mut spared = Vec::new();
         if is_of_present && voters.len() > 1 {
-            // The followers take turns, so that one which is away does not fail every comparison.
+            // The followers take turns, so that one that is down does not fail every comparison.
             let followers: Vec<_> = voters.iter().copied().filter(|id| Some(*id) != core.leader()).collect();
             let made = self.verdict.equal.wrapping_add(self.verdict.unknown);
             let chosen = followers[(made % followers.len() as u64) as usize];
@@ -273,7 +273,7 @@ impl Shadow {
         self.end_if_decided(core);
     }
 
-    /// Handles the list of members of a voter, or the failure to ask for it.
+    /// Handles a voter's member list; `None` if the query failed.
     pub(super) fn handle_list(&mut self, core: &mut Core, member: MemberId, list: Option<Vec<Member>>) {
         let running = self.running.as_mut().expect("a comparison has asked");
         running.lists.extend(list.map(|list| (member, list)));
@@ -281,7 +281,7 @@ impl Shadow {
         self.end_if_decided(core);
     }
 
-    /// Handles the answer of a voter, or the failure to ask it.
+    /// Handles a voter's response; `None` if the query failed.
     pub(super) fn handle_hash(&mut self, core: &mut Core, member: MemberId, response: Option<&Reply>) {
         let running = self.running.as_mut().expect("a comparison has asked");
         let own = running.own.hash;
@@ -296,12 +296,12 @@ impl Shadow {
         self.end_if_decided(core);
     }
 
-    /// Ends the comparison, unless an answer is missing or the shadow may still catch up.
+    /// Ends the comparison, unless a response is missing or the shadow may still catch up.
     fn end_if_decided(&mut self, core: &mut Core) {
         let Some(running) = self.running.as_mut().filter(|running| running.awaited == 0) else { return };
         let until = *running.until.get_or_insert(core.now + core.request_timeout());
         match running.finding(core) {
-            // It may be that one follower whose data is wrong.
+            // That one follower may be the one with the wrong data.
             Finding::Different { .. } if !running.spared.is_empty() => {
                 running.until = None;
                 let others = std::mem::take(&mut running.spared);
@@ -360,8 +360,8 @@ impl Shadow {
         }
     }
 
-    /// Sets the time for the next comparison of the present data. It stands in for compactions that can't be
-    /// compared: older releases of etcd store no hashes, and newer ones lose them by a restart.
+    /// Schedules the next comparison of the current data. It substitutes for compactions that can't be compared:
+    /// older releases of etcd store no hashes, and newer ones lose them at a restart.
     fn plan_present(&mut self, now: Monotonic, is_of_present: bool, is_decided: bool) {
         let ShadowConfig { delay, present_interval, .. } = self.config;
         self.present = match (self.present, is_of_present, is_decided) {
@@ -386,7 +386,7 @@ impl Shadow {
         }
     }
 
-    /// Handles the end of a write. One that had no room is repeated later.
+    /// Handles the end of a write. One that failed for lack of space is retried later.
     pub(super) fn written(&mut self, core: &mut Core, result: Result<(), NoSpace>) {
         self.is_writing = false;
         if result.is_err() {
@@ -400,8 +400,8 @@ fn voters(core: &Core) -> impl Iterator<Item = MemberId> {
     core.members().iter().filter(|member| !member.is_learner).map(|member| MemberId(member.id))
 }
 
-/// The revision that the voters are asked for. For their compact revision they would answer with the hash
-/// that the compaction has stored, or with an error, so they are asked for the present then.
+/// The revision to request from the voters. For their compact revision they would return the hash that the
+/// compaction has stored, or an error, so the current revision (0) is requested instead.
 fn requested_revision(own: HistoryHash) -> Revision {
     if own.revision == own.compact_revision { 0 } else { own.revision }
 }

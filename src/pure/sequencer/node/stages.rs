@@ -1,19 +1,18 @@
-//! When the entries that are not applied yet were written and committed. This is kept only for the access
-//! log.
+//! The times at which unapplied entries were written and committed. They are kept only for the access log.
 
 use std::collections::VecDeque;
 
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
-/// The way of an entry through the log.
+/// The times at which an entry passed each stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stages {
-    /// The write with the entry has begun on this member.
+    /// This member began the WAL write with the entry.
     pub write_began: Monotonic,
-    /// That write has ended.
+    /// That write completed.
     pub durable: Monotonic,
-    /// The entry is committed, too, and may be applied.
+    /// The entry was committed, too, and could be applied.
     pub committed: Monotonic,
 }
 
@@ -39,7 +38,7 @@ impl Timeline {
         self.commits.push_back((to, now));
     }
 
-    /// Forgets what lies before an entry that was applied, and returns its stages if they are known.
+    /// Discards the records before an applied entry, and returns its stages if they are known.
     #[inline]
     pub(super) fn applied(&mut self, index: LogIndex) -> Option<Stages> {
         while self.commits.front().is_some_and(|(to, _)| *to < index) {

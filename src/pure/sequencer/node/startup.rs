@@ -1,4 +1,4 @@
-//! The progress of a member's start.
+//! The progress of a member's startup.
 
 /// The steps from the first turn until clients may be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -9,12 +9,11 @@ pub(super) enum Startup {
     DataDiffers,
     /// It differs from that of a majority, so that this member is about to be repaired.
     Outvoted,
-    /// The data was compared with that of the other members and is the same, so that the start continues at
-    /// once.
+    /// The data matches that of the other members, so startup continues at once.
     DataCompared,
-    /// The member removes the members without which it continues (`--force-new-cluster`).
+    /// The member removes all other members (`--force-new-cluster`).
     RemovingFormerMembers,
-    /// The member publishes itself. This number of its entries was not applied yet.
+    /// The member publishes its attributes. This many of its entries are still unapplied.
     Publishing(u32),
     /// The member serves.
     Ready,

@@ -1,12 +1,11 @@
-//! Admits requests to the log as far as the memory has room for them (`memory.rs`).
+//! Admits requests to the log as far as there is memory for them (`memory.rs`).
 //!
-//! What a request needs is reserved until it is applied. One that does not fit beside the reservations waits
-//! until they are over. It is refused only if it does not fit alone, by what it needs at that moment. A
-//! leader judges the requests of other members in the same way, because each of them knows only its own.
-//! `Storage::propose` also refuses a put that the memory can't hold while it waits.
+//! The memory that a request needs is reserved until it is applied. One that does not fit next to the reservations
+//! waits until they are released. It is rejected only if it does not fit alone, according to its needs at that
+//! moment. A leader checks forwarded requests in the same way, because each member knows only its own.
+//! `Storage::propose` also rejects a put that there is no memory to hold while it waits.
 //!
-//! Always true: requests that wait keep their order, and no later one overtakes them. The clean-up of a lock
-//! relies on that.
+//! Always true: waiting requests keep their order, and no later one overtakes them. Lock cleanup relies on that.
 
 use std::collections::VecDeque;
 
@@ -21,7 +20,7 @@ use etchd_state::apply::need::{EstimateContext, MemoryEstimate};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
-/// What wants to be written.
+/// A request that awaits admission.
 pub(super) enum Request {
     /// The request of a client of this member. It uses one of a shard's credits, which limits their number.
     Own(Ticket, Proposal),
@@ -43,8 +42,7 @@ pub(super) fn bytes_of(message: &Message) -> u64 {
     message.entries.iter().map(|entry| entry.payload.len() as u64).sum()
 }
 
-/// True while a new leader can't judge requests, because nothing is reserved for the entries of former
-/// leaders.
+/// True while a new leader can't check requests, because nothing is reserved for the entries of previous leaders.
 fn awaits_former_entries(core: &Core, space: &RemainingBudget) -> bool {
     space.needs_exact_admission() && core.leads() && core.applied_term != core.raft.term()
 }
@@ -52,20 +50,20 @@ fn awaits_former_entries(core: &Core, space: &RemainingBudget) -> bool {
 /// The decision about a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It may be proposed, with so many bytes reserved.
+    /// It may be proposed, with this many bytes reserved.
     Fits(u64),
-    /// It has to be judged again later.
+    /// It must be checked again later.
     Waits,
     /// It needs more bytes than are left.
     TooLarge { needed: u64, left: u64 },
 }
 
-/// What the other parts of the storage know when a request is judged.
+/// Whether the other storage components can reclaim memory when a request is checked.
 #[derive(Clone, Copy)]
 pub(super) struct ReclaimStatus {
-    /// False while the disk is full, so that no checkpoint makes room.
+    /// False while the disk is full, so that no checkpoint can free memory.
     pub has_checkpoints: bool,
-    /// True while the cleaner gives memory back.
+    /// True while the cleaner is freeing memory.
     pub is_cleaning: bool,
 }
 
@@ -78,12 +76,12 @@ pub(crate) struct Admission {
     forwarded_bytes: u64,
     waiting: VecDeque<(Monotonic, Request)>,
     pub waiting_bytes: u64,
-    /// The last entry that was applied when the first of them was judged.
+    /// The applied index when the first waiting request was last checked.
     checked_at: LogIndex,
 }
 
 impl Admission {
-    /// Judges the request of a client.
+    /// Checks a client's request.
     #[inline]
     pub(super) fn check_own(
         &self,
@@ -99,8 +97,8 @@ impl Admission {
         }
     }
 
-    /// Judges the proposals of another member, and reserves their bytes if they fit. Those that need a closer
-    /// look are judged one by one after they have waited, because each can change what the next one needs.
+    /// Checks another member's proposals, and reserves their bytes if they fit. Those that need an exact estimate
+    /// are queued and checked one by one, because each can change what the next one needs.
     pub(super) fn check_forwarded(
         &mut self,
         core: &Core,
@@ -189,7 +187,7 @@ impl Admission {
         !self.waiting.is_empty()
     }
 
-    /// Lets a request wait behind all others. Each proposal of another member waits by itself.
+    /// Queues a request behind all others. A forwarded message is split into single proposals.
     pub(super) fn hold(&mut self, request: Request, now: Monotonic) {
         self.waiting_bytes += request.bytes();
         let Request::Forwarded(mut message) = request else { return self.waiting.push_back((now, request)) };
@@ -199,8 +197,7 @@ impl Admission {
         }
     }
 
-    /// Lets a new leader judge those of its own requests again that it has admitted as a follower and could
-    /// not forward.
+    /// Makes a new leader recheck those of its own requests that it admitted as a follower and could not forward.
     #[inline]
     pub(super) fn recall_unproposed(&mut self, core: &mut Core, memory: &Memory) {
         if memory.budget().is_some_and(|space| awaits_former_entries(core, space)) {
@@ -210,7 +207,7 @@ impl Admission {
         }
     }
 
-    /// Takes the first request that waits, with the time since which it does.
+    /// Takes the first waiting request, with the time at which it was queued.
     #[inline]
     pub(super) fn take_first(&mut self, core: &Core) -> Option<(Monotonic, Request)> {
         let first = self.waiting.pop_front()?;
@@ -219,24 +216,24 @@ impl Admission {
         Some(first)
     }
 
-    /// Lets a request wait before all others.
+    /// Puts a request at the front of the queue.
     pub(super) fn put_back(&mut self, since: Monotonic, request: Request) {
         self.waiting_bytes += request.bytes();
         self.waiting.push_front((since, request));
     }
 
-    /// True if reservations may have ended since the first request was judged.
+    /// True if reservations may have been released since the first request was checked.
     #[inline]
     pub(super) fn has_updates(&self, core: &Core) -> bool {
         self.has_waiting() && self.checked_at != core.applied
     }
 
-    /// The time at which the first request has to be judged again, at the latest.
+    /// The latest time at which the first request must be checked again.
     pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
         self.waiting.front().map(|(since, _)| *since + core.request_timeout())
     }
 
-    /// Ends the reservations for forwarded entries that are applied, or that Raft has not taken.
+    /// Releases the reservations for forwarded entries that are applied, or that Raft has not accepted.
     #[inline]
     pub(super) fn release_applied(&mut self, core: &Core) {
         while let Some(&(index, bytes)) = self.forwarded.front()

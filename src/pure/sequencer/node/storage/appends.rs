@@ -61,7 +61,7 @@ impl Appends {
         {
             memory.block_append(core, bytes);
         }
-        // Acknowledging a message without news would make the leader resend the rest in a busy loop.
+        // Acknowledging a message with nothing new would make the leader resend the rest in a busy loop.
         (!message.entries.is_empty() || message.commit.min(kept) > core.raft.committed()).then_some(message)
     }
 

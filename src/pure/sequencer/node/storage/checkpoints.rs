@@ -1,4 +1,4 @@
-//! Decides when a checkpoint is made, and releases the log before it when it is complete.
+//! Decides when to take a checkpoint, and releases the WAL before it once it is complete.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,38 +14,37 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 use etchd_store::files::{FileJob, FileName, JobToken, NoSpace};
 
-/// If there was no room for a checkpoint, it is tried again after this time.
+/// A checkpoint that failed for lack of space is retried after this time.
 const RETRY: Duration = Duration::from_secs(5);
-/// After this time without a write of the log, fewer new records are enough for a checkpoint. It disturbs
-/// nobody then, and a start loads a record several times as quickly as it replays its entry.
+/// After this long without a WAL write, fewer new records suffice to trigger a checkpoint. It then disturbs no
+/// client, and startup loads a record several times faster than it replays its entry.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Those records have this part of the bytes by which the log has to grow otherwise.
+/// In such a pause, the new records must amount to 1/`PART_IN_PAUSE` of the usual WAL growth threshold.
 const PART_IN_PAUSE: u64 = 8;
 
-/// The checkpoints of a member. They are made one after the other. Each begins when the log has grown enough
-/// since the last one began, when a burst of writes has ended, or when files have become useless. Without
-/// requests there are none, so that an idle member does not use its disk.
+/// The checkpoints of a member, taken one at a time. One begins when the WAL has grown enough since the last one
+/// began, when a burst of writes has ended, or when files have become obsolete. Without requests there are none,
+/// so that an idle member does not use its disk.
 pub(crate) struct Checkpoints {
     writer: Checkpointer,
-    /// The state of the checkpoint that has begun, until the log has its last entry. A start needs the log to
-    /// reach that far.
+    /// The state of a checkpoint that has begun, held until its last entry is durable in the WAL. Startup needs
+    /// the WAL to reach that far.
     taken: Option<Snapshot>,
-    /// The end of the log when the last checkpoint began.
+    /// The end of the WAL when the last checkpoint began.
     begun_at: Lsn,
     /// The last entry whose effect is in the last checkpoint.
     applied: LogIndex,
-    /// These two for the last checkpoint that has become durable.
+    /// The WAL position and applied index of the last durable checkpoint.
     durable: (Lsn, LogIndex),
     /// The bytes of all records when the last checkpoint began, which are the bytes in its files.
     records_bytes: u64,
-    /// Set if there was no room for the last checkpoint. The next one does not begin before this time.
+    /// Set if the last checkpoint ran out of space. The next one does not begin before this time.
     retry_at: Option<Monotonic>,
-    /// The time at which a checkpoint becomes due if the log is not written until then.
+    /// When a checkpoint becomes due if the WAL is not written until then.
     pause_at: Option<Monotonic>,
-    /// True if there was no room for the last checkpoint that has ended, or for all that it could have
-    /// written.
+    /// True if the last finished checkpoint ran out of space, or had space for only a part of its files.
     lacks_space: bool,
-    /// True if a checkpoint has to be made even if the log has not grown.
+    /// True if a checkpoint is needed even if the WAL has not grown.
     is_wanted: bool,
     /// The last entry that a restart should not replay.
     required: LogIndex,
@@ -53,13 +52,13 @@ pub(crate) struct Checkpoints {
     waiting: Vec<Ticket>,
     /// Clients that wait until the current checkpoint is valid and the files before it are removed.
     served: Vec<Ticket>,
-    /// True while a segment of the log is being removed. The next removal waits for that.
+    /// True while a WAL segment is being removed. The next removal waits for that.
     is_removing: bool,
 }
 
 impl Checkpoints {
-    /// Continues after a start that has read the log from `begun_at` on. `records_bytes` is the size of the
-    /// last checkpoint's records.
+    /// Continues after a startup that has read the WAL from `begun_at` on. `records_bytes` is the size of the last
+    /// checkpoint's records.
     pub(super) fn new(
         writer: Checkpointer,
         begun_at: Lsn,
@@ -122,14 +121,14 @@ impl Checkpoints {
         self.writer.durable()
     }
 
-    /// True if there was no room for the last checkpoint that has ended.
+    /// True if the last finished checkpoint lacked space.
     pub(super) fn lacks_space(&self) -> bool {
         self.lacks_space
     }
 
-    /// The bytes that a new segment of the log has to leave free. A log that took the room for the records
-    /// which only it holds could never shrink. If the checkpoint does not fit anyway, the log comes first,
-    /// because deletes need it.
+    /// The bytes that a new WAL segment must leave free. If the WAL took the space needed to checkpoint the
+    /// records that only it holds, it could never shrink. If the checkpoint does not fit anyway, the WAL has
+    /// priority, because deletes need it.
     pub(super) fn owed_bytes(&self, core: &Core, log: &Log) -> u64 {
         if self.lacks_space || !log.writer.would_release(log.writer.start_after(core.applied)) {
             return 0;
@@ -137,12 +136,12 @@ impl Checkpoints {
         self.unwritten_bytes(core)
     }
 
-    /// The bytes of new records that are in no file, not even in one of the checkpoint that is under way.
+    /// The bytes of new records that are in no file, not even one of the checkpoint in progress.
     pub(super) fn unwritten_bytes(&self, core: &Core) -> u64 {
         core.applier.store().unwritten_bytes(|file| self.writer.has_file(file))
     }
 
-    /// The bytes of the segments in memory that can't move to a durable file yet.
+    /// The bytes of in-memory segments that can't be evicted yet, because they have no durable file.
     pub(super) fn undurable_bytes(&self, core: &Core) -> u64 {
         let in_memory = core.applier.store().segments().filter(|(_, image)| !image.is_in_file());
         let undurable = in_memory.filter(|(file, _)| !self.files().contains(&FileName::Records(*file)));
@@ -159,8 +158,8 @@ impl Checkpoints {
         self.taken.is_some() || self.writer.is_writing()
     }
 
-    /// About the bytes of memory in which a start would hold the log: now, and once the last checkpoint that
-    /// has begun is durable.
+    /// The approximate memory that startup would need to hold the WAL: now, and once the latest checkpoint is
+    /// durable.
     pub(super) fn replayed_bytes(&self, core: &Core, log: &Log) -> (u64, u64) {
         let since = |(lsn, applied): (Lsn, LogIndex)| {
             log.writer.bytes_since(lsn) + (core.applied.0 - applied.0) * 2 * size_of::<Entry>() as u64
@@ -168,7 +167,7 @@ impl Checkpoints {
         (since(self.durable), since((self.begun_at, self.applied)))
     }
 
-    /// Tries again at once to make a checkpoint that had no room, because there may be room now.
+    /// Retries at once a checkpoint that lacked space, because some may have been freed.
     pub(super) fn retry_now(&mut self, now: Monotonic) {
         self.retry_at = self.retry_at.map(|_| now);
     }
@@ -195,11 +194,11 @@ impl Checkpoints {
             || log.writer.needs_corrupt_segment()
                 && log.writer.would_release(log.writer.start_after(core.applied));
         let is_due = is_needed
-            // Cleaning has made this much of the files useless.
+            // Cleaning has made this much of the files obsolete.
             || bytes + core.config.checkpoint_log_bytes <= self.records_bytes
             || pause_at.is_some_and(|at| at <= core.now)
             || is_disk_full && self.would_make_space(core, log);
-        // The files that the last checkpoint has made useless are removed first. Under steady load the next
+        // The files that the last checkpoint has made obsolete are removed first. Under steady load the next
         // checkpoint is due at once, and these files would pile up.
         let may_begin = self.retry_at.is_none_or(|at| at <= core.now) && self.is_tidy();
         if is_due && may_begin && !core.applier.is_busy() {
@@ -236,8 +235,8 @@ impl Checkpoints {
         self.taken.is_none() && self.writer.is_tidy()
     }
 
-    /// True if a checkpoint that begins now would make files useless, because records were cleaned or because
-    /// segments of the log are no longer needed.
+    /// True if a checkpoint that begins now would make files obsolete, because records were cleaned or because WAL
+    /// segments are no longer needed.
     fn would_make_space(&self, core: &Core, log: &Log) -> bool {
         core.applier.store().bytes().total < self.records_bytes
             || log.writer.would_release(log.writer.start_after(core.applied))
@@ -261,7 +260,7 @@ impl Checkpoints {
         });
     }
 
-    /// Lets the next checkpoint follow at once, and the clients of this one wait for it.
+    /// Requests another checkpoint at once, and makes this one's clients wait for that.
     fn resume(&mut self) {
         self.waiting.append(&mut self.served);
         self.want();
@@ -270,7 +269,7 @@ impl Checkpoints {
     /// Handles the end of a step of the current checkpoint.
     ///
     /// # Errors
-    /// Returns an error if there was no room for the checkpoint, which is then tried again later.
+    /// There was no space for the checkpoint, which is then retried later.
     pub(super) fn step_done(
         &mut self,
         core: &mut Core,
