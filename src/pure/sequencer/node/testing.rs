@@ -1,4 +1,4 @@
-//! The methods with which tests change and observe a member, besides those for the loop.
+//! Test-only hooks to control and inspect a member, beyond the API that the event loop uses.
 
 use super::core::Core;
 use super::injected_bugs::InjectedBugs;
@@ -14,7 +14,7 @@ pub struct Testing<'a> {
     pub(super) holds_applies: &'a mut bool,
     /// The number of states that snapshots have replaced, and that are still in memory.
     pub replaced_states: usize,
-    /// True while this member keeps the deadlines of leases.
+    /// True while this member tracks lease deadlines.
     pub(super) expires_leases: bool,
     /// True while the next entry waits for memory.
     pub is_blocked: bool,
@@ -29,7 +29,7 @@ pub struct Queues {
     pub committed: usize,
     /// Requests that wait for their entries.
     pub waiting: usize,
-    /// Keepalives of other members that wait for entries. This member's credits do not bound them.
+    /// Other members' keepalives that wait for entries. This member's credits do not limit them.
     pub keepalives_of_others: usize,
     /// Keepalives that wait for a revoke.
     pub expiring: usize,
@@ -40,15 +40,15 @@ pub struct Queues {
 pub struct Held {
     /// Keys and the lists of their versions.
     pub keys: u64,
-    /// What a start needs beyond them.
+    /// The extra memory that a startup needs.
     pub start: u64,
     /// The part of `start` that a running compaction has already freed.
     pub freed: u64,
-    /// Records that lie in no mapped file, including the whole segments that responses keep alive.
+    /// Records that are not in a mapped file, including whole segments that responses keep alive.
     pub records: u64,
     /// Entries of the log, and requests that wait for memory.
     pub log: u64,
-    /// The answer of the entry that is being applied.
+    /// The response to the entry being applied.
     pub response: u64,
 }
 
@@ -73,7 +73,7 @@ impl<'a> Testing<'a> {
         self.core.bugs = bugs;
     }
 
-    /// Lets the member apply nothing while `is_held` is true, as if its entries took long.
+    /// Suspends applying while `is_held` is true, to simulate slow entries.
     pub fn hold_applies(self, is_held: bool) {
         *self.holds_applies = is_held;
     }
@@ -93,23 +93,23 @@ impl<'a> Testing<'a> {
         let received = &self.core.message_log.received;
         if !received.is_empty() {
             let message = received[nth % received.len()].clone();
-            // By now the message may be refused.
+            // By now the message may be rejected.
             let _ = self.core.raft.handle_message(message.from, message);
         }
     }
 
-    /// The member's part in Raft.
+    /// The member's Raft state machine.
     pub fn raft(self) -> &'a Raft {
         &self.core.raft
     }
 
-    /// True while this member leads and can expire leases. It begins with the first entry of its term, and so
-    /// with a quorum.
+    /// True while this member leads and can expire leases. This begins with the first entry of its term, which
+    /// proves a quorum.
     pub fn expires_leases(self) -> bool {
         self.expires_leases
     }
 
-    /// How full the queues are.
+    /// The current queue lengths.
     pub fn queues(self) -> Queues {
         self.queues
     }
@@ -119,7 +119,7 @@ impl<'a> Testing<'a> {
         self.core.raft.keep_log_bytes(bytes);
     }
 
-    /// Reduces what the leader sends a member before it has to answer; see [`Raft::set_window`].
+    /// Reduces the leader's window of unacknowledged entries per member; see [`Raft::set_window`].
     pub fn set_window(self, bytes: usize, message_bytes: usize) {
         self.core.raft.set_window(bytes, message_bytes);
     }

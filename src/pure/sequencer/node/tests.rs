@@ -1,4 +1,4 @@
-//! Tests of the sequencer with a disk that writes when the test tells it to.
+//! Tests of the sequencer, with a fake disk whose writes complete under the test's control.
 
 use std::time::Duration;
 
@@ -50,14 +50,14 @@ struct NodeFixture {
     /// The pages of mapped files, and the fetches that the node waits for.
     cache: Arc<Cache>,
     fetches: Vec<Fetch>,
-    /// The file jobs that were carried out.
+    /// The completed file jobs.
     files: Vec<Job>,
     /// Views and replies in their order.
     seen: Vec<Seen>,
     reports: Vec<Report>,
-    /// The answers to other members.
+    /// The responses to other members.
     responses: Vec<PeerResponse>,
-    /// The members that a shadow has asked for a hash, with the revision.
+    /// The members that a shadow has queried for a hash, with the revision.
     requested: Vec<(u64, Revision)>,
     /// The members to which keepalives were forwarded.
     renewed_at: Vec<u64>,
@@ -216,7 +216,7 @@ impl NodeFixture {
                 } => {
                     self.requested.push((member.0, revision));
                 }
-                // The other members do not answer.
+                // The other members do not respond.
                 Effect::Query { .. } | Effect::WithdrawQueries => {}
                 Effect::Response(_, response) => self.responses.push(response),
                 Effect::Report(report) => self.reports.push(report),
@@ -349,7 +349,7 @@ impl NodeFixture {
         views.next().expect("something was published")
     }
 
-    /// The tickets that were answered, in order.
+    /// The tickets that got a reply, in order.
     fn replies(&self) -> Vec<u64> {
         let tickets = self.seen.iter().filter_map(|seen| match seen {
             Seen::Reply(ticket, _) => Some(*ticket),
@@ -616,7 +616,7 @@ fn a_turn_makes_few_long_lists_about_leases_and_a_keepalive_passes_the_others() 
     }
 }
 
-/// Otherwise a leader that is elected before that could end the lease too early.
+/// Otherwise a leader elected before the lease checkpoint is cleared could expire the lease too early.
 #[test]
 fn a_keepalive_waits_until_the_noted_time_is_void() {
     let mut desk = desk();
@@ -644,7 +644,7 @@ fn a_keepalive_waits_until_the_noted_time_is_void() {
     assert_eq!(left(&desk), 0, "a time that was on its way into the log is void, too");
 }
 
-/// The simulator has found this case: Raft already knew the next leader, but the leases did not.
+/// Covers the window in which Raft already knows the next leader, but the lease manager does not.
 #[test]
 fn who_leads_no_more_sends_other_members_away() {
     let mut desk = majority::leader();
@@ -665,7 +665,7 @@ fn who_leads_no_more_sends_other_members_away() {
     );
 }
 
-/// A follower may not have applied the grant yet, or know other keys than the leader.
+/// A follower may not have applied the grant yet, or may see different keys than the leader.
 #[test]
 fn a_follower_passes_on_what_the_leader_knows_of_a_lease() {
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
@@ -724,7 +724,7 @@ fn queries_to_a_former_leader_are_withdrawn_and_put_to_the_next_one() {
     assert_eq!(requested(turn(&mut desk)), None, "the client has gone");
 }
 
-/// A client that waits for the full timeout of a request learns nothing more.
+/// Waiting for the full request timeout would give the client no more information.
 #[test]
 fn what_was_lost_with_a_leader_is_given_up_when_the_next_one_has_settled() {
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
@@ -820,7 +820,7 @@ fn forwarded_change(change: &ConfChange) -> Message {
     Message { from: MemberId(8), to: MemberId(MEMBER), entries: vec![entry], ..Message::default() }
 }
 
-/// Without this, members of etcd would have no leader until they notice that theirs has gone.
+/// Otherwise etcd members would have no leader until they notice that theirs is gone.
 #[test]
 fn a_leader_transfers_before_it_is_removed() {
     let change = |id| ConfChange {
@@ -836,7 +836,7 @@ fn a_leader_transfers_before_it_is_removed() {
             desk.node.core.policy.is_strict = false;
             desk.settle();
             desk.is_elected();
-            // Requests from before this leader are given up when its term has settled.
+            // Requests from before this term are abandoned once the term has settled.
             desk.now = desk.now + Duration::from_millis(10);
             desk.settle();
             let last = desk.node.core.raft.last_index();
@@ -874,7 +874,7 @@ fn a_forwarded_url_update_waits_for_the_previous_change() {
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
     desk.settle();
     desk.is_elected();
-    // Requests from before this leader are given up when its term has settled.
+    // Requests from before this term are abandoned once the term has settled.
     desk.now = desk.now + Duration::from_millis(10);
     desk.settle();
     desk.reports.clear();
@@ -890,7 +890,7 @@ fn a_forwarded_url_update_waits_for_the_previous_change() {
     assert_eq!(updates.collect::<Vec<_>>(), ["http://first:2380", "http://second:2380"]);
 }
 
-/// Alerts count the changes of the leader.
+/// Alerts are based on the number of leader changes.
 #[test]
 fn the_time_without_a_leader_is_no_change_of_it() {
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
@@ -913,7 +913,7 @@ fn a_keepalive_that_could_not_be_heard_in_time_counts() {
     desk.send_request(1, SequencerRequest::KeepAlive(5));
     desk.settle();
     assert!(matches!(desk.reply(1), Reply::Renewed(2)));
-    // The other lease was not renewed, and has got the time of the pause.
+    // The other lease was not renewed, but was extended by the length of the pause.
     for (ticket, milliseconds, left) in [(2, 800, 2), (3, 700, 1)] {
         desk.now = desk.now + Duration::from_millis(milliseconds);
         desk.settle();
@@ -956,7 +956,7 @@ fn a_member_that_catches_up_takes_the_tokens_that_are_new_to_it() {
     assert_eq!(["t.4", "t.5"].map(|token| tokens.table().find(token).is_some()), [false, true]);
 }
 
-/// The answer waits for a round of heartbeats, which waits for the disks of the others.
+/// The response waits for a heartbeat round, which waits for the other members' disks.
 #[test]
 fn a_lease_does_not_end_while_its_keepalive_waits_for_the_others() {
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |config| {
@@ -1012,7 +1012,7 @@ fn the_end_mark_follows_every_second_under_load_and_at_a_stop() {
     assert_eq!((marks(&desk), desk.node.prove_end()), ([3, 1], false));
 }
 
-/// Reports what the scrubber would find.
+/// Injects the scrubber's report of a corrupt file.
 fn find_corruption(desk: &mut NodeFixture, name: FileName, corruption: String) {
     desk.node.handle_event(Event::FileCorrupt(StoredFile::Checkpoint(name), corruption), desk.now);
     desk.turn();
@@ -1036,8 +1036,7 @@ fn a_defragmentation_scrubs_the_wal_and_a_corrupt_segment_is_replaced() {
     assert_eq!((counters.corrupt_files, counters.repairs_from_memory), (1, 1));
 }
 
-/// A file of the checkpoint that the disk has damaged is written again under another name, and the damaged
-/// file is removed.
+/// A corrupt checkpoint file is rewritten under a new name, and the old file is removed.
 #[test]
 fn a_corrupt_file_is_written_again() {
     let mut desk = desk();
@@ -1075,8 +1074,7 @@ fn a_corrupt_file_is_written_again() {
     assert!(desk.files.contains(&Job::Removed(first[0])), "{:?}", desk.files);
 }
 
-/// Even if the next checkpoint is due before the last one has ended, the useless files of the last one are
-/// removed.
+/// A checkpoint's obsolete files are removed even if the next checkpoint is due before it has finished.
 #[test]
 fn files_do_not_pile_up_under_load() {
     let mut desk = desk_as(wal::Config::standard(), |config| config.checkpoint_entries = 1);
@@ -1132,8 +1130,7 @@ fn removals_are_urgent_only_if_a_client_or_the_log_waits_for_them() {
     }
 }
 
-/// A checkpoint that had no room is tried again. The loop can sleep until then, and the log does not have to
-/// grow.
+/// A checkpoint that hit a full disk is retried. The loop can sleep until then, and the WAL does not have to grow.
 #[test]
 fn a_checkpoint_without_space_is_made_later() {
     let mut desk = desk();
@@ -1156,8 +1153,8 @@ fn a_checkpoint_without_space_is_made_later() {
     assert!(desk.node.next_timeout().is_none_or(|next| next > desk.now));
 }
 
-/// After a compaction on a full disk, a checkpoint frees the room without waiting for the log to grow,
-/// because the log can't grow there.
+/// After a compaction on a full disk, a checkpoint frees the space without waiting for the WAL to grow, because it
+/// cannot.
 #[test]
 fn a_compaction_makes_space_on_a_full_disk() {
     let mut desk = desk();
@@ -1188,14 +1185,14 @@ fn a_compaction_makes_space_on_a_full_disk() {
     assert_eq!(desk.files, [], "once");
 }
 
-/// A disk that contains only the log gets room when a checkpoint makes segments useless.
+/// A dedicated WAL disk regains space when a checkpoint makes segments obsolete.
 #[test]
 fn a_full_disk_of_the_log_gets_space_by_a_checkpoint() {
     let config =
         wal::Config { segment_bytes_first: 64 * 1024, segment_bytes: 64 * 1024, ..wal::Config::standard() };
     let mut desk = desk_with(config);
     desk.settle();
-    // There are two segments, and no room for a third one.
+    // There are two segments, and no space for a third.
     let mut recycled = false;
     for request in 0..200 {
         desk.put(request, "a");

@@ -17,7 +17,8 @@ impl Tokens {
         Tokens(tokens)
     }
 
-    /// Ends the tokens that the entries which a snapshot skips would have ended. `before` is the former state.
+    /// Invalidates the tokens that the entries skipped by a snapshot would have invalidated. `before` is the old
+    /// state.
     pub(super) fn state_replaced(&mut self, core: &Core, before: &Auth) {
         let auth = core.applier.auth();
         if !auth.is_enabled() {
@@ -34,7 +35,7 @@ impl Tokens {
         self.0.next_timeout()
     }
 
-    /// Ends tokens that were not used for too long.
+    /// Expires idle tokens.
     pub(super) fn turn(&mut self, core: &mut Core) {
         core.is_view_outdated |= self.0.end_unused(core.now);
     }
@@ -47,9 +48,8 @@ impl Tokens {
         tokens.iter().for_each(|token| self.0.used(token, now));
     }
 
-    /// Updates the tokens after an operation on users. As in etcd, tokens of an earlier process are void, but
-    /// those of logins at other members are valid, even if this member was down or starting then. `index` is
-    /// that of the operation's entry.
+    /// Updates the tokens after the auth operation in entry `index`. As in etcd, tokens from before a restart are
+    /// invalid, but those from logins at other members are valid, even if this member was down or starting then.
     pub(super) fn auth_applied(&mut self, core: &Core, index: LogIndex, response: &mut AuthOutcome) {
         let is_new = core.is_ready() || index > core.reported_to;
         match response {

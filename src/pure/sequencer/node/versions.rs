@@ -1,6 +1,6 @@
 //! The cluster's version, which is the lowest version of its members. The leader decides it.
 //!
-//! A member that is older than the cluster's version ends. The version is therefore raised only when every
+//! A member that is older than the cluster's version exits. The version is therefore raised only when every
 //! member has reported its own, and as far as [`VersionPolicy`] allows. A requested downgrade lowers it by one
 //! minor version, so that older members can replace newer ones. The downgrade is over when all members have
 //! been replaced.
@@ -21,7 +21,7 @@ use etchd_state::api::requests::{DowngradeInfoSet, Operation};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
-/// The leader asks the other members for their versions at this interval, as in etcd.
+/// The leader polls the other members' versions at this interval, as in etcd.
 const INTERVAL: Duration = Duration::from_secs(4);
 
 /// The major and the minor number of a version.
@@ -30,7 +30,7 @@ type MajorMinor = (u64, u64);
 /// The versions of the other members, as far as the leader knows them.
 #[derive(Default)]
 pub(super) struct Versions {
-    /// The answers of members since they were last asked.
+    /// The responses since the last poll.
     known: Vec<(MemberId, MajorMinor)>,
     send_at: Option<Monotonic>,
 }
@@ -40,7 +40,7 @@ impl Versions {
         self.send_at
     }
 
-    /// Asks the other members, if there are any and this member leads.
+    /// Polls the other members, if there are any and this member leads.
     pub(super) fn turn(&mut self, core: &mut Core) {
         if core.is_alone || !core.leads() {
             *self = Versions::default();
@@ -49,7 +49,7 @@ impl Versions {
         if self.send_at.is_some_and(|at| at > core.now) {
             return;
         }
-        // A new cluster needs its version soon. Answers that take longer than that interval still count.
+        // A new cluster needs its version soon, so it polls faster, and keeps responses from earlier polls.
         let has_version = core.applier.cluster_version().is_some();
         self.known.retain(|_| !has_version);
         self.send_at =
@@ -73,8 +73,8 @@ impl Versions {
     }
 }
 
-/// The entry that is due when the other members have these versions: the next version of the cluster, or the
-/// end of a downgrade.
+/// The operation to propose, given the other members' versions: the next cluster version, or the end of a
+/// downgrade.
 pub(super) fn decide(core: &mut Core, others: &[(MemberId, MajorMinor)]) -> Option<Operation> {
     let own = major_minor(&core.config.cluster_version).expect("it is a version");
     let least = others.iter().map(|(_, version)| *version).fold(own, std::cmp::Ord::min);
@@ -111,7 +111,7 @@ fn may_rise(core: &Core, has_others: bool) -> bool {
 }
 
 /// Handles the beginning or the end of a downgrade. A member that is alone decides the next version at once.
-/// Otherwise the other members are first asked for their versions.
+/// Otherwise the other members' versions are polled first.
 pub(super) fn downgrade_applied(core: &mut Core) {
     if core.is_ready()
         && core.is_alone
@@ -121,7 +121,7 @@ pub(super) fn downgrade_applied(core: &mut Core) {
     }
 }
 
-/// Handles a new version of the cluster, which the entry `index` has set. `from` is the former one.
+/// Handles a new cluster version, set by the entry `index`. `from` is the previous one.
 pub(super) fn changed(core: &mut Core, index: LogIndex, from: Option<Arc<str>>) {
     if let Some(to) = core.applier.cluster_version().cloned().filter(|to| from.as_ref() != Some(to)) {
         core.report_effect(index, Report::ClusterVersion { from, to });

@@ -1,4 +1,4 @@
-//! The state of everything that is replicated at one instant. The sequencer publishes it once for each batch.
+//! A point-in-time view of all replicated state. The sequencer publishes one per batch.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::mvcc::{HistoryHash, KvView};
 
-/// What a view's keys are while a snapshot from the leader is being installed.
+/// The state of a view's keys while a snapshot from the leader is being installed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Install {
     /// No snapshot is being installed.
@@ -26,7 +26,7 @@ pub enum Install {
     None,
     /// The keys are the last ones of their generation.
     OldData,
-    /// The keys were dropped to make room. The store is an empty placeholder, which must not be read.
+    /// The keys were dropped to free memory. The store is an empty placeholder, which must not be read.
     NoData,
 }
 
@@ -45,11 +45,11 @@ pub struct View {
     pub members: Arc<Vec<Member>>,
     /// The cluster's version as `major.minor.patch`, once it is decided.
     pub cluster_version: Option<Arc<str>>,
-    /// The version that the cluster goes down to, while a downgrade is under way.
+    /// The target version of a downgrade in progress.
     pub downgrade_target: Option<Arc<str>>,
     /// Users and roles, and whether authentication is enabled.
     pub auth: Auth,
-    /// The data about former members that is kept.
+    /// The retained data about removed members.
     pub removed_members: Arc<RemovedMembers>,
     /// The last entry that was applied. `applied <= committed`.
     pub applied: LogIndex,
@@ -64,7 +64,7 @@ pub struct View {
     pub is_learner: bool,
     /// The flag `--learner-serves`.
     pub serves_as_learner: bool,
-    /// For a learner that serves: all that any client was told before this time is in this view.
+    /// For a serving learner: this view includes everything that any client observed before this time.
     pub fresh_at: Option<Monotonic>,
     /// True if the other members continue without this one, because its disk is full, or because it is a
     /// learner whose data is too old.
@@ -73,19 +73,19 @@ pub struct View {
     pub is_repairing: bool,
     /// True if this member leads as the sole voter, but hears the real leader of its cluster. It rejects clients.
     pub is_superseded: bool,
-    /// The disk of this member that has no room, if there is one.
+    /// This member's full disk, if any.
     pub full_disk: Option<Disk>,
-    /// The last measurement of this member's memory, without what can be evicted.
+    /// This member's last memory measurement, excluding evictable memory.
     pub memory: Option<MemoryUse>,
     /// The bytes of memory that are free or could be evicted, beyond the margin.
     pub spare_memory: u64,
-    /// The memory of this member, if it has no room.
+    /// This member's memory usage while it rejects puts for lack of memory.
     pub full_memory: Option<MemoryUse>,
-    /// The bytes of unanswered requests of all shards for which the memory has room.
+    /// The memory budget for the in-flight requests of all shards, in bytes.
     pub request_budget: usize,
     /// True if a read of this view is linearizable without a round of messages. That is so if this member is
     /// the only voter, leads, and has applied an entry of its own term. Before that entry, the view may lack
-    /// something that clients were told.
+    /// writes that were acknowledged to clients.
     pub local_read_ok: bool,
     /// The tokens of users who have logged in.
     pub tokens: TokenTable,
@@ -103,9 +103,9 @@ pub struct View {
     pub others_wrote_at: Option<Monotonic>,
     /// The newest marks on keys of locks, and the shared keys that a clean-up has deleted.
     pub marks: Marks,
-    /// What all voters are known to do for calls of Lock and Campaign.
+    /// The rules that all voters are known to follow for Lock and Campaign calls.
     pub lock_rules: LockRules,
-    /// What the member has found, if it was started as a shadow.
+    /// The results of the comparisons, if the member was started as a shadow.
     pub verdict: Option<Arc<Verdict>>,
     /// False with `--keep-cluster-version=false`.
     pub keeps_version: bool,
@@ -117,7 +117,7 @@ impl View {
         self.is_learner && !self.serves_as_learner
     }
 
-    /// The state of a member that does not run, after the entry `applied`.
+    /// The view of a stopped member's state after the entry `applied`.
     pub fn at_rest(state: &mut Applier, applied: (Term, LogIndex)) -> View {
         let bytes = state.store().bytes();
         View {
@@ -160,14 +160,14 @@ impl View {
         }
     }
 
-    /// True if a disk or the memory of this member has no room.
+    /// True if a disk or the memory of this member is full.
     pub fn is_full(&self) -> bool {
         self.full_disk.is_some() || self.full_memory.is_some()
     }
 
-    /// The alarms of one kind, or all of them, as the member `own` shows them. Its full disk or memory is
-    /// shown like the alarm that etcd raises when there is no space, because operators and their tools look
-    /// for that one. It refuses nothing in other members, and ends by itself.
+    /// The alarms of one kind, or all of them, as the member `own` reports them. A full disk or memory appears as
+    /// etcd's NOSPACE alarm, because operators and their tools look for that. This local alarm does not affect
+    /// other members, and clears by itself.
     pub fn shown_alarms(&self, own: u64, of_kind: i32) -> Vec<AlarmMember> {
         let mut alarms = self.alarms.list(of_kind);
         let full = AlarmMember { member_id: own, alarm: kind::NO_SPACE };

@@ -4,11 +4,11 @@
 //! Owns: the shapes of the messages that clients put into the log.
 //! Always true: bytes that are canonical equal the encoding of the decoded request, so every decoder
 //! (Go's two runtimes and ours) reads them alike, and none can fail on them.
-//! Not here: what happens to other bytes (`log_payload` encodes the request again).
+//! Not here: the handling of other bytes (`log_payload` re-encodes the request).
 //!
 //! A member that cannot decode a log entry has to stop. Therefore a client's bytes go into the log only after
-//! this check: all fields are known and whole, each comes once and in ascending order, varints have no
-//! needless bytes, and nothing is written that is zero, except for the member of a union.
+//! this check: all fields are known and complete, each occurs once and in ascending order, varints are minimal,
+//! and zero values are omitted, except in a `oneof`.
 
 use etchd_protocol::wire::protobuf::{self as pb, DecodeError, Depth, Field, Reader, Value};
 use etchd_stdx::limits::request::PROTOBUF_LEVELS_MAX;
@@ -16,35 +16,35 @@ use etchd_stdx::limits::request::PROTOBUF_LEVELS_MAX;
 /// The type of a field in the schema.
 #[derive(Clone, Copy)]
 pub enum Type {
-    /// A signed integer of 64 bits, `int64`.
+    /// `int64`.
     Int64,
-    /// An unsigned integer of 64 bits, `uint64`.
+    /// `uint64`.
     Uint64,
-    /// A truth value, `bool`.
+    /// `bool`.
     Bool,
-    /// An enum, whose numbers have 32 bits.
+    /// An enum, with 32-bit values.
     Enum,
-    /// Any bytes, `bytes`.
+    /// `bytes`.
     Bytes,
-    /// Text in UTF-8, `string`.
+    /// `string`, which must be UTF-8.
     #[allow(dead_code, reason = "tests compare it with the schema")]
     Text,
     /// A nested message of this shape.
     Message(&'static Shape),
 }
 
-/// How often a field may come.
+/// How often a field may occur.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Label {
     /// At most once, and not if it is zero or empty. A nested message may be empty.
     Single,
-    /// The field is a member of the message's only union.
+    /// The field is a member of the message's only `oneof`.
     Union,
     /// Any number of times.
     Repeated,
 }
 
-/// What is known about a field.
+/// The schema of a field.
 #[derive(Clone, Copy)]
 pub struct FieldShape {
     /// The field's number on the wire.
@@ -54,7 +54,7 @@ pub struct FieldShape {
     pub name: &'static str,
     /// The field's type.
     pub kind: Type,
-    /// How often the field may come.
+    /// How often the field may occur.
     pub label: Label,
 }
 
@@ -163,8 +163,8 @@ pub fn is_canonical(shape: &Shape, message: &[u8]) -> bool {
     check(shape, message, Depth::REQUEST.levels()).is_some()
 }
 
-/// Checks that a message can be decoded although its fields are not needed. `levels` is the number of
-/// messages around it. The check uses no recursion, so deep nesting takes no stack.
+/// Checks that a message can be decoded, without building it. `levels` is its nesting depth. The check is
+/// iterative, so deep nesting uses no stack.
 pub fn check_decodable(shape: &'static Shape, message: &[u8], levels: usize) -> Result<(), DecodeError> {
     let mut open = vec![(shape, Reader::new(message))];
     while let Some((shape, reader)) = open.last_mut() {
@@ -208,7 +208,7 @@ fn check(shape: &Shape, mut rest: &[u8], depth: usize) -> Option<()> {
                 let value = varint(&mut rest)?;
                 let fits = match field.kind {
                     Type::Bool => value <= 1,
-                    // Other decoders may cut off different high bits than we do.
+                    // Other decoders may truncate the high bits differently.
                     Type::Enum => i32::try_from(value.cast_signed()).is_ok(),
                     _ => true,
                 };
@@ -233,7 +233,7 @@ fn check(shape: &Shape, mut rest: &[u8], depth: usize) -> Option<()> {
     Some(())
 }
 
-/// Reads a varint; `None` if it has needless bytes.
+/// Reads a varint. Returns `None` unless its encoding is minimal.
 #[cfg_attr(not(debug_assertions), inline(always))]
 fn varint(rest: &mut &[u8]) -> Option<u64> {
     let mut reader = Reader::new(rest);

@@ -6,22 +6,22 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::Store;
 
-/// The cleaning of the key space.
+/// Drives the garbage collection of the key space.
 ///
 /// Always true: `cleaned_to` never decreases and is at most the compact revision.
 pub(crate) struct Cleaner {
-    /// Everything that no reader from this revision on needs was removed.
+    /// All versions that are invisible at this revision and later have been removed.
     cleaned_to: Revision,
-    /// The pass that has begun.
+    /// The pass in progress.
     pass: Option<Pass>,
     /// The clients that wait for physical compactions, with the revisions and the outcomes.
     compactions: Vec<(Revision, Ticket, Outcome)>,
     defragments: Vec<Ticket>,
-    /// True while the quota waits for room.
+    /// True while the quota waits for space.
     space_demanded: bool,
-    /// True when a pass has made the room for which the quota has waited.
+    /// True once a pass has freed the space that the quota was waiting for.
     space_made: bool,
-    /// The compact revision up to which all dead records were removed because the memory is short.
+    /// The compact revision for which a memory shortage last requested a full pass.
     cleans_all_to: Option<Revision>,
 }
 
@@ -59,33 +59,33 @@ impl Cleaner {
         self.space_demanded = former.space_demanded;
     }
 
-    /// Lets the client of a physical compaction wait until everything below `revision` is removed that no
-    /// reader needs.
+    /// Holds the reply to a physical compaction until all versions below `revision` that no reader needs are
+    /// removed.
     pub(super) fn wait(&mut self, ticket: Ticket, outcome: Outcome, revision: Revision) {
         self.compactions.push((revision, ticket, outcome));
     }
 
-    /// Lets the client wait until all dead records are removed.
+    /// Holds the reply until all dead records are removed.
     pub(crate) fn defragment(&mut self, ticket: Ticket) {
         self.defragments.push(ticket);
     }
 
-    /// The revision for which everything was removed that no reader from there on needs.
+    /// The revision up to which compacted versions have been removed.
     pub(super) fn cleaned_to(&self) -> Revision {
         self.cleaned_to
     }
 
-    /// Requests that everything dead is removed. [`Cleaner::take_space_made`] reports when this was done.
+    /// Requests a pass that removes all dead records. [`Cleaner::take_space_made`] reports its completion.
     pub(super) fn demand_space(&mut self) {
         self.space_demanded = true;
     }
 
-    /// Requests the same once for each compact revision. `None` means that the memory is not short.
+    /// Requests such a pass once per compact revision. `None` means that memory is not short.
     pub(super) fn clean_all(&mut self, to: Option<Revision>) {
         self.space_demanded |= std::mem::replace(&mut self.cleans_all_to, to) != to && to.is_some();
     }
 
-    /// True if memory is being given back.
+    /// True if a pass is running or has been demanded, so memory is about to be freed.
     pub(super) fn is_at_work(&self) -> bool {
         self.is_in_pass() || self.is_forced()
     }
@@ -95,7 +95,7 @@ impl Cleaner {
         std::mem::take(&mut self.space_made)
     }
 
-    /// True if everything dead has to be removed because a client or the quota waits for it.
+    /// True if all dead records must be removed, because a client or the quota waits for that.
     pub(crate) fn is_forced(&self) -> bool {
         self.space_demanded || !self.defragments.is_empty()
     }
@@ -105,7 +105,7 @@ impl Cleaner {
         self.is_forced() || !self.compactions.is_empty()
     }
 
-    /// True if a pass has begun and has not ended.
+    /// True while a pass is in progress.
     pub(crate) fn is_in_pass(&self) -> bool {
         self.pass.is_some()
     }
@@ -116,7 +116,7 @@ impl Cleaner {
         self.pass.is_some() || self.is_awaited() || self.cleaned_to < up_to
     }
 
-    /// Cleans for a slice, and returns the replies to clients that have waited for it.
+    /// Runs one slice of cleaning, and returns the replies to clients whose wait is over.
     pub(super) fn clean(
         &mut self,
         store: &mut Store,

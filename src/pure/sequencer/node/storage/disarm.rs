@@ -1,7 +1,7 @@
-//! Ends this member's alarm NOSPACE when the data has stayed well below its quota (`--auto-disarm`).
+//! Clears this member's NOSPACE alarm when the data has stayed well below its quota (`--auto-disarm`).
 //!
-//! Each member ends only the alarm with its own id, because the others may have other quotas. The leader also
-//! ends those whose id no member has: that of a removed member, or one that came with a restored snapshot.
+//! Each member clears only the alarm with its own id, because the others may have different quotas. The leader
+//! also clears orphaned alarms: those of removed members, and those from a restored snapshot.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use etchd_state::api::requests::{AlarmRequest, Operation};
 use etchd_state::apply::alarms::{action, kind};
 use etchd_stdx::time::Monotonic;
 
-/// The data has to stay below so many percent of the quota, for this time.
+/// The data must stay below this percentage of the quota for `CALM`.
 const PERCENT: u64 = 90;
 const CALM: Duration = Duration::from_secs(10);
 /// The time between two checks while the alarm is active.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The checks while the alarm is active.
+/// The state of the periodic check while the alarm is active.
 #[derive(Default)]
 pub(super) struct Disarm {
     pub check_at: Option<Monotonic>,
@@ -26,7 +26,7 @@ pub(super) struct Disarm {
 }
 
 impl Disarm {
-    /// The member whose alarm is to be ended next.
+    /// The id of the member whose alarm should be cleared next.
     fn alarm(core: &Core) -> Option<u64> {
         let alarms =
             Some(core.applier.alarms()).filter(|alarms| core.policy.disarms && alarms.has(kind::NO_SPACE))?;
@@ -52,14 +52,14 @@ impl Disarm {
         }
         self.check_at = Some(core.now + INTERVAL);
         if bytes.total >= limit {
-            // Dead bytes count for the quota, and the cleaner leaves some unless it is asked.
+            // Dead bytes count toward the quota, and only a forced pass removes all of them.
             if bytes.retained < limit {
                 cleaner.demand_space();
             }
         } else if core.now.since(*self.below_since.get_or_insert(core.now)) >= CALM
             || core.bugs().disarms_at_once
         {
-            // If the proposal is lost, the next one follows after the same time.
+            // If the proposal is lost, it is repeated after another `CALM`.
             self.below_since = None;
             core.report(Report::Disarming);
             core.propose(

@@ -1,6 +1,6 @@
-//! Moves old segments from memory to their files.
+//! Evicts old segments from memory by mapping their files.
 //!
-//! Always true: only the file of a durable checkpoint is mapped. Nothing moves back.
+//! Always true: only files of a durable checkpoint are mapped. An evicted segment never returns to memory.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::node::reports::Report;
 use etchd_stdx::append::AppendBuf;
 use etchd_store::files::{FileJob, FileName, JobToken};
 
-/// The move of segments to their files.
+/// The state of segment eviction.
 #[derive(Default)]
 pub(super) struct Eviction {
     /// The segment that is being mapped, with the number of its file.
@@ -34,19 +34,19 @@ impl Eviction {
         }
     }
 
-    /// Tells the operator once that records lie in files.
+    /// Reports once to the operator that records are now read from files.
     pub(super) fn report(&mut self, core: &mut Core, budget: u64) {
         if core.counters.bytes_in_files > 0 && !std::mem::replace(&mut self.has_reported, true) {
             core.report(Report::ReadsFromDisk { bytes: core.applier.store().bytes().total, budget });
         }
     }
 
-    /// Handles the end of the job. Returns the number of the file if it could not be mapped.
+    /// Handles the completion of the map job. Returns the number of the file if it could not be mapped.
     pub(super) fn job_done(&mut self) -> Option<u64> {
         self.moving.take().filter(|(_, image)| !image.is_in_file()).map(|(file, _)| file)
     }
 
-    /// True if memory has no copy of the records in this file, or is about to give it up.
+    /// True if the records in this file have no copy in memory, or that copy is being evicted.
     pub(super) fn depends_on(&self, core: &Core, file: u64) -> bool {
         let is_moving = self.moving.as_ref().is_some_and(|(moving, _)| *moving == file);
         core.applier.store().segments().any(|(of, image)| of == file && (is_moving || image.is_in_file()))

@@ -1,4 +1,4 @@
-//! The log on the disk: its writes, its segments, and the proof of its end.
+//! Drives the WAL: its writes, its segments, and the end mark that proves how far it is durable.
 
 use std::time::Duration;
 
@@ -9,32 +9,31 @@ use etchd_stdx::limits::log::APPLY_LEAD_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken, NoSpace};
 
-/// After this time without a write, the log writes an empty batch. It proves that everything before it was
-/// durable.
+/// After this idle time, an empty batch is written. It proves that all earlier batches were durable.
 pub(super) const IDLE_BATCH_AFTER: Duration = Duration::from_secs(1);
 /// The end mark follows a write after this time, so it costs at most one fsync in that time.
 const END_MARK_AFTER: Duration = Duration::from_secs(1);
-/// If there was no room for a segment, it is requested again after this time.
+/// The delay before retrying a segment that failed for lack of disk space.
 const SEGMENT_RETRY: Duration = Duration::from_secs(1);
 
-/// The writer of the log, with its timers.
+/// The WAL writer, with its timers.
 pub(crate) struct Log {
     pub(super) writer: Writer,
-    /// The time at which the write began that is under way.
+    /// When the write in flight began.
     writing_since: Option<Monotonic>,
-    /// The time at which the last write ended, if there was one.
+    /// When the last write completed.
     written_at: Option<Monotonic>,
-    /// The time from which the wait for an empty batch counts.
+    /// When the idle timer for the empty batch started.
     idle_since: Option<Monotonic>,
-    /// The time at which a segment that had no room is requested again.
+    /// When to retry a segment that failed for lack of disk space.
     retry_segment_at: Option<Monotonic>,
-    /// What the last job for the end mark has covered, when the next is due, and whether one is in flight.
+    /// The position that the last end mark job covered, when the next is due, and whether one is in flight.
     marked_to: Lsn,
     mark_at: Option<Monotonic>,
     pub(super) is_marking: bool,
-    /// True once a stop has requested its end mark.
+    /// True once shutdown has requested the final end mark.
     has_last_mark: bool,
-    /// Set while a snapshot replaces the WAL: what Raft wants in the new one. The old one gets no more writes.
+    /// Set while a snapshot replaces the WAL: Raft's writes, queued for the new WAL. The old one is closed.
     queued: Option<Vec<Persist>>,
 }
 
@@ -65,7 +64,7 @@ impl Log {
         queued.into_iter().for_each(|persist| self.append(core, persist));
     }
 
-    /// Does what is due.
+    /// Runs the timers that are due.
     pub(crate) fn turn(&mut self, core: &mut Core) {
         if self.next_mark().is_some_and(|at| at <= core.now) {
             self.write_end_mark(core);
@@ -97,22 +96,21 @@ impl Log {
         core.start_job(JobToken::EndMark, FileJob::WriteEndMark { mark, is_last });
     }
 
-    /// Adds what Raft wants to have on the disk. While the disk is not far behind, a slow write holds up no
-    /// client.
+    /// Appends Raft's hard state and entries. Unless the disk is far behind, entries may be applied before they
+    /// are durable here, so that a slow write delays no client.
     pub(crate) fn append(&mut self, core: &mut Core, persist: Persist) {
         if let Some(queued) = &mut self.queued {
             return queued.push(persist);
         }
         self.writer.append(persist.ticket, Some(persist.hard_state), persist.entries);
-        // A checkpoint waits for the entries that were applied, so these must not wait for the room that a
-        // checkpoint makes.
+        // A checkpoint waits until the applied entries are durable, so they must not depend on the space that a
+        // checkpoint frees.
         if self.writer.has_place_for_pending(APPLY_LEAD_BYTES_MAX) {
             core.raft.allow_applying_early();
         }
     }
 
-    /// Requests the segments that the log is going to need. `owed` gives the bytes that a new one has to
-    /// leave free.
+    /// Requests the segments that the WAL will need. `owed` returns the disk bytes that a new one must leave free.
     pub(super) fn request_segments(&mut self, core: &mut Core, owed: impl Fn(&Core, &Log) -> u64) {
         if self.queued.is_some() {
             return;
@@ -132,8 +130,8 @@ impl Log {
         }
     }
 
-    /// Handles the result of creating a segment. If there was no room, proposals that don't fit are refused
-    /// until it can be created.
+    /// Handles the result of creating a segment. If the disk was full, proposals that don't fit are rejected until
+    /// a retry succeeds.
     pub(super) fn segment_done(&mut self, number: u64, result: Result<(), NoSpace>, now: Monotonic) {
         match result {
             Ok(()) => {
@@ -147,12 +145,12 @@ impl Log {
         }
     }
 
-    /// Requests a segment again at once that had no room, because there may be room now.
+    /// Retries a failed segment at once, because disk space may have been freed.
     pub(super) fn retry_segment_now(&mut self, now: Monotonic) {
         self.retry_segment_at = self.retry_segment_at.map(|_| now);
     }
 
-    /// The next write. Returns `None` if there is nothing to write, or if another write has not ended.
+    /// The next write. Returns `None` if there is nothing to write, or if a write is in flight.
     pub(crate) fn poll_write(&mut self, buffer: &mut impl BatchBuffer, now: Monotonic) -> Option<WriteBatch> {
         if self.queued.is_some() {
             return None;
@@ -162,12 +160,12 @@ impl Log {
         Some(write)
     }
 
-    /// The time at which the write began that is under way.
+    /// When the write in flight began.
     pub(crate) fn writing_since(&self) -> Option<Monotonic> {
         self.writing_since
     }
 
-    /// The time at which the last write ended, unless another one is under way.
+    /// When the last write completed, unless another one is in flight.
     pub(super) fn resting_since(&self) -> Option<Monotonic> {
         if self.writing_since.is_none() { self.written_at } else { None }
     }
@@ -196,8 +194,8 @@ impl Log {
         self.writer.handle_write_failed(token)
     }
 
-    /// Makes the next write prove that all writes before it were durable, if none does yet, and updates the
-    /// end mark. Returns true until both are on disk.
+    /// Updates the end mark and, if needed, writes an empty batch to prove that all earlier writes are durable.
+    /// Returns true until both are on disk.
     pub(crate) fn prove_end(&mut self, core: &mut Core) -> bool {
         let is_marked = self.has_last_mark && self.mark_at.is_none();
         if !is_marked && !self.is_marking && self.queued.is_none() {

@@ -1,9 +1,9 @@
 //! The memory policy of a running member.
 //!
-//! The kernel kills a process that exceeds its limit, and kills it again at each start if its keys are the
-//! reason. So nothing takes much memory unasked. A request is admitted only if there is room for it beside
-//! all that were admitted before (`admission.rs`, and `appends.rs` on a follower), and an entry is applied
-//! only if there is room for it now ([`Memory::may_apply`]).
+//! The kernel kills a process that exceeds its limit, and kills it again at each start if its keys are the reason.
+//! So every large allocation is checked first. A request is admitted only if it fits beside all those admitted
+//! earlier (`admission.rs`, and `appends.rs` on a follower), and an entry is applied only if it fits now
+//! ([`Memory::may_apply`]).
 //!
 //! Owns: the last measurement, the [`State`], and the entry that waits for memory.
 //! Always true: a member that is never measured has unlimited memory.
@@ -33,8 +33,7 @@ use etchd_stdx::limits::memory::{LIMIT_BYTES_MIN, PLAIN_GROWTH_MAX};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Term;
 
-/// The longest time between two measurements, and that for a process which is too small to be short of
-/// memory.
+/// The maximum time between measurements: normally, and while the process is too small to be short of memory.
 const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_WHILE_SMALL: Duration = Duration::from_secs(10);
 
@@ -54,7 +53,7 @@ impl RemainingBudget {
         core.applier.store().grown_bytes() - self.grown_bytes_before + self.received_bytes
     }
 
-    /// Bytes that entries could take at the time of the measurement.
+    /// The bytes available for `step` at the time of the measurement.
     fn for_entry(&self, step: Step) -> u64 {
         match step {
             Step::Append(_) => self.budget.append_max,
@@ -75,8 +74,8 @@ impl RemainingBudget {
         self.budget.append_max.saturating_sub(self.spent(core))
     }
 
-    /// The most that plain requests of `bytes` can need. Returns `None` if they have to be decoded, because
-    /// too little is left after `reserved` bytes.
+    /// An upper bound on the memory that plain requests of size `bytes` need. Returns `None` if too little is left
+    /// after `reserved` bytes, so that they must be decoded for an exact figure.
     #[inline]
     pub(crate) fn estimate(&self, bytes: u64, reserved: u64) -> Option<u64> {
         let AdmissionMode::Estimated { reserved_max } = self.budget.admission else { return None };
@@ -89,7 +88,7 @@ impl RemainingBudget {
     }
 }
 
-/// What an entry needs memory for.
+/// The stage at which an entry needs memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     /// The leader of this term has sent it, and it is not in the log yet.
@@ -106,17 +105,17 @@ struct AuthSize {
     bytes: u64,
 }
 
-/// The decision about an entry.
+/// Whether an entry may be applied now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MayApply {
     Yes,
-    /// Its effect fits, and the lists of its answer do not.
+    /// Its changes fit, but the key-value lists in its response do not.
     WithoutResponse,
     /// Not before the next measurement.
     No,
 }
 
-/// An entry that waits for room.
+/// An entry that waits for memory.
 #[derive(Clone, Copy)]
 struct Blocked {
     bytes: u64,
@@ -131,17 +130,17 @@ impl Blocked {
     }
 }
 
-/// The facts at the last measurement whose change calls for the next one.
+/// Values at the last measurement. A change in them triggers the next one.
 #[derive(Clone, Copy, Default)]
 struct Marks {
     at: Monotonic,
     written: u64,
-    /// Cleaning copies segments, which each get a file.
+    /// Tracks the cleaner's allocations: each segment that it copies gets a new file number.
     next_file: u64,
     is_ready: bool,
 }
 
-/// The memory of a member.
+/// The state of a member's memory policy.
 #[derive(Default)]
 pub(crate) struct Memory {
     state: State,
@@ -151,22 +150,22 @@ pub(crate) struct Memory {
     marks: Marks,
     /// True while the cleaner waits for a checkpoint of the segments that it has rewritten.
     is_cleaner_ahead: bool,
-    /// True if something else has happened that calls for a measurement.
+    /// True if some other event requires a new measurement.
     pub(super) is_outdated: bool,
     /// The size of the last snapshot that Raft has accepted.
     snapshot_bytes: u64,
-    /// True if the last measurement was of another store.
+    /// True if the store has been replaced since the last measurement.
     is_store_replaced: bool,
 }
 
-/// What the other parts of the storage know at a measurement.
+/// The state of the other storage components at a measurement.
 pub(super) struct Circumstances<'a> {
     pub log: &'a Log,
     pub checkpoints: &'a mut Checkpoints,
     pub is_cleaning: bool,
-    /// The bytes of the requests that wait for room.
+    /// The size of the requests that wait for memory.
     pub waiting_bytes: u64,
-    /// A number that grows by at least the bytes that writes take.
+    /// A counter that grows by at least the memory that writes consume.
     pub written: u64,
 }
 
@@ -179,12 +178,12 @@ impl Memory {
         self.is_cleaner_ahead || self.rules().cleaning == Cleaning::Paused
     }
 
-    /// What the last measurement has left, if there was one.
+    /// The budget left from the last measurement, if there was one.
     pub(super) fn budget(&self) -> Option<&RemainingBudget> {
         self.space.as_ref()
     }
 
-    /// The last measurement, if clients may add nothing.
+    /// The latest memory usage while puts are rejected, otherwise `None`.
     pub(super) fn shortage(&self) -> Option<MemoryUse> {
         let space = self.space.as_ref()?;
         if self.rules().put == Write::Rejected { Some(space.budget.permanent) } else { None }
@@ -195,18 +194,18 @@ impl Memory {
         self.state == State::Exhausted
     }
 
-    /// True while the next entry waits for room.
+    /// True while the next entry waits for memory.
     pub(crate) fn is_blocking(&self) -> bool {
         self.blocked.is_some()
     }
 
-    /// Lets the next measurement count as if all that it finds had been there for long.
+    /// Forgets the last measurement, so that the next one is not subject to the limit on overhead growth.
     #[cfg(test)]
     pub(crate) fn forget_measurement(&mut self) {
         self.space = None;
     }
 
-    /// Forgets the entry that waits for room, because a snapshot of this size replaces it.
+    /// Forgets the blocked entry, because a snapshot of this size supersedes it.
     pub(super) fn begin_install(&mut self, snapshot_bytes: u64) {
         (self.blocked, self.snapshot_bytes, self.is_outdated) = (None, snapshot_bytes, true);
     }
@@ -215,7 +214,7 @@ impl Memory {
         self.snapshot_bytes
     }
 
-    /// Bases the budget on another store until the next measurement, which is due at once.
+    /// Rebases the budget on the new store until the next measurement, which is due at once.
     pub(crate) fn store_replaced(&mut self, core: &Core) {
         self.space.iter_mut().for_each(|space| space.grown_bytes_before = core.applier.store().grown_bytes());
         (self.auth_size, self.is_store_replaced, self.is_outdated) = (None, true, true);
@@ -233,8 +232,7 @@ impl Memory {
         })
     }
 
-    /// The time of the next measurement if nothing is written. Limits change, and so does what other
-    /// processes take.
+    /// When to measure next if nothing is written. Limits can change, and so can the usage of other processes.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         let space = self.space.as_ref()?;
         let is_small = space.budget.permanent.used < LIMIT_BYTES_MIN && !space.needs_exact_admission();
@@ -273,7 +271,7 @@ impl Memory {
         }
     }
 
-    /// Takes a measurement. Returns true if a segment should move to its file.
+    /// Handles a new measurement. Returns true if a segment should be evicted to its file.
     pub(super) fn measured(&mut self, core: &mut Core, memory: MemoryUse, around: Circumstances<'_>) -> bool {
         let usage = self.usage(core, memory, &around);
         let (budget, store) = (Budget::new(memory, usage), core.applier.store());
@@ -291,7 +289,7 @@ impl Memory {
         let has_too_many = may_move && (in_memory > budget.records_max || self.is_blocking());
         let undurable = if has_too_many { checkpoints.undurable_bytes(core) } else { 0 };
         let is_crowded = undurable > backlog_max;
-        // Each file of a checkpoint lessens the unwritten bytes, so writes wait for one segment at a time. A
+        // Each file of a checkpoint reduces the unwritten bytes, so writes wait for only one segment at a time. A
         // whole checkpoint can take longer than their timeout.
         let is_ahead = may_move && in_memory > trigger && checkpoints.unwritten_bytes(core) > trigger;
         let (since_durable, since_begun) = checkpoints.replayed_bytes(core, log);
@@ -302,7 +300,7 @@ impl Memory {
         // Once records are evicted, puts may depend on the next checkpoint, so it has to be short.
         let evicts = has_too_many || in_memory < usage.records;
         let checkpoint_max = if evicts { core.config.checkpoint_log_bytes } else { u64::MAX };
-        // On a full disk, only further cleaning can make room for a checkpoint.
+        // On a full disk, only further cleaning can free space for a checkpoint.
         self.is_cleaner_ahead = is_cleaning
             && may_move
             && !checkpoints.lacks_space()
@@ -333,7 +331,7 @@ impl Memory {
         has_too_many
     }
 
-    /// Gives the store and Raft their parts of the budget.
+    /// Passes the store and Raft their shares of the budget.
     fn set_limits(&self, core: &mut Core, budget: &Budget) {
         let log_max = if core.bugs().keeps_any_log { u64::MAX } else { budget.log_max(self.is_exhausted()) };
         let log_max = match core.is_installing() {
@@ -345,7 +343,7 @@ impl Memory {
         core.raft.set_catch_up_budget(usize::try_from(budget.catch_up_max(log_max)).unwrap_or(usize::MAX));
     }
 
-    /// Changes the state, and tells the operator what has changed for clients.
+    /// Changes the state, and reports to the operator any change that affects clients.
     fn enter(&mut self, core: &mut Core, state: State, space: RemainingBudget) {
         let before = std::mem::replace(&mut self.state, state);
         let was_short = before.rules().put == Write::Rejected;
@@ -363,8 +361,8 @@ impl Memory {
             was_short != self.shortage().is_some() || self.is_exhausted() != (before == State::Exhausted);
     }
 
-    /// Decides about entries or a request of so many bytes. They may take half of what is kept free while
-    /// entries are applied.
+    /// Accounts for received entries or a request of size `bytes`, if they fit. They may use half of the reserve
+    /// that applying entries leaves free.
     #[inline]
     pub(super) fn may_receive(&mut self, core: &Core, bytes: u64) -> bool {
         let Some(space) = &mut self.space else { return true };
@@ -379,21 +377,21 @@ impl Memory {
         self.is_outdated = true;
     }
 
-    /// True from [`Memory::block_append`] until a measurement finds room for the entry.
+    /// True from [`Memory::block_append`] until a measurement shows that the entry fits.
     pub(super) fn is_append_blocked(&self) -> bool {
         matches!(self.blocked, Some(Blocked { step: Step::Append(_), .. }))
     }
 
-    /// Decides about a put of so many bytes in the log. The chunk of versions that it may need fits into what
-    /// is kept free.
+    /// True if a put whose log entry has size `bytes` may be applied. The reserve covers the version chunk that it
+    /// may allocate.
     #[inline]
     pub(crate) fn may_put(&mut self, core: &Core, put: &PutView<'_>, bytes: usize) -> bool {
         let bytes = if put.ignore_value { core.applier.need_of_put(put, 0).data } else { bytes as u64 };
         self.fits(core, bytes, Step::Apply)
     }
 
-    /// Decides about any other entry, which has this operation. `has_response` tells whether a client of this
-    /// member waits for it.
+    /// Decides whether any other entry may be applied. `has_response` returns whether a client of this member
+    /// waits for it.
     pub(crate) fn may_apply(
         &mut self,
         core: &Core,
@@ -429,7 +427,7 @@ impl Memory {
         if need.response <= for_response { MayApply::Yes } else { MayApply::WithoutResponse }
     }
 
-    /// True if an entry may take so many bytes. Otherwise it waits for the next measurement.
+    /// True if an entry may allocate `bytes`. Otherwise it is blocked until the next measurement.
     #[inline]
     fn fits(&mut self, core: &Core, bytes: u64, step: Step) -> bool {
         let fits = self.space.as_ref().is_none_or(|space| space.spent(core) + bytes <= space.for_entry(step));

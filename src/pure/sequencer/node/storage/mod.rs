@@ -1,17 +1,16 @@
-//! The disk and the space for data: decides whether something may be written, and what is done when there is
-//! no room.
+//! Manages disk and memory capacity: decides whether a request may be written, and reacts when space runs out.
 //!
-//! Owns: the log's writer, the checkpoints, the reserve on the disk, the quota, the lack of memory, the move
-//! of segments to their files, and the cleaning after compactions.
-//! Always true: only [`Storage::may_write`] decides whether a request may be written. A full disk refuses
-//! requests that add data and accepts those that free space. A client that is refused because there is no
-//! room finds the alarm in the next view.
+//! Owns: the WAL writer, the checkpoints, the disk reserve, the quota, the memory policy, segment eviction, and
+//! the cleaning after compactions.
+//! Always true: only [`Storage::may_write`] decides whether a request may be written. On a full disk, requests
+//! that add data are rejected and those that free space are accepted. A client that is rejected for lack of space
+//! sees the alarm in the next view.
 //! Not here: files and threads (`edge/platform/disk`), and formats (`wal`, `checkpoint`).
 //!
-//! When the disk is full, the log or a checkpoint gets no room. The reserve is then given up for it, requests
-//! that add data are refused, and the operator is told. After deletes and a compaction some files are
-//! useless, so a checkpoint is made, which removes them. When nothing waits for room and the reserve is there
-//! again, all writes are accepted.
+//! When the WAL or a checkpoint hits a full disk, the reserve is released for it, requests that add data are
+//! rejected, and the operator is notified. Deletes and a compaction make some files obsolete, and the next
+//! checkpoint removes them. All writes are accepted again once nothing waits for space and the reserve has been
+//! restored.
 
 mod admission;
 mod appends;
@@ -60,7 +59,7 @@ use etchd_stdx::work::Work;
 use etchd_store::files::{FileJob, FileName, JobToken, NoSpace, StoredFile};
 use etchd_store::mvcc::HistoryHash;
 
-/// The parts that manage the disk and the space for data.
+/// The components that manage disk and memory capacity.
 pub(super) struct Storage {
     pub(super) log: Log,
     pub(super) checkpoints: Checkpoints,
@@ -75,37 +74,37 @@ pub(super) struct Storage {
     eviction: Eviction,
     /// The last entry in the last snapshot that could not be stored, or 0.
     pub(super) rejected_snapshot: LogIndex,
-    /// The full disk of which the operator was last told. The next field is what the last view showed.
+    /// The disk last reported as full. The next field is `is_left_behind` as of the last view.
     reported_full: Option<Disk>,
     shown_left_behind: bool,
 }
 
 /// The decision whether a request may be written.
 enum MayWrite {
-    /// Yes, with so many bytes of memory reserved.
+    /// Yes, with this many bytes of memory reserved.
     Yes(u64),
     /// Not yet. The decision is repeated when the cleaner has freed enough, or all that it can.
     AfterCleaning,
-    /// Not yet. The decision is repeated when there may be room in memory.
+    /// Not yet. The decision is repeated when memory may have been freed.
     AfterOthers,
-    /// No, because the quota is exceeded. The client is told when the alarm was raised.
+    /// No, because the quota is exceeded. The rejection is sent once the alarm has been raised.
     OverQuota,
     /// No, because it needs more bytes of memory than are left.
     TooLarge { needed: u64, left: u64 },
     /// No, because of an alarm or a full disk.
     Rejected(Rejection),
-    /// No, and the request counts as a proposal that has failed.
+    /// No, and the request counts as a failed proposal.
     Failed(Rejection),
 }
 
 impl Storage {
-    /// The member and the cluster to which the log belongs.
+    /// The member and the cluster to which the WAL belongs.
     pub(super) fn identity(&self) -> Identity {
         self.log.writer.identity()
     }
 
-    /// Continues after a start that has read the log from `log_start` on. `records_bytes` is the size of the
-    /// last checkpoint's records.
+    /// Resumes after a startup that replayed the WAL from `log_start`. `records_bytes` is the size of the last
+    /// checkpoint's records.
     pub(super) fn new(
         writer: Writer,
         checkpointer: Checkpointer,
@@ -179,7 +178,7 @@ impl Storage {
     /// Decides whether a request may be written. The quota and the reserve matter only if the request adds
     /// data, so that its `cost` is above 0. `is_behind_held` is true if earlier requests wait for memory.
     fn may_write(&self, core: &Core, proposal: &Proposal, is_behind_held: bool) -> MayWrite {
-        // What a request needs depends on the new state.
+        // The memory that a request needs depends on the state being installed.
         if core.is_installing() {
             return if core.stop == Stop::No {
                 MayWrite::AfterOthers
@@ -187,7 +186,7 @@ impl Storage {
                 MayWrite::Failed(Rejection::Stopped)
             };
         }
-        // The clients of a member that is alone can't go to another one.
+        // The clients of a single member cannot fail over.
         let no_space = if core.is_alone { Rejection::NoSpace } else { Rejection::NotHere };
         if proposal.cost > 0 {
             let is_full = self.is_disk_full() || self.memory.rules().put == Write::Rejected;
@@ -204,7 +203,7 @@ impl Storage {
             if self.quota.is_raising {
                 return MayWrite::OverQuota;
             }
-            // Earlier requests are still waiting, and may need the room that there is.
+            // Earlier requests are still waiting, and may need the remaining space.
             let is_behind_others = !self.quota.waiting.is_empty();
             if is_behind_others || !Quota::has_space(core, proposal.cost) {
                 let may_gain = is_behind_others || Quota::has_dead_bytes(core, &self.cleaner);
@@ -241,8 +240,8 @@ impl Storage {
         ReclaimStatus { has_checkpoints: !self.is_disk_full(), is_cleaning: self.cleaner.is_at_work() }
     }
 
-    /// True if the disk or the memory has no room for the entries of the leader. The other members continue
-    /// without this one, and should serve its clients.
+    /// True if the leader's entries do not fit on disk or in memory. The other members continue without this one,
+    /// and should serve its clients.
     pub(super) fn is_left_behind(&self, core: &Core) -> bool {
         let wal = &self.log.writer;
         let is_wal_full =
@@ -253,13 +252,13 @@ impl Storage {
             && (is_wal_full || self.has_stopped_applying(core))
     }
 
-    /// True if there is no room for the next entry, or for the snapshot that replaces it.
+    /// True if the next entry, or the snapshot that supersedes it, does not fit.
     pub(super) fn has_stopped_applying(&self, core: &Core) -> bool {
         self.memory.is_exhausted() || core.applied < self.rejected_snapshot && !core.leads()
     }
 
-    /// Returns a message of another member if Raft may get it now. Entries are dropped while the member stops
-    /// or has no room for them, and their leader sends them again later. Proposals may wait here.
+    /// Filters a peer's message, and returns it if Raft may process it now. Entries are dropped during shutdown or
+    /// if they do not fit, and the leader resends them later. Proposals may be queued here.
     pub(super) fn take(
         &mut self,
         core: &mut Core,
@@ -294,21 +293,21 @@ impl Storage {
     fn takes_entries(&self) -> bool {
         match self.memory.rules().entry {
             Write::Taken => true,
-            // On a full disk no checkpoint would end the delay, and deletes have to come through.
+            // On a full disk no checkpoint would end the delay, and deletes must get through.
             Write::Delayed => self.is_disk_full(),
             Write::Rejected => false,
         }
     }
 
-    /// True if proposals of other members have to wait here for the next leader. Raft would not have them
-    /// judged if that is this member.
+    /// True if forwarded proposals must wait here for the next leader. If Raft held them and this member were
+    /// elected, they would bypass admission.
     fn holds_for_next_leader(&self, core: &Core) -> bool {
         core.raft.is_between_leaders()
             && self.memory.budget().is_some_and(RemainingBudget::needs_exact_admission)
     }
 
-    /// Judges the proposals of another member. If they do not fit, that member has more room than this one,
-    /// and should lead. They wait until it does.
+    /// Runs admission for forwarded proposals. If they do not fit, their sender has more memory than this member
+    /// and should lead, so they wait for a leadership transfer.
     fn check_forwarded(
         &mut self,
         core: &mut Core,
@@ -330,13 +329,13 @@ impl Storage {
         verdict
     }
 
-    /// True if a learner should not ask for its vote, with which it would refuse writes or stop those of the
-    /// whole cluster.
+    /// True if a learner should not request promotion, because as a voter it would reject writes or block those of
+    /// the whole cluster.
     pub(super) fn is_ineligible_to_vote(&self, core: &Core) -> bool {
         !Quota::has_space(core, 0) || self.memory.shortage().is_some()
     }
 
-    /// The last measurement of the memory, without what can be evicted.
+    /// The last memory measurement, excluding evictable memory.
     pub(super) fn permanent_memory(&self) -> Option<MemoryUse> {
         self.memory.budget().map(|space| space.budget.permanent)
     }
@@ -346,13 +345,12 @@ impl Storage {
         self.memory.budget().map_or(u64::MAX, |space| space.budget.spare)
     }
 
-    /// The last measurement of the memory, if it is so short that nothing may be added.
+    /// The latest memory usage while puts are rejected, otherwise `None`.
     pub(super) fn memory_shortage(&self) -> Option<MemoryUse> {
         self.memory.shortage()
     }
 
-    /// The bytes that the requests of all shards may hold until they are answered, as far as the memory is
-    /// concerned.
+    /// The memory budget for the in-flight requests of all shards, in bytes.
     pub(super) fn request_budget(&self) -> usize {
         self.memory
             .budget()
@@ -365,12 +363,12 @@ impl Storage {
         self.memory.is_due(core, self.written(core), now)
     }
 
-    /// A number that changes by at least the bytes that writes take.
+    /// A counter that changes by at least the memory that writes consume.
     fn written(&self, core: &Core) -> u64 {
         self.log.writer.end().0 + core.applier.store().grown_bytes() + self.admission.waiting_bytes
     }
 
-    /// Takes a measurement of the memory.
+    /// Handles a new memory measurement.
     pub(super) fn memory_measured(&mut self, core: &mut Core, memory: MemoryUse) {
         let around = Circumstances {
             written: self.written(core),
@@ -385,7 +383,7 @@ impl Storage {
         self.eviction.report(core, memory.budget.unwrap_or(memory.limit));
     }
 
-    /// Requests the segments that the log is going to need.
+    /// Requests the segments that the WAL will need.
     pub(super) fn request_segments(&mut self, core: &mut Core) {
         self.log.request_segments(core, |core, log| match core.is_installing() {
             true => self.memory.snapshot_bytes(),
@@ -393,17 +391,17 @@ impl Storage {
         });
     }
 
-    /// True if nothing may be added because the disk has no room.
+    /// True if no data may be added because a disk is full.
     pub(super) fn is_disk_full(&self) -> bool {
         self.lacks_space() || self.reserve.is_spent()
     }
 
-    /// The disk that has no room, if there is one. While both have none, this is the one that was full first.
+    /// The disk that is full, if any. If both are, the one that filled up first.
     pub(super) fn full_disk(&self) -> Option<Disk> {
         self.reported_full
     }
 
-    /// True if the log or a checkpoint waits for room.
+    /// True if the WAL or a checkpoint waits for disk space.
     fn lacks_space(&self) -> bool {
         self.log.writer.lacks_space() || self.checkpoints.lacks_space()
     }
@@ -411,8 +409,8 @@ impl Storage {
     /// Proposes a client's request if it may be written.
     #[inline]
     pub(super) fn propose(&mut self, core: &mut Core, ticket: Ticket, proposal: Proposal) {
-        // A request takes memory while it waits, too. Deletes and compactions are short, and they are the way
-        // out.
+        // A waiting request uses memory too. Deletes and compactions are exempt: they are small, and they end a
+        // shortage.
         let decision = match self.may_write(core, &proposal, self.admission.has_waiting()) {
             MayWrite::Yes(_) | MayWrite::AfterOthers
                 if proposal.cost > 0 && !self.memory.may_receive(core, proposal.payload.len() as u64) =>
@@ -446,7 +444,7 @@ impl Storage {
             }
             MayWrite::Rejected(rejection) => core.reject(ticket, rejection),
             MayWrite::Failed(rejection) => {
-                // As in etcd, these two do not count.
+                // As in etcd, these two do not count as failures.
                 let is_failure = !matches!(rejection, Rejection::TooManyRequests | Rejection::Stopped);
                 core.counters.proposals_failed += u64::from(is_failure);
                 core.reject(ticket, rejection);
@@ -454,8 +452,7 @@ impl Storage {
         }
     }
 
-    /// Decides again about the requests that have waited for room in memory, and gives up those that have
-    /// waited too long.
+    /// Retries admission for the requests that wait for memory, and drops those that have timed out.
     #[inline]
     pub(super) fn release_held(&mut self, core: &mut Core, transfer: &mut LeaderTransfer) {
         self.admission.release_applied(core);
@@ -484,7 +481,7 @@ impl Storage {
         }
     }
 
-    /// True if requests that wait for memory have to be judged again at once.
+    /// True if the requests that wait for memory must be checked again at once.
     #[inline]
     pub(super) fn has_updates_for_held(&self, core: &Core) -> bool {
         self.admission.has_updates(core)
@@ -498,7 +495,7 @@ impl Storage {
         self.checkpoints.turn(core, &mut self.log, is_disk_full, delays_writes);
     }
 
-    /// Does what is due at the end of a turn.
+    /// Runs the work that is due at the end of a turn.
     pub(super) fn end_turn(&mut self, core: &mut Core) {
         let lacks_space = self.lacks_space();
         self.reserve.turn(core, lacks_space);
@@ -538,7 +535,7 @@ impl Storage {
         always.into_iter().chain(of_state.into_iter().filter(|_| !core.is_installing())).flatten().min()
     }
 
-    /// Tells the operator once when the disk has become full, not each time that something has no room.
+    /// Reports once when the disk becomes full or has space again, not at each failed write.
     fn report_space(&mut self, core: &mut Core) {
         if self.is_disk_full() != self.reported_full.is_some() {
             let disk = if self.log.writer.lacks_space() { Disk::Log } else { Disk::Data };
@@ -609,7 +606,7 @@ impl Storage {
         self.scrubber.request(now);
     }
 
-    /// Handles a corrupt file. The member can go on only if memory still has its content.
+    /// Handles a corrupt file. The member can continue only if the content is still in memory.
     pub(super) fn file_corrupt(&mut self, core: &mut Core, file: StoredFile, reason: String) {
         match file {
             StoredFile::Checkpoint(name @ FileName::Records(number))
@@ -624,7 +621,7 @@ impl Storage {
         }
     }
 
-    /// Handles a file that somebody has removed. A mapping still has its content.
+    /// Handles a file that was removed externally. Its content is still in memory or mapped.
     pub(super) fn file_missing(&mut self, core: &mut Core, file: StoredFile) {
         if self.report_corrupt(core, file, "it was removed") {
             self.replace_file(core, file);
@@ -642,7 +639,7 @@ impl Storage {
         is_new
     }
 
-    /// Starts what ends with a checkpoint that does not need the file.
+    /// Starts replacing a file. This ends with a checkpoint that no longer needs it.
     fn replace_file(&mut self, core: &mut Core, file: StoredFile) {
         match file {
             StoredFile::Wal(number) if scrubber::is_needed(file, &self.checkpoints, &self.log) => {
@@ -658,18 +655,18 @@ impl Storage {
         }
     }
 
-    /// Lets the client of a compaction wait for the space.
+    /// Holds the reply to a physical compaction until the space is freed.
     pub(super) fn wait_for_cleaning(&mut self, core: &Core, ticket: Ticket, outcome: Outcome) {
         self.cleaner.wait(ticket, outcome, core.applier.store().compact_revision());
     }
 
-    /// True if a compaction has left something that may be cleaned despite `oldest_pinned`.
+    /// True if a compaction has left garbage that `oldest_pinned` does not protect.
     pub(super) fn wants_cleaning(&self, core: &Core, oldest_pinned: Option<Revision>) -> bool {
         !self.memory.pauses_cleaner()
             && self.cleaner.wants(core.applier.store().compact_revision(), oldest_pinned)
     }
 
-    /// Cleans for a slice. `hashes` are those of the newest compactions.
+    /// Runs one slice of cleaning. `hashes` are those of the newest compactions.
     pub(super) fn clean(
         &mut self,
         core: &mut Core,
@@ -697,7 +694,7 @@ impl Storage {
         for (ticket, reply) in done {
             core.is_view_outdated = true;
             match reply {
-                // A defragmentation also frees room on the disk.
+                // A defragmentation must also free the disk space, which takes a checkpoint.
                 Reply::Done => self.checkpoints.wait(ticket),
                 reply => core.reply(ticket, reply),
             }
@@ -714,7 +711,7 @@ impl Storage {
     }
 }
 
-/// The refusal that corresponds to an alarm.
+/// The rejection that corresponds to an alarm.
 pub(super) fn rejection_of(error: ApplyError) -> Rejection {
     match error {
         ApplyError::Corrupt => Rejection::Corrupt,

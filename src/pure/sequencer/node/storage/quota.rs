@@ -1,8 +1,8 @@
 //! The quota (`--quota-backend-bytes`). Each member applies its own quota before a request is in the log.
 //!
 //! A request that does not fit waits until the cleaner has freed enough. Only if it still does not fit once
-//! all dead bytes are freed is the NOSPACE alarm raised, for all members. Clients that are refused get their
-//! answers when the alarm was raised.
+//! all dead bytes are freed is the NOSPACE alarm raised, for all members. Rejections are sent only after the alarm
+//! has been raised.
 //!
 //! A member without a vote raises no alarm. It is often on trial in a cluster that must not depend on it.
 
@@ -14,21 +14,21 @@ use crate::node::requests::Waiter;
 use etchd_state::api::requests::{AlarmRequest, Operation};
 use etchd_state::apply::alarms::{action, kind};
 
-/// The requests that wait for room. Each uses one of a shard's credits, which limits their number.
+/// The requests that wait for quota. Each uses one of a shard's credits, which limits their number.
 #[derive(Default)]
 pub(crate) struct Quota {
     /// Requests that wait for the cleaner.
     pub(super) waiting: Vec<(Ticket, Proposal)>,
-    /// Clients that are refused when the alarm was raised.
+    /// Clients to reject once the alarm has been raised.
     rejected: Vec<Ticket>,
     /// True while the alarm is being raised.
     pub(super) is_raising: bool,
-    /// True if other members have written more than the quota allows. The cleaner has to find out whether
-    /// that is still so when everything dead is removed.
+    /// True if writes through other members have exceeded the quota. It is checked again after the cleaner has
+    /// removed all dead records.
     is_exceeded: bool,
     /// The number of applied puts at the last check.
     puts: u64,
-    /// True if the operator was told that this member, which has no vote, is over its quota.
+    /// True if the operator has been warned that this non-voting member is over its quota.
     has_warned: bool,
 }
 
@@ -45,7 +45,7 @@ impl Quota {
         bytes.retained < bytes.total || cleaner.wants(core.applier.store().compact_revision(), None)
     }
 
-    /// Refuses the client when the alarm was raised.
+    /// Raises the alarm, and rejects the request once that is done.
     pub(super) fn reject(&mut self, core: &mut Core, ticket: Ticket) {
         self.rejected.push(ticket);
         if !self.is_raising {
@@ -55,7 +55,7 @@ impl Quota {
 
     /// Checks whether the data has become larger than the quota. Other members may have a higher quota than
     /// this one, and accept writes that do not fit here. As in etcd, this member then raises the alarm. This
-    /// is only checked after a write, so that an operator can end the alarm and free space.
+    /// is only checked after a write, so that an operator can clear the alarm and free space.
     pub(super) fn turn(&mut self, core: &mut Core, cleaner: &mut Cleaner) {
         let puts = std::mem::replace(&mut self.puts, core.counters.puts);
         let is_known = self.is_raising || self.is_exceeded || !self.waiting.is_empty();
@@ -66,7 +66,7 @@ impl Quota {
             self.has_warned = false;
             return;
         }
-        // A member that joins is no learner yet while it applies what came before its addition.
+        // A joining member is not even a learner while it applies the entries from before its addition.
         if !core.raft.conf_state().voters.contains(&core.own_id()) && !core.bugs().shadow_raises_alarm {
             if let Some(quota) = core.config.settings.quota_bytes
                 && !self.has_warned
@@ -94,7 +94,7 @@ impl Quota {
             && Quota::has_space(core, self.waiting.iter().map(|(_, proposal)| proposal.cost).sum())
     }
 
-    /// Returns the requests that fit now. The others have to be refused.
+    /// Returns the waiting requests that fit now, and queues the others for rejection.
     pub(super) fn take_fitting(&mut self, core: &Core) -> Vec<(Ticket, Proposal)> {
         let (mut added, mut fitting) = (0, Vec::new());
         for (ticket, proposal) in std::mem::take(&mut self.waiting) {
@@ -123,7 +123,7 @@ impl Quota {
         core.propose(Operation::Alarm(alarm), Some(Waiter::NoSpaceAlarm));
     }
 
-    /// Refuses the clients that wait for the alarm. It was raised, or no leader has accepted it in time.
+    /// Rejects the requests that wait for the alarm. Called when it was raised, or its proposal timed out.
     pub(crate) fn alarm_raised(&mut self, core: &mut Core) {
         self.is_raising = false;
         self.rejected.drain(..).for_each(|ticket| core.reject(ticket, Rejection::NoSpace));

@@ -1,12 +1,11 @@
-//! Room that is reserved on the disk, so that a full disk still has enough for deletes, a compaction and one
-//! checkpoint.
+//! Reserved disk space, so that a full disk still has enough for deletes, a compaction and one checkpoint.
 //!
 //! ```text
-//! Wanted --made--> Held --no room for the log or a checkpoint--> Freeing --done--> Spent --tried again, made--> Held
+//! Wanted --created--> Held --WAL or checkpoint hits a full disk--> Freeing --done--> Spent --recreated--> Held
 //! ```
 //!
-//! While the reserve is spent, or the log or a checkpoint waits for room, no data may be added. Requests that
-//! free space work. A disk that was full before the first start is treated in the same way.
+//! While the reserve is spent, or the WAL or a checkpoint waits for space, no data may be added. Requests that
+//! free space still work. A disk that was full before the first start is treated in the same way.
 
 use std::time::Duration;
 
@@ -16,32 +15,32 @@ use crate::node::core::Core;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken, NoSpace};
 
-/// If the reserve could not be made, it is tried again after this time.
+/// The delay before trying to create the reserve again.
 const RETRY: Duration = Duration::from_secs(2);
 
 /// The state of the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reserve {
-    /// The reserve has to be made, and nothing has needed it yet.
+    /// The reserve has yet to be created, and has not been needed so far.
     Wanted,
-    /// The reserve is being made. The value is true if it was spent before.
+    /// The reserve is being created. The value is true if it was spent before.
     Making(bool),
     /// The reserve is on the disk.
     Held,
     /// The reserve is being removed.
     Freeing,
-    /// The reserve was removed, and is to be made again at this time.
+    /// The reserve was removed, and will be recreated at this time.
     Spent(Monotonic),
 }
 
 impl Reserve {
-    /// True if the reserve was given up because something had no room.
+    /// True if the reserve was released because the disk was full.
     pub(super) fn is_spent(self) -> bool {
         matches!(self, Reserve::Freeing | Reserve::Spent(_) | Reserve::Making(true))
     }
 
-    /// The next time at which [`Reserve::turn`] has something to do. `lacks_space` is true if the log or a
-    /// checkpoint waits for room, which they get before the reserve.
+    /// When [`Reserve::turn`] next has work. `lacks_space` is true if the WAL or a checkpoint waits for space.
+    /// They take priority over the reserve.
     pub(super) fn next_timeout(self, lacks_space: bool) -> Option<Monotonic> {
         match self {
             Reserve::Spent(at) if !lacks_space => Some(at),
@@ -51,7 +50,7 @@ impl Reserve {
         }
     }
 
-    /// Makes the reserve if it is not on the disk.
+    /// Creates the reserve if it is missing and due.
     pub(super) fn turn(&mut self, core: &mut Core, lacks_space: bool) {
         let was_spent = match *self {
             Reserve::Wanted if core.is_ready() => false,
@@ -65,9 +64,8 @@ impl Reserve {
         core.start_job(JobToken::Reserve, FileJob::MakeReserve { bytes });
     }
 
-    /// Gives up the reserve because something had no room. A member that has just started does not know
-    /// whether there is a reserve, but an earlier process may have left one with the room that this start
-    /// needs.
+    /// Releases the reserve because the disk is full. This also applies in `Wanted`: an earlier process may have
+    /// left a reserve that occupies the space this startup needs.
     pub(crate) fn spend(&mut self, core: &mut Core) {
         if matches!(self, Reserve::Held | Reserve::Wanted) {
             *self = Reserve::Freeing;
@@ -75,7 +73,7 @@ impl Reserve {
         }
     }
 
-    /// Handles the result of making or removing the reserve.
+    /// Handles the result of creating or removing the reserve.
     pub(super) fn job_done(
         &mut self,
         log: &mut Log,
@@ -90,7 +88,7 @@ impl Reserve {
                 Reserve::Spent(now + RETRY)
             }
             (Reserve::Freeing, _) => {
-                // Requests that had no room are tried again at once.
+                // Jobs that failed for lack of space are retried at once.
                 log.retry_segment_now(now);
                 checkpoints.retry_now(now);
                 Reserve::Spent(now + RETRY)

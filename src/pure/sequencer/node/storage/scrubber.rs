@@ -15,13 +15,13 @@ use etchd_store::files::{FileJob, FileName, JobToken, StoredFile};
 const PASS: Duration = Duration::from_secs(24 * 3_600);
 /// The shortest pause between two files in a regular pass.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The pause between two searches for all files.
+/// The interval between checks for missing files.
 const FIND_PAUSE: Duration = Duration::from_secs(60);
 
 /// The progress of the current pass, and the files that are being replaced.
 #[derive(Default)]
 pub(super) struct Scrubber {
-    /// The rest of the pass, the next file last. Files that are written meanwhile wait for the next pass.
+    /// The files left in this pass, in reverse order. Files written meanwhile wait for the next pass.
     queue: Vec<StoredFile>,
     /// The time between the starts of two files, or `None` in a requested pass.
     pause: Option<Duration>,
@@ -109,10 +109,10 @@ impl Scrubber {
         }
     }
 
-    /// Notes that a job has ended.
+    /// Handles the completion of a job.
     pub(super) fn job_done(&mut self, core: &mut Core, token: JobToken) {
         self.is_busy = false;
-        // A request has ended the pass that the file belonged to.
+        // A requested pass has superseded the one that the file belonged to.
         let is_abandoned = self.is_requested && self.pause.is_some();
         if matches!(token, JobToken::Check(_)) && !is_abandoned {
             // The time spent reading counts toward the pause, so that a slow pass still takes only a day.
@@ -128,7 +128,7 @@ impl Scrubber {
         }
     }
 
-    /// Notes a corrupt file. Returns false if that is known already.
+    /// Records a corrupt file. Returns false if it is already known.
     pub(super) fn begin_replacing(&mut self, file: StoredFile) -> bool {
         let is_new = !self.replacing.contains(&file);
         self.replacing.extend(is_new.then_some(file));

@@ -9,7 +9,7 @@ const LIMIT: u64 = 800_000;
 const VALUE_BYTES: usize = 60_000;
 
 impl NodeFixture {
-    /// Tells the node a use of memory that consists of its records, if it asks.
+    /// If a measurement is due, reports the in-memory records as the node's entire memory use.
     fn measure(&mut self, budget: u64) {
         let store = self.node.core.applier.store();
         let used = store
@@ -30,7 +30,7 @@ impl NodeFixture {
         self.send_request(request, SequencerRequest::Propose(proposal));
     }
 
-    /// Lets all records move to their files.
+    /// Evicts all records to their files.
     fn move_to_files(&mut self) {
         self.node.storage.checkpoints.want();
         while self.node.core.counters.bytes_in_files < self.view().db_bytes {
@@ -140,7 +140,7 @@ fn fragmented_desk() -> NodeFixture {
 }
 
 impl NodeFixture {
-    /// Cleans for as long as the node wants to, while no file job completes.
+    /// Cleans until the node pauses or finishes, without completing any file job.
     fn clean_ahead_of_disk(&mut self) {
         self.measure(0);
         while self.node.wants_cleaning(None) {

@@ -1,11 +1,11 @@
-//! Tests of when a leader of three hands over, and to whom.
+//! Tests of when a leader of three members transfers leadership, and to whom.
 
 use super::majority::leader;
 use super::*;
 use etchd_consensus::peers::PeerCapabilities;
 
 impl NodeFixture {
-    /// Lets these members answer a heartbeat, and confirm the whole log.
+    /// Makes these members respond to a heartbeat and acknowledge the whole log.
     fn is_followed_by(&mut self, members: &[u64]) {
         for member in members {
             self.gets_response_from(*member, MessageKind::HeartbeatResponse, Bytes::new());
@@ -32,7 +32,7 @@ impl NodeFixture {
         begun.collect()
     }
 
-    /// Lets so many heartbeat intervals pass, in which both other members answer.
+    /// Advances time by `ticks` heartbeat intervals, in which both other members respond.
     fn leads_for(&mut self, ticks: u32) {
         for _ in 0..ticks {
             self.now = self.now + Duration::from_millis(100);
@@ -72,7 +72,7 @@ fn a_leader_that_avoids_leading_transfers_only_to_a_member_that_does_not() {
     desk.hears_of_avoiders(&[9]);
     desk.leads_for(1);
     assert_eq!(desk.leader_transfers(), [(8, TransferReason::Reluctance)]);
-    // The successor never stands for election. Further attempts follow after 2, 4 and 8 s.
+    // The successor never campaigns. Further attempts follow after 2, 4 and 8 s.
     desk.leads_for(150);
     assert_eq!(desk.leader_transfers().len(), 4);
 }

@@ -4,7 +4,7 @@ use super::*;
 
 const ELECTION: Duration = Duration::from_secs(1);
 
-/// A member that takes itself for the only voter beside these learners.
+/// A member whose unconfirmed list has itself as the only voter, plus these learners.
 fn doubting(learners: &[u64]) -> NodeFixture {
     let mut desk = desk_with(wal::Config::standard());
     let changes = [MEMBER].iter().chain(learners).zip(1..).map(|(id, index)| {
@@ -39,7 +39,7 @@ impl NodeFixture {
         }
     }
 
-    /// Answers the question of the check with the list of this member, after a change.
+    /// Delivers `member`'s response to the list check: this node's own list, modified by `change`.
     fn is_listed(&mut self, member: u64, change: fn(&mut [Member])) {
         let mut members = self.node.status().members().to_vec();
         change(&mut members);

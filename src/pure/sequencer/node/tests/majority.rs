@@ -11,7 +11,7 @@ pub(super) fn leader() -> NodeFixture {
 }
 
 impl NodeFixture {
-    /// Delivers the answer of a member that has the whole log, and runs turns without completing the current
+    /// Delivers the response of a member that has the whole log, and runs turns without completing the current
     /// write.
     pub(super) fn gets_response_from(&mut self, member: u64, kind: MessageKind, context: Bytes) {
         self.receive_response(member, kind, context);
@@ -25,7 +25,7 @@ impl NodeFixture {
         self.node.handle_message(message).expect("it is a member");
     }
 
-    /// Asks for a linearizable read a millisecond from now, and returns the context of the newest heartbeat.
+    /// Requests a linearizable read a millisecond from now, and returns the context of the newest heartbeat.
     fn read(&mut self, request: u64) -> Bytes {
         self.now = self.now + Duration::from_millis(1);
         self.send_request(request, SequencerRequest::ReadIndex);
@@ -41,7 +41,7 @@ fn rounds_of_reads_overlap_and_none_serves_a_later_read() {
     assert!(first != second && second != third, "each read has begun a round");
     desk.gets_response_from(8, MessageKind::HeartbeatResponse, first);
     assert_eq!(desk.replies(), [1]);
-    // The answer to the second round is lost.
+    // The response to the second round is lost.
     desk.gets_response_from(8, MessageKind::HeartbeatResponse, third);
     assert_eq!(desk.replies(), [1, 2, 3]);
 }

@@ -10,7 +10,7 @@ use etchd_state::api::requests::{
 };
 use etchd_state::apply::alarms::kind;
 
-/// Of a limit so small, the margin is a quarter.
+/// At a limit this small, the margin is a quarter of it.
 const LIMIT: u64 = 400_000;
 const SHORT: u64 = 310_000;
 
@@ -34,7 +34,7 @@ fn txn(success: Vec<RequestOp>) -> TxnRequest {
     TxnRequest { success, ..TxnRequest::default() }
 }
 
-/// A put beside so many lists of a thousand keys.
+/// A txn with a put and `count` ranges over a thousand keys.
 fn lists(count: usize) -> Operation {
     let list =
         RequestOp::Range(RangeRequest { key: key(0), range_end: key(1_000), ..RangeRequest::default() });
@@ -46,8 +46,8 @@ fn thousand_keys() -> Operation {
 }
 
 impl NodeFixture {
-    /// Lets time pass, and tells the node that it uses so much beside its log, once what its next start needs
-    /// is added.
+    /// Advances time and reports a memory use of `used`, which includes what the next startup needs and excludes
+    /// the Raft log.
     fn uses(&mut self, used: u64, after: Duration) {
         self.now = self.now + after;
         let core = &self.node.core;
@@ -57,8 +57,7 @@ impl NodeFixture {
         self.node.storage.memory_measured(&mut self.node.core, MemoryUse::within(LIMIT, used, None));
     }
 
-    /// Does the same at once, and again after the checkpoint and the cleaning that the measurement may ask
-    /// for.
+    /// Reports `used` now, and again after any checkpoint and cleaning that the measurement triggers.
     fn has_memory(&mut self, used: u64) {
         for _ in 0..2 {
             self.uses(used, Duration::ZERO);

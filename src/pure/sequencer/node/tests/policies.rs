@@ -1,4 +1,4 @@
-//! Tests of what the member does by itself, and of requests that it refuses before they are in the log.
+//! Tests of the member's automatic actions, and of requests that it rejects before they reach the log.
 
 use super::*;
 use etchd_state::api::requests::{AlarmRequest, DowngradeInfoSet};
@@ -75,7 +75,7 @@ fn shutdown_waits_for_the_checkpoint_after_a_learner_is_added_or_rejected() {
     }
 }
 
-/// With data on the disk, the next request for a hash can always be there before the last one is answered.
+/// With data on disk, the next hash request may always arrive before the previous one has completed.
 #[test]
 fn cleaning_has_its_turn_between_the_hashes_that_other_members_request() {
     let mut desk = desk();
@@ -109,7 +109,7 @@ fn desk_of(quota: u64) -> NodeFixture {
 }
 
 impl NodeFixture {
-    /// Requests a put of this many bytes, which needs room.
+    /// Proposes a put of this many bytes that counts against the quota.
     fn put_if_space(&mut self, request: u64, key: &str, bytes: usize) {
         let value = vec![b'v'; bytes];
         let put = PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() };
@@ -340,7 +340,7 @@ fn hashes_of_compactions_are_taken_before_anything_goes_and_ten_are_remembered()
         matches!(report, Report::Compacted { revision: 31, hash: Some(hash), .. } if *hash == before[11])
     );
 
-    // A compaction that comes while the first hash is being computed gets no hash, and nothing is cleaned too
+    // A compaction that arrives while the first hash is being computed gets no hash, and nothing is cleaned too
     // early.
     for revision in [33, 35] {
         desk.propose(200, Operation::Compaction(CompactionRequest { revision, physical: false }));

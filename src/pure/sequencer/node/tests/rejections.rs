@@ -1,4 +1,4 @@
-//! Tests of refusals that need a coincidence which the simulator's seeds do not bring about.
+//! Tests of rejections that depend on timing which the simulator's seeds do not hit.
 
 use super::majority::leader;
 use super::*;

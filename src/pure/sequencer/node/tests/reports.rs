@@ -1,4 +1,4 @@
-//! Tests of what the operator is told: reports for the log, and counters for the metrics.
+//! Tests of operator-facing output: reports for the log, and counters for the metrics.
 
 use super::*;
 use etchd_state::api::requests::AlarmRequest;
@@ -35,12 +35,12 @@ fn changes_of_a_member_and_of_the_version_are_reported() {
     assert_eq!(*version, Report::ClusterVersion { from: Some("3.7.0".into()), to: "3.6.0".into() });
 }
 
-/// An operator who is alerted by the log would be called for alarms that are long over.
+/// Otherwise log-based alerting would page an operator for alarms that were cleared long ago.
 #[test]
 fn a_restart_reports_only_the_alarms_that_are_left() {
     let mut desk = desk();
     desk.reports.clear();
-    // All entries that follow count as those that the log had at the start.
+    // Treat all following entries as replayed at startup.
     desk.node.core.reported_to = LogIndex(u64::MAX);
     let catches_up = |desk: &mut NodeFixture, alarms: &[i32]| {
         for action in alarms {
@@ -95,7 +95,7 @@ fn linearizable_reads_without_a_confirmation_count() {
     assert_eq!(counts(&desk), (0, 0));
     desk.is_led_by(9);
     assert_eq!(counts(&desk), (1, 0), "etcd would have refused it");
-    // The next one is given up a little later, and both count as one.
+    // The next read times out a little later, and both count as one.
     desk.now = desk.now + Duration::from_secs(1);
     desk.send_request(2, SequencerRequest::ReadIndex);
     desk.settle();

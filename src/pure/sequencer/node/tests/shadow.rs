@@ -38,7 +38,7 @@ impl NodeFixture {
         assert!(self.is_sent(EntryKind::ConfChange, change.encode()));
     }
 
-    /// Lets time pass, and returns whom the shadow has asked meanwhile, and for which revision.
+    /// Advances time, and returns the members that the shadow has queried meanwhile, with the revisions.
     fn requests_within(&mut self, time: Duration) -> Vec<(u64, Revision)> {
         for step in [time, Duration::from_secs(1)] {
             self.now = self.now + step;
@@ -49,7 +49,7 @@ impl NodeFixture {
         std::mem::take(&mut self.requested)
     }
 
-    /// Compacts to the present revision, and returns the hash of that.
+    /// Compacts to the current revision, and returns the hash of that compaction.
     fn compacts(&mut self) -> HistoryHash {
         let revision = self.view().kv.revision();
         assert!(self.follows(Operation::Compaction(CompactionRequest { revision, physical: false })));
@@ -57,14 +57,14 @@ impl NodeFixture {
         *self.view().hashes.last().expect("it was taken")
     }
 
-    /// Answers both questions to a voter, which has the members of the shadow.
+    /// Delivers a voter's responses to both queries: a member list equal to the shadow's, and `hash`.
     fn is_reported(&mut self, member: u64, hash: Option<HistoryHash>) {
         let members = Arc::clone(self.node.status().members());
         self.is_reported_members(member, QueryOrigin::ShadowList, 9, &members);
         self.is_reported_hash(member, hash.map(|hash| (hash.revision, hash)));
     }
 
-    /// Answers with the present revision of a voter, and with its hash.
+    /// Delivers a voter's response with its current revision and its hash.
     fn is_reported_hash(&mut self, member: u64, reported: Option<(Revision, HistoryHash)>) {
         let response = reported.ok_or(peers::CallFailed::Lost).map(|(revision, HistoryHash { compact_revision, hash, .. })| {
             let body = serde_json::json!({"header": {"revision": revision}, "hash": hash, "compact_revision": compact_revision});
@@ -77,7 +77,7 @@ impl NodeFixture {
         self.settle();
     }
 
-    /// Fails the question for the present data that follows the start, and returns the shadow's hash.
+    /// Fails the first hash query after startup, which is for the current revision. Returns the shadow's hash.
     fn fails_first_comparison(&mut self) -> HistoryHash {
         assert_eq!(self.requests_within(DELAY), [(9, 2)], "one follower is asked");
         self.is_reported(9, None);
@@ -88,14 +88,14 @@ impl NodeFixture {
         own.expect("it is reported")
     }
 
-    /// Makes the present data equal, so that only compactions are compared for an hour.
+    /// Passes the comparison of the current revision, so that only compactions are compared for an hour.
     fn passes_comparison(&mut self) {
         let own = self.fails_first_comparison();
         assert_eq!(self.requests_within(2 * DELAY), [(10, 2)], "the other follower is asked");
         self.is_reported(10, Some(own));
     }
 
-    /// Compacts, and answers the comparison with what `told` makes of the shadow's hash for each voter.
+    /// Compacts, and responds for each voter with its function in `reported`, applied to the shadow's hash.
     fn compares_compaction(&mut self, reported: [fn(HistoryHash) -> Option<HistoryHash>; 3]) -> Verdict {
         let own = self.compacts();
         assert_eq!(self.requests_within(DELAY), VOTERS.map(|id| (id, own.revision)));

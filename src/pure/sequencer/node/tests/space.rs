@@ -1,4 +1,4 @@
-//! Tests of a member that has a smaller quota or less room on its disk than its cluster needs.
+//! Tests of a member that has a smaller quota or less disk space than its cluster needs.
 
 use super::*;
 
@@ -7,7 +7,7 @@ pub(super) fn large_put() -> Operation {
 }
 
 impl NodeFixture {
-    /// Lets member 8 send so many committed entries as the leader. Returns the index of the last one.
+    /// Delivers `count` committed entries from the leader, member 8. Returns the index of the last one.
     pub(super) fn gets_entries(&mut self, count: u64, kind: EntryKind, payload: Bytes) -> LogIndex {
         let raft = &self.node.core.raft;
         let (index, term) = (raft.last_index(), raft.term());
@@ -29,7 +29,7 @@ impl NodeFixture {
         commit
     }
 
-    /// Returns true if an entry of the leader was applied.
+    /// Delivers one entry from the leader, and returns true if it was applied.
     pub(super) fn is_sent(&mut self, kind: EntryKind, payload: Bytes) -> bool {
         let commit = self.gets_entries(1, kind, payload);
         self.settle();

@@ -10,7 +10,7 @@ use super::thresholds::*;
 use crate::node::memory_use::MemoryUse;
 use etchd_stdx::limits::raft::LOG_BYTES_KEPT;
 
-/// What the member knows about its own memory.
+/// The memory use that the member can account for.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
     /// Keys and their version lists.
@@ -21,13 +21,13 @@ pub(super) struct Usage {
     pub records_in_memory: u64,
     /// The in-memory Raft log, and requests that wait for admission.
     pub queued: u64,
-    /// What loading the keys needs temporarily.
+    /// The temporary memory for loading the keys at startup.
     pub startup_extra: u64,
     /// Reserved for the tombstones of large leases.
     pub lease_expiry: u64,
     /// Reserved for the segment that the cleaner is copying.
     pub cleaner_copy: u64,
-    /// What the entry needs that waits for memory, or 0.
+    /// The memory that the blocked entry needs, or 0.
     pub blocked_entry: u64,
     /// Records replayed at startup that a checkpoint could make evictable. It is 0 after startup.
     pub replay_backlog: u64,
@@ -44,7 +44,7 @@ pub(super) struct Previous {
     pub age: Duration,
 }
 
-/// How admission finds out what a request needs.
+/// How admission determines the memory that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AdmissionMode {
     /// From its size alone, while all reservations stay below `reserved_max`.
@@ -73,11 +73,11 @@ pub(crate) struct Budget {
     /// The permanent memory that nothing accounts for, such as buffers and fragmentation.
     pub(super) overhead: u64,
     pub(super) headroom: u64,
-    /// What could be freed now, beyond the margin.
+    /// The memory that is free or reclaimable now, beyond the margin.
     pub spare: u64,
     /// For received messages.
     pub(super) receive_max: u64,
-    /// For what a leader's new entries will add to the data.
+    /// For the data that a leader's new entries will add.
     pub(super) append_max: u64,
     /// For applying entries.
     pub(super) apply_max: u64,
@@ -89,7 +89,7 @@ pub(crate) struct Budget {
     pub(super) records_max: u64,
     /// For the Raft log, in addition to [`LOG_MIN`].
     log_spare: u64,
-    /// The most entries that are worth keeping instead of sending a snapshot.
+    /// The most bytes of entries that are worth keeping instead of sending a snapshot.
     catch_up_useful: u64,
     /// For all requests in flight. Startup has to read them from the WAL.
     pub in_flight_max: u64,
@@ -105,7 +105,7 @@ impl Budget {
         let evictable = if memory.budget.is_some() { usage.records_in_memory } else { 0 };
         let reclaimable = usage.queued + evictable;
         let data = usage.keys + usage.leases_and_auth + usage.records_in_memory - evictable;
-        // Client buffers come and go, so the overhead may only grow with the data, or slowly.
+        // Client buffers are transient, so the overhead may only grow with the data, or slowly.
         let overhead_max = usage.previous.map_or(u64::MAX, |previous| {
             let drift = OVERHEAD_GROWTH_PER_SECOND.of((margin as f64 * previous.age.as_secs_f64()) as u64);
             previous.overhead + data.saturating_sub(previous.data) + drift
@@ -132,7 +132,7 @@ impl Budget {
         // Replayed entries were not admitted under this limit, so they wait for checkpoints as new writes do.
         let for_apply = if usage.replay_backlog > backlog_max { 0 } else { until_oom.min(startup_headroom) };
 
-        // The larger the data, the more goes to the page cache, which keeps what is read and not what is new.
+        // The larger the data, the more memory is left to the page cache, which keeps hot records, not new ones.
         let records_max = memory.budget.map_or(u64::MAX, |total| {
             let beside_cache = total.saturating_sub(usage.records).max(NEWEST_RECORDS_SHARE.of(total));
             beside_cache.min(RECORDS_SHARE.of(spare))
@@ -175,7 +175,7 @@ impl Budget {
         self.headroom < self.permanent.margin() + hysteresis
     }
 
-    /// What newly admitted requests may take, after `spent` bytes were used since the measurement.
+    /// The bytes available to newly admitted requests, given that `spent` were used since the measurement.
     pub(super) fn write_max(&self, spent: u64, kind: WriteKind) -> u64 {
         let above = |reserve| self.headroom.saturating_sub(spent).saturating_sub(self.of_margin(reserve));
         let (put, delete, first_delete) = if kind.is_local {
@@ -198,8 +198,8 @@ impl Budget {
         self.log_spare + if is_exhausted { 0 } else { self.of_margin(LOG_MIN) }
     }
 
-    /// The limit of the log while a snapshot of this size is installed. No measurement shows what the loaded
-    /// state is still going to take.
+    /// The log limit while a snapshot of this size is installed. Measurements do not yet show the memory that the
+    /// loaded state will need.
     pub(super) fn log_max_beside_snapshot(&self, snapshot_bytes: u64) -> u64 {
         let left = self.headroom.saturating_sub(SNAPSHOT_FACTOR.saturating_mul(snapshot_bytes));
         LOG_SHARE.of(left).max(self.of_margin(LOG_MIN))

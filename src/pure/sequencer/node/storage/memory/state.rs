@@ -1,12 +1,11 @@
 //! The states of the memory policy, and what each means for writes and for the cleaner.
 
-/// The states of the memory.
+/// The state of the memory policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum State {
     #[default]
     Roomy,
-    /// Writes are too far ahead of the checkpoints, or the next entry waits for the room that a checkpoint
-    /// makes.
+    /// Writes are too far ahead of the checkpoints, or the next entry waits for a checkpoint to free memory.
     Holding,
     /// New and rewritten records together have used up the backlog.
     Crowded,
@@ -14,14 +13,14 @@ pub(super) enum State {
     Short,
     /// The memory is short, and the checkpoints lag as well.
     Jammed,
-    /// The next entry does not fit, and nothing is left that could make room.
+    /// The next entry does not fit, and no more memory can be freed.
     Exhausted,
 }
 
-/// What becomes of a write.
+/// How a write is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Write {
-    /// It is taken if it fits.
+    /// It is accepted if it fits.
     Taken,
     /// It waits for a checkpoint. An entry is dropped, and its leader sends it again.
     Delayed,
@@ -38,7 +37,7 @@ pub(crate) enum Cleaning {
     Paused,
 }
 
-/// What a state means.
+/// How writes and the cleaner behave in a state.
 #[derive(Clone, Copy)]
 pub(crate) struct Rules {
     /// For a request of this member's client that adds data.

@@ -46,7 +46,7 @@ pub(super) const LOG_MIN: Fraction = Fraction(1, 8);
 pub(super) const BACKLOG_MIN: Fraction = Fraction(1, 16);
 /// A response of up to this size is always built.
 pub(super) const RESPONSE_MIN: Fraction = Fraction(1, 64);
-/// How fast unexplained memory use may come to count as permanent.
+/// The rate at which unaccounted memory may be reclassified as permanent.
 pub(super) const OVERHEAD_GROWTH_PER_SECOND: Fraction = Fraction(1, 8);
 /// Extra headroom that ends a shortage, so that the alarm does not flap.
 pub(super) const SHORTAGE_HYSTERESIS: Fraction = Fraction(1, 8);
@@ -59,7 +59,7 @@ pub(super) const REMEASURE_AFTER: Fraction = Fraction(1, 32);
 pub(super) const LOCAL_FIRST_DELETE_SHARE: Fraction = Fraction(1, 4);
 /// Of the headroom above [`APPLY_RESERVE`], for the first forwarded delete after a compaction.
 pub(super) const FORWARDED_FIRST_DELETE_SHARE: Fraction = Fraction(1, 2);
-/// Of the headroom above the margin. While the keys take no more, each of them can get another version.
+/// Of the headroom above the margin. While the keys use no more than this, a new version of every key fits.
 pub(super) const ESTIMATED_KEYS_SHARE: Fraction = Fraction(1, 4);
 /// Of the headroom, for requests that are admitted without being decoded.
 pub(super) const ESTIMATED_REQUESTS_SHARE: Fraction = Fraction(1, 8);
@@ -76,7 +76,7 @@ pub(super) const CLEANER_BACKLOG_SHARE: Fraction = Fraction(1, 4);
 pub(super) const RECORDS_SHARE: Fraction = Fraction(1, 2);
 /// Of `MemoryUse::budget`, for the newest records however large the data is.
 pub(super) const NEWEST_RECORDS_SHARE: Fraction = Fraction(1, 8);
-/// Of what the records leave of the obtainable memory above the margin, for the Raft log.
+/// Of the obtainable memory above the margin, minus the records, for the Raft log.
 pub(super) const LOG_SHARE: Fraction = Fraction(1, 2);
 /// Of the Raft log, for lagging members. A follower needs the rest for new entries.
 pub(super) const CATCH_UP_LOG_SHARE: Fraction = Fraction(1, 2);
