@@ -1,11 +1,11 @@
 //! Decodes requests from protobuf and encodes them.
 //!
 //! Owns: nothing. The byte fields of a decoded request share the message's buffer.
-//! Always true: `decode(encode(x)) == x`. Requests are encoded as Go does it, with ascending field numbers
-//! and without fields that are zero. A field that comes more than once is merged as Go merges it: the last
-//! scalar counts, messages are merged field by field, repeated fields are appended to. In a union, a further
-//! message of the same member is merged as well, while another member replaces the first one.
-//! Not here: whether a request makes sense (`validate`).
+//! Always true: `decode(encode(x)) == x`. Requests are encoded as in Go, with ascending field numbers and without
+//! zero fields. A field that occurs more than once is merged as in Go: the last scalar wins, messages are merged
+//! field by field, and repeated fields are appended to. In a `oneof`, a second message of the same member is
+//! merged too, while a different member replaces the first.
+//! Not here: whether a request is valid (`validate`).
 
 use bytes::Bytes;
 
@@ -23,20 +23,19 @@ pub trait Decode: Default {
 
 /// A message that can be encoded.
 pub trait Encode {
-    /// Bytes that `encode` appends.
+    /// The number of bytes that `encode` appends.
     fn encoded_len(&self) -> usize;
     /// Appends the encoded message.
     fn encode(&self, out: &mut Vec<u8>);
 }
 
-/// The bytes of a message, with the buffer that contains them and the levels of nesting that the message may
-/// still have.
+/// The bytes of a message, the buffer that contains them, and the remaining nesting depth.
 #[derive(Clone, Copy)]
 pub struct Source<'a> {
     buffer: &'a Bytes,
     message: &'a [u8],
     depth: Depth,
-    /// Operations that a transaction may still have. `UNBOUNDED` if their number is not checked afterwards.
+    /// The transaction's remaining operation budget. `UNBOUNDED` if the count is not validated afterwards.
     ops_left: usize,
 }
 
@@ -53,13 +52,13 @@ impl<'a> Source<'a> {
         Ok(Source { message, depth: self.depth.inside()?, ..self })
     }
 
-    /// Number of messages around a message that is nested in this one.
+    /// The nesting depth of a message inside this one.
     fn levels(self) -> usize {
         Depth::REQUEST.levels() - self.depth.levels() + 1
     }
 
-    /// True for an operation of a bounded transaction that is nested so deeply that a transaction inside of
-    /// it would have no room for a further one.
+    /// True for an operation of a bounded transaction at the depth limit: a transaction inside it could not nest
+    /// another one.
     fn is_deepest_txn(self) -> bool {
         self.ops_left != UNBOUNDED && self.depth.levels() <= 3
     }
@@ -76,22 +75,22 @@ pub fn decode<M: Decode>(message: &Bytes) -> Result<M, DecodeError> {
 
 /// Decodes a transaction that [`super::validate::validate_txn`] is going to check with `ops_max`.
 ///
-/// Of a transaction that the check will refuse, the result keeps little more than what the check needs to
-/// give the same status: a list that is too long is kept as far as necessary to show that, and what follows a
-/// fault is only counted. So a message with a million empty operations takes no memory, and one with
-/// transactions nested thousands of levels deep takes no stack.
+/// If the check will reject the transaction, the result keeps little more than the check needs to return the same
+/// status: an overlong list is truncated just past the limit, and operations after the first error are only
+/// counted. So a message with a million empty operations uses no memory, and one with transactions nested
+/// thousands of levels deep uses no stack.
 pub fn decode_txn(message: &Bytes, ops_max: usize) -> Result<TxnRequest, Status> {
     let source = Source { ops_left: ops_max.min(UNBOUNDED - 1), ..Source::whole(message, Depth::REQUEST) };
     decode_from(source).map_err(Status::undecodable_request)
 }
 
-/// Decodes a request as [`decode`] does, and gives the status that etcd answers on a unary call. For messages
-/// on streams see [`Status::undecodable_message`].
+/// Like [`decode`], but fails with the status that etcd returns for a unary call. For messages on streams see
+/// [`Status::undecodable_message`].
 pub fn decode_request<M: Decode>(message: &Bytes) -> Result<M, Status> {
     decode(message).map_err(Status::undecodable_request)
 }
 
-/// Decodes a message inside of a buffer.
+/// Decodes a message within a buffer.
 pub(super) fn decode_from<M: Decode>(from: Source<'_>) -> Result<M, DecodeError> {
     let mut message = M::default();
     message.merge(from)?;
@@ -105,15 +104,14 @@ pub fn encode<M: Encode>(message: &M) -> Vec<u8> {
     out
 }
 
-/// The type of a field that can be read. A value of another wire type is ignored as if the field
-/// were unknown.
+/// A field type that can be decoded. A value of another wire type is ignored, like an unknown field.
 pub(super) trait ReadField {
     fn read(&mut self, value: Value<'_>, from: Source<'_>) -> Result<(), DecodeError>;
 }
 
-/// The type of a field that can be written.
+/// A field type that can be encoded.
 pub(super) trait WriteField {
-    /// Bytes of the field with its key; 0 if the field is not written.
+    /// The encoded size of the field with its key; 0 if the field is omitted.
     fn field_len(&self, number: u32) -> usize;
     /// Appends the field.
     fn write(&self, number: u32, out: &mut Vec<u8>);
@@ -158,7 +156,7 @@ impl WriteField for String {
     }
 }
 
-/// Types whose only purpose is to keep their one field from being printed are encoded like that field.
+/// Encodes redacting newtypes like the field that they wrap.
 macro_rules! hidden {
     ($($type:ty)*) => {$(
         impl ReadField for $type {
@@ -246,7 +244,7 @@ impl WriteField for Vec<String> {
     }
 }
 
-/// Integers of all widths. Reading cuts off the bits that are too many, and writing extends the sign.
+/// Integers of all widths. Decoding truncates, and encoding sign-extends.
 macro_rules! integer_scalar {
     ($($type:ty, $from:expr, $to:expr;)*) => {$(
         impl ReadField for $type {
@@ -336,7 +334,7 @@ impl WriteField for WatchFilters {
 }
 
 impl WatchFilters {
-    /// The numbers on the wire. The first undefined one stands for all of them.
+    /// The enum values on the wire. The first undefined value stands for all undefined ones.
     fn numbers(&self) -> impl Iterator<Item = u8> {
         (0..)
             .zip([self.no_put, self.no_delete, self.has_unknown])
@@ -380,7 +378,7 @@ impl<'a> PutView<'a> {
         Ok(put)
     }
 
-    /// Makes a request that shares the buffer to which this view refers.
+    /// Builds a request that shares `buffer`, which this view borrows from.
     #[cfg(any(test, feature = "internals"))]
     pub fn to_request(self, buffer: &Bytes) -> PutRequest {
         PutRequest {
@@ -519,7 +517,7 @@ impl Decode for Compare {
 
 impl Encode for Compare {
     fn encoded_len(&self) -> usize {
-        // The member of a union is on the wire even when it is zero.
+        // A `oneof` member is encoded even when it is zero.
         let operand = match &self.operand {
             CompareOperand::None => 0,
             CompareOperand::Version(operand)
@@ -559,9 +557,8 @@ impl Encode for Compare {
     }
 }
 
-// RequestOp and TxnRequest call each other recursively, and `Depth` bounds how often. Everything but the
-// recursion itself is in functions that are not inlined, so each level needs little of the stack
-// (test `the_deepest_txn_fits_a_small_stack`).
+// `RequestOp` and `TxnRequest` are decoded by mutual recursion, limited by `Depth`. All other work is in functions
+// that are not inlined, which keeps the recursive frames small (test `the_deepest_txn_fits_a_small_stack`).
 
 impl Decode for RequestOp {
     fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
@@ -569,10 +566,10 @@ impl Decode for RequestOp {
     }
 }
 
-/// Reads an operation. For a bounded transaction, the result tells whether the operation will be refused.
+/// Decodes an operation. In a bounded transaction, returns whether validation will reject it.
 fn merge_op(op: &mut RequestOp, from: Source<'_>) -> Result<bool, DecodeError> {
     let mut reader = from.reader();
-    // Whether the transaction that the operation consists of so far will be refused.
+    // Whether validation will reject the nested transaction decoded so far.
     let mut is_rejected = false;
     while let Some(Field { number, value }) = reader.next()? {
         let Value::Bytes(message) = value else { continue };
@@ -617,15 +614,15 @@ fn merge_leaf(op: &mut RequestOp, number: u32, from: Source<'_>) -> Result<(), D
     }
 }
 
-/// Checks only that a transaction which is nested too deep can be decoded. An empty one takes its place,
-/// because its presence is enough for the request to be refused.
+/// For a transaction that is nested too deeply, only checks that it is decodable. An empty one replaces it,
+/// because its presence is enough to get the request rejected.
 #[inline(never)]
 fn skim_txn(op: &mut RequestOp, message: &[u8], levels: usize) -> Result<(), DecodeError> {
     *op = RequestOp::Txn(TxnRequest::default());
     canonical::check_decodable(&canonical::TXN, message, levels)
 }
 
-/// Gives the transaction that `op` is, or turns `op` into an empty one.
+/// Returns the transaction in `op`, after replacing any other variant with an empty transaction.
 #[inline(never)]
 fn become_txn(op: &mut RequestOp) -> &mut TxnRequest {
     if !matches!(op, RequestOp::Txn(_)) {
@@ -641,8 +638,7 @@ impl Decode for TxnRequest {
     }
 }
 
-/// The place of a bounded transaction's first fault, in the order in which validation checks the places. What
-/// comes after the first fault is not checked.
+/// The location of a bounded transaction's first error, in validation order. Validation stops at that error.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
     /// A list has too many elements.
@@ -654,7 +650,7 @@ enum Fault {
     None,
 }
 
-/// Reads a transaction. For a bounded one, the result tells whether it will be refused.
+/// Decodes a transaction. For a bounded one, returns whether validation will reject it.
 fn merge_txn(txn: &mut TxnRequest, from: Source<'_>) -> Result<bool, DecodeError> {
     let mut reader = from.reader();
     let mut first = Fault::None;
@@ -699,13 +695,13 @@ fn push_compare(compares: &mut Vec<Compare>, from: Source<'_>) -> Result<Fault, 
     })
 }
 
-/// A list that has this many operations gets room for the rest at once, but for at most [`OPS_RESERVED_MAX`].
+/// At this length, a list reserves capacity for its estimated remainder, up to [`OPS_RESERVED_MAX`].
 const OPS_OF_LONG_LIST: usize = 16;
 const OPS_RESERVED_MAX: usize = 112;
 
-/// Adds an operation to a list. Gives the operation, the source for its contents, and whether the list is now
-/// too long. `first` is the transaction's first fault so far, and `bytes_left` is the length of the rest of
-/// its message.
+/// Adds an operation to a list. Returns the operation, the source for its contents, and whether the list is now
+/// too long. `first` is the transaction's first error so far, and `bytes_left` is the length of the rest of its
+/// message.
 #[inline(never)]
 fn push_op<'t, 's>(
     txn: &'t mut TxnRequest,
@@ -734,7 +730,7 @@ fn push_op<'t, 's>(
     let count = ops.len();
     let ops_left = match from.ops_left {
         UNBOUNDED => UNBOUNDED,
-        // Validation will not look at this operation, because a fault comes before it.
+        // Validation stops at an earlier error, and never reaches this operation.
         _ if first <= place => 0,
         // The lists may still grow, which would leave even fewer operations.
         left => left.saturating_sub(count.max(others)),
@@ -761,12 +757,11 @@ impl Encode for TxnRequest {
     }
 }
 
-// The length of a nested transaction is written before the transaction, so it has to be measured first.
-// Measuring again at every level would cost the number of operations times the depth. Therefore one pass
-// notes the lengths of all transactions and operations, in the order in which the pass that writes them
-// needs them.
+// A nested transaction is prefixed with its length, so it must be measured first. Measuring again at every level
+// would cost operations times depth. So one pass records the lengths of all transactions and operations, in the
+// order in which the writing pass needs them.
 
-/// Measures a transaction and notes its length and those of its contents in the order of `write_txn`.
+/// Measures a transaction, and records its length and those of its contents in the order of `write_txn`.
 fn measure_txn(txn: &TxnRequest, lengths: &mut Vec<usize>) -> usize {
     let slot = lengths.len();
     lengths.push(0);

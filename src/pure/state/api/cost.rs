@@ -14,7 +14,7 @@ pub fn of_put(put: &PutView<'_>) -> u64 {
     OF_KEY + (put.key.len() + put.value.len()) as u64
 }
 
-/// The estimate for a transaction: that of the branch that adds more, with the transactions nested in it.
+/// The estimate for a transaction: that of its costlier branch, including nested transactions.
 pub fn of_txn(txn: &TxnRequest) -> u64 {
     let of_branch = |branch: &[RequestOp]| branch.iter().map(of_operation).sum();
     u64::max(of_branch(&txn.success), of_branch(&txn.failure))

@@ -223,7 +223,7 @@ pub fn encode(request: &InternalRequest) -> Vec<u8> {
     }
 }
 
-/// Encodes an operation of the service Auth. Passwords never get into the log, only their hashes.
+/// Encodes an operation of the Auth service. Only password hashes enter the log, never passwords.
 fn encode_auth(header: &Header<'_>, operation: &AuthOperation) -> Vec<u8> {
     fn one(header: &Header<'_>, number: u32, request: &impl Encode) -> Vec<u8> {
         around(header, number, request.encoded_len(), |out| request.encode(out))
@@ -281,7 +281,7 @@ fn around(header: &Header<'_>, number: u32, length: usize, request: impl FnOnce(
     out
 }
 
-/// Refuses a payload that is larger than `--max-request-bytes`.
+/// Rejects a payload that is larger than `--max-request-bytes`.
 ///
 /// # Errors
 /// RequestTooLarge if it is too large.
@@ -324,14 +324,13 @@ impl From<DecodeError> for PayloadError {
     }
 }
 
-/// Levels of nesting in a payload: two more than in a request, for the message around it and for one that a
-/// later etcd may add.
+/// The nesting limit of a payload: a request's, plus one level for the wrapper and one that a later etcd may add.
 const DEPTH: Depth = Depth::REQUEST.plus(2);
 
 /// Decodes a payload. Byte fields of the result share its buffer.
 ///
 /// # Errors
-/// The member cannot go on, see [`PayloadError`].
+/// Any error is fatal to the member; see [`PayloadError`].
 pub fn decode(payload: &Bytes) -> Result<InternalRequest, PayloadError> {
     let from = Source::whole(payload, DEPTH);
     let mut reader = from.reader();
@@ -437,7 +436,7 @@ fn merge_operation(
     }))
 }
 
-/// Does what [`merge_operation`] does, for operations of the service Auth.
+/// Like [`merge_operation`], for operations of the Auth service.
 fn merge_auth(
     number: u32,
     earlier: Option<AuthOperation>,
@@ -477,7 +476,7 @@ fn merge_auth(
 }
 
 /// Decodes a payload that consists of just a put and its header, without allocation. This is the fast path of
-/// apply. `None` says nothing about the payload; [`decode`] has to be called then.
+/// apply. On `None`, the caller must fall back to [`decode`].
 #[inline]
 pub fn decode_put(payload: &[u8]) -> Option<(Header<'_>, PutView<'_>)> {
     let mut reader = Reader::new(payload);
@@ -530,15 +529,14 @@ impl RequestIds {
         RequestIds { prefix: member_id << 48, suffix: unix_ms << 8, step: 1 }
     }
 
-    /// Gives one of `shares` sequences that have no id in common, for proposers that do not coordinate with
-    /// each other.
+    /// Returns one of `shares` disjoint id sequences, for proposers that do not coordinate with each other.
     pub fn share(&self, share: usize, shares: usize) -> RequestIds {
         assert!(share < shares, "shares are counted from 0");
         let suffix = self.suffix.wrapping_add(share as u64) & SUFFIX_MASK;
         RequestIds { prefix: self.prefix, suffix, step: self.step * shares as u64 }
     }
 
-    /// Gives the next id. It can be 0 once, but not twice in a row.
+    /// Returns the next id. It can be 0, but not twice in a row.
     #[inline]
     #[allow(clippy::should_implement_trait, reason = "it has no end")]
     pub fn next(&mut self) -> u64 {

@@ -2,7 +2,7 @@
 
 use etchd_protocol::wire::protobuf::{DecodeError, Reader, Value, put_bytes_field};
 
-/// The AuthenticateRequest of a user.
+/// Encodes an AuthenticateRequest.
 pub fn request_token(user: &str, password: &str) -> Vec<u8> {
     let mut request = Vec::new();
     put_bytes_field(&mut request, 1, user.as_bytes());

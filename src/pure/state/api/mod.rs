@@ -1,9 +1,9 @@
 //! The meaning of etcd's client API: its RPCs, typed requests, validation, statuses, log payloads
 //! and responses.
 //!
-//! Owns: nothing that lives longer than a request. The room turns message bytes into typed requests, and
-//! results into statuses and response bytes.
-//! Always true: requests are checked in etcd's order, and faults are answered with etcd's codes and texts.
+//! Owns: nothing that outlives a request. The module turns message bytes into typed requests, and results into
+//! statuses and response bytes.
+//! Always true: requests are checked in etcd's order, and errors have etcd's codes and texts.
 //! Not here: connections, storage.
 
 pub mod canonical;

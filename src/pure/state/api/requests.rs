@@ -73,12 +73,12 @@ flat_messages! {
 /// The meaning of a request's `range_end`. This is the only place where the field is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RangeEnd<'a> {
-    /// The field is empty: the request is about its key only.
+    /// The field is empty: the request covers only its key.
     OneKey,
-    /// The field is `\0`: the request is about all keys from its key on.
+    /// The field is `\0`: the request covers all keys from its key on.
     Never,
-    /// The request is about the keys from its key up to, but not including, this one. There are none if this
-    /// one does not come after the key.
+    /// The request covers the keys from its key up to this exclusive end. The range is empty unless the end is
+    /// greater than the key.
     Before(&'a [u8]),
 }
 
@@ -154,7 +154,7 @@ pub struct Compare {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum RequestOp {
-    /// A RequestOp without a variant. Validation refuses it with etcd's misleading text `key not found`.
+    /// A RequestOp without a variant. Validation rejects it with etcd's misleading text `key not found`.
     #[default]
     None,
     Range(RangeRequest),
@@ -267,7 +267,7 @@ pub struct InternalAuthenticateRequest {
     pub name: String,
     /// Only versions before etcd 3.5 set it.
     pub password: Secret,
-    /// The token up to, but not including, the dot that the entry's index follows.
+    /// The token's prefix, without the dot and the index that follow it.
     pub simple_token: Secret,
 }
 
@@ -283,7 +283,7 @@ pub struct AuthUserAddRequest {
     /// The password that the client sent. In the log it is empty.
     pub password: Secret,
     pub options: Option<UserAddOptions>,
-    /// The bcrypt hash in base64, made by the member that proposes the entry.
+    /// The bcrypt hash in base64, computed by the member that proposes the entry.
     pub hashed_password: Secret,
 }
 
@@ -302,7 +302,7 @@ pub struct AuthUserChangePasswordRequest {
     pub name: String,
     /// The password that the client sent. In the log it is empty.
     pub password: Secret,
-    /// The bcrypt hash in base64, made by the member that proposes the entry.
+    /// The bcrypt hash in base64, computed by the member that proposes the entry.
     pub hashed_password: Secret,
 }
 
@@ -380,7 +380,7 @@ pub struct StoredRole {
     pub key_permission: Vec<Permission>,
 }
 
-/// An operation that the service Auth puts into the log, one variant for each of its 17 RPCs.
+/// An operation that the Auth service puts into the log, one variant for each of its 17 RPCs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthOperation {
     Enable,
@@ -426,7 +426,7 @@ pub enum Operation {
 /// in schema/etcd/raft_internal.proto.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InternalRequest {
-    /// `header.ID`: unique per proposer. It tells which waiting client gets the result.
+    /// `header.ID`: unique per proposer. It identifies the waiting client that gets the result.
     pub id: u64,
     /// `header.username`, empty without authentication.
     pub username: String,
@@ -456,8 +456,7 @@ impl Operation {
         }
     }
 
-    /// True if the work to apply the operation is bounded by its own size, because it walks no interval
-    /// of keys.
+    /// True if the cost of applying the operation is bounded by its size, because it scans no key range.
     pub fn is_bounded(&self) -> bool {
         match self {
             Operation::DeleteRange(request) => request.range_end.is_empty(),
@@ -502,12 +501,12 @@ impl AuthOperation {
     }
 }
 
-/// A range that asks for the newest version of one key, and refers to the bytes of its message.
+/// A read of the newest version of one key. It borrows from its message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GetView<'a> {
     /// The key, which is not empty.
     pub key: &'a [u8],
-    /// True if the member may answer without asking the leader.
+    /// True if the member may respond without contacting the leader.
     pub serializable: bool,
 }
 
@@ -523,8 +522,7 @@ impl TxnRequest {
             })
     }
 }
-/// A put that refers to the bytes of its message. The most frequent paths decode it instead of
-/// a [`PutRequest`].
+/// A put that borrows from its message. Hot paths decode it instead of a [`PutRequest`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PutView<'a> {
     pub key: &'a [u8],
@@ -622,7 +620,7 @@ pub struct HashKvRequest {
     pub revision: Revision,
 }
 
-/// A request to the service grpc.health.v1 with the name of a service; the empty name means the whole server.
+/// A grpc.health.v1 request. The empty service name means the whole server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HealthCheckRequest {
     pub service: String,
@@ -646,21 +644,20 @@ pub struct SettingsMessage {
     pub greedy_percent: i64,
 }
 
-/// A request to the service Lock with the name of the lock and the lease that is to hold it. 0 means that the
-/// client has no lease.
+/// A request to acquire the lock `name` with `lease`. A lease of 0 means that the client has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LockRequest {
     pub name: Bytes,
     pub lease: LeaseId,
 }
 
-/// A request to give up the lock that is held through this key.
+/// A request to release the lock that is held through this key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnlockRequest {
     pub key: Bytes,
 }
 
-/// A request to the service Election by a client that wants to lead and to proclaim this value.
+/// A request to become the leader of an election and proclaim this value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CampaignRequest {
     pub name: Bytes,
@@ -694,7 +691,7 @@ pub struct ProclaimRequest {
     pub value: Bytes,
 }
 
-/// Any request without fields: LeaseLeases, Status, Defragment, Hash. Fields that it has all the same are
-/// ignored, but they must be valid protobuf.
+/// Any request without fields: LeaseLeases, Status, Defragment, Hash. Unexpected fields are ignored, but must be
+/// valid protobuf.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EmptyRequest;

@@ -40,20 +40,20 @@ pub use txn::{
 };
 pub use unsent::{Required, Unsent};
 
-/// A stored version of a key, as far as responses need it.
+/// The interface that responses need from a stored version of a key.
 pub trait StoredKv: Clone {
     /// The encoded `mvccpb.KeyValue`. That of a tombstone has only the key and the mod_revision.
     fn kv_bytes(&self) -> &[u8];
-    /// The length of those bytes, for which nothing is read.
+    /// The length of `kv_bytes`, without reading the record.
     fn kv_len(&self) -> usize {
         self.kv_bytes().len()
     }
-    /// The record in the key space, which may lie in a file.
+    /// The record in the key space, which may be stored in a file.
     fn record(&self) -> Option<&mvcc::RecordRef> {
         None
     }
-    /// True if a response copies those bytes. It references a long record, and one that would have to be read
-    /// from its file.
+    /// True if a response copies `kv_bytes`. Long records, and those that must first be read from a file, are
+    /// referenced instead.
     #[inline]
     fn is_copied(&self) -> bool {
         self.kv_len() <= RECORD_COPIED_BYTES_MAX && !self.record().is_some_and(mvcc::RecordRef::is_unread)
@@ -135,7 +135,7 @@ responses! {
 pub struct ResponseHeader {
     /// The cluster's id.
     pub cluster_id: u64,
-    /// The id of the member that answers.
+    /// The id of the responding member.
     pub member_id: u64,
     /// A revision of the key space; which one depends on the request.
     pub revision: Revision,
@@ -163,7 +163,7 @@ pub struct HeaderOnly {
 pub struct LeaseGrantResponse {
     pub header: ResponseHeader,
     pub id: LeaseId,
-    /// Seconds that were granted, which may be more than the client asked for.
+    /// The granted TTL in seconds, which may be more than the client requested.
     pub ttl: i64,
 }
 
@@ -322,7 +322,7 @@ pub struct HashResponse {
     pub hash: u32,
 }
 
-/// The response to Defragment and to MoveLeader. It has not even a header.
+/// The response to Defragment and to MoveLeader. It has no header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Empty;
 
@@ -387,7 +387,7 @@ pub struct HealthListResponse {
 }
 
 impl HealthListResponse {
-    /// Bytes of the map's only entry. Go writes the name of an entry even if it is empty.
+    /// The size of the map's only entry. Go writes an entry's key even if it is empty.
     fn entry_len(&self) -> usize {
         let state = HealthCheckResponse { status: self.server };
         pb::message_field_len(1, 0) + pb::message_field_len(2, state.encoded_len())
@@ -414,7 +414,7 @@ pub enum ServingStatus {
     Unknown = 0,
     Serving = 1,
     NotServing = 2,
-    /// Only the RPC Watch answers with this state.
+    /// Only the Watch RPC returns this state.
     ServiceUnknown = 3,
 }
 
@@ -510,7 +510,7 @@ impl WriteField for ResponseHeader {
 
     #[inline]
     fn write(&self, number: u32, out: &mut Vec<u8>) {
-        // The length of four numbers always fits into one byte, so it need not be measured before.
+        // Four varints always have a one-byte length, so it is patched in afterwards instead of measured.
         pb::put_message_head(out, number, 0);
         let start = out.len();
         self.encode(out);

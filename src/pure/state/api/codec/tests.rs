@@ -196,7 +196,7 @@ fn numbers_of_auth_agree_with_the_schema() {
     check("authpb.User", &user, "name:\"n\" password:\"p\" roles:\"r\" options{no_password}");
 }
 
-/// For each field, the result is what Go's runtime gives.
+/// The expected results are those of Go's runtime.
 #[test]
 fn merging_and_odd_fields_are_gos() {
     let put = |bytes: &'static [u8]| {
@@ -271,8 +271,8 @@ fn a_txn_with_too_many_operations_keeps_no_more_than_shows_it() {
     }
     let exact: Bytes = b"\x12\x00".repeat(128).into();
     assert_eq!(decode_txn(&exact, 128).expect("decodes").success.len(), 128);
-    // The same holds for nested transactions, up to the number of messages that there may be: the lists of
-    // each level are kept, not the product of their lengths.
+    // The same holds for nested transactions: memory grows with the sum of the list lengths per level, not with
+    // their product.
     let ops = |message: &[u8], count: usize| {
         let op = pb_field(0x12, message);
         op.repeat(count)
@@ -287,11 +287,10 @@ fn a_txn_with_too_many_operations_keeps_no_more_than_shows_it() {
     let txn = decode_txn(&message, 128).expect("decodes");
     assert_eq!(count_ops(&txn), 32 + 32 + 32);
     assert_eq!(validate_txn(&txn, 128), Err(KEY_NOT_FOUND));
-    // Validation does not check the branches in their order on the wire. It finds the fault in the branch of
-    // success first.
+    // Validation does not follow the wire order. It finds the error in the success branch first.
     let failure_first = [b"\x1a\x00".to_vec(), ops(b"\x0a\x00", 1)].concat().into();
     assert_eq!(validate_txn(&decode_txn(&failure_first, 128).expect("decodes"), 128), Err(EMPTY_KEY));
-    // Operations that are not kept have to be decodable all the same.
+    // Discarded operations must still be decodable.
     let broken: Bytes = [b"\x12\x00".repeat(1_000), b"\x12\x02\x12\x07".to_vec()].concat().into();
     assert!(decode_txn(&broken, 128).is_err());
 }
@@ -357,8 +356,8 @@ fn the_deepest_txn_fits_a_small_stack() {
     thread.join().expect("no overflow, no panic");
 }
 
-/// The answers of a real etcd to transactions of any depth. They depend on the number of operations, but the
-/// contents have to be decodable all the same.
+/// A real etcd's responses to transactions of any depth. They depend on the number of operations, but the contents
+/// must still be decodable.
 #[test]
 fn deep_transactions_have_too_many_operations() {
     use etchd_stdx::limits::request::TXN_LEVELS_MAX;
@@ -594,8 +593,8 @@ fn what_is_written_is_read_back() {
     }
 }
 
-/// Decodes damaged messages, which gives an error or a request but never a panic. A message that is found to
-/// be canonical has exactly the bytes that the decoded request is encoded as.
+/// Decoding a corrupt message returns an error or a request, and never panics. A message that passes as canonical
+/// equals the encoding of the decoded request.
 #[test]
 fn corrupt_messages_never_panic() {
     let mut generator = Generator(Prng::new(22));

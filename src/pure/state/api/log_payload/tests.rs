@@ -72,7 +72,7 @@ fn payloads_equal_those_of_a_real_log() {
     }
 }
 
-/// Compares payloads of the service Auth, as [`payloads_equal_those_of_a_real_log`] does for the others.
+/// Like [`payloads_equal_those_of_a_real_log`], for the Auth service.
 #[test]
 fn payloads_of_auth_equal_those_of_a_real_log() {
     let permission = Permission { perm_type: 2, key: "a".into(), range_end: "c".into() };
@@ -141,8 +141,8 @@ fn hot_put_equals_the_general_way() {
     }
 }
 
-/// A real server showed this with an id of 9 bytes: a value of 1572840 bytes is accepted, and one more byte
-/// is refused.
+/// Observed on a real server with a 9-byte id: a value of 1572840 bytes is accepted, and one more byte is
+/// rejected.
 #[test]
 fn size_is_that_of_the_whole_payload() {
     for (id, most) in [(0x4a1c_5000_dead_beef, 1_572_840), (0x911c_5000_dead_beef, 1_572_839)] {

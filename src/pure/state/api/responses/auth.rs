@@ -1,4 +1,4 @@
-//! Responses of the service Auth.
+//! Responses of the Auth service.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use etchd_protocol::wire::protobuf as pb;
 /// The result of an operation on users and roles.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthOutcome {
-    /// The operation is done, and there is nothing more to say.
+    /// The operation succeeded and returns no data.
     Done,
     /// The operation is done, and all tokens of this user are invalid from now on.
     TokensVoid(Arc<str>),
@@ -23,11 +23,11 @@ pub enum AuthOutcome {
         /// The revision of users and roles.
         revision: u64,
     },
-    /// A user has got a new token.
+    /// A user has been issued a new token.
     Authenticated {
         /// The user's name.
         user: Arc<str>,
-        /// The beginning of the token, as the operation contains it. The caller appends the rest.
+        /// The token's prefix from the operation. The caller appends the rest.
         token: Secret,
     },
     /// The names of all users in ascending order.
@@ -38,7 +38,7 @@ pub enum AuthOutcome {
     Permissions(Vec<Permission>),
 }
 
-/// The response to any RPC of the service Auth.
+/// The response to any RPC of the Auth service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields are etcd's own")]
 pub struct AuthResponse<'a> {

@@ -1,7 +1,7 @@
-//! The answer to a transaction that lists many records. It is made part by part.
+//! Incremental encoding of a transaction response that lists many records.
 //!
-//! A single transaction may list the whole key space many times. The length of a message comes before its
-//! first byte, so the answer is first measured in slices. Then it is written as fast as the client reads it.
+//! A single transaction may list the whole key space many times. A message is prefixed with its length, so the
+//! response is first measured in slices. It is then encoded only as fast as the client reads it.
 
 use std::collections::VecDeque;
 
@@ -12,10 +12,9 @@ use etchd_stdx::limits::response::BYTES_PER_UNIT;
 use etchd_stdx::work::Work;
 use etchd_store::mvcc::RecordRef;
 
-/// Records lie in the order of revisions, so those of a list lie far apart. The one this far ahead is
-/// prefetched.
+/// How many records ahead to prefetch. Records are stored in revision order, so those of a list are scattered.
 const PREFETCH_DISTANCE: usize = 8;
-/// Bytes of a record that are prefetched. The processor itself foresees the rest of a longer one.
+/// The bytes to prefetch per record. The CPU's own prefetcher handles the rest of a longer one.
 const PREFETCH_BYTES_MAX: usize = 512;
 /// The bytes that usually cover a record's key and revisions.
 const PREFETCH_BYTES_KEYS_ONLY: usize = 128;
@@ -24,8 +23,8 @@ const MEASURED_PER_UNIT: usize = 32;
 /// Approximate bytes of a range's header, its list, and the encoded part before it.
 const RANGE_BYTES: usize = 512;
 
-/// A long answer to a transaction. [`LongTxn::measure`] has to be called until it returns the length, and
-/// then [`LongTxn::fill`] until it returns true.
+/// A long transaction response. Call [`LongTxn::measure`] until it returns the length, and then [`LongTxn::fill`]
+/// until it returns true.
 pub struct LongTxn<R = RecordRef> {
     /// The response. The records of its ranges were moved to `lists`.
     response: TxnResponse<R>,
@@ -37,7 +36,7 @@ pub struct LongTxn<R = RecordRef> {
     between: VecDeque<Unsent<R>>,
 }
 
-/// The records of a long range, which are measured first and then written part by part.
+/// The records of a long range, which are measured first and then encoded incrementally.
 pub struct LongList<R = RecordRef> {
     /// The response to the range, without its records.
     pub range: RangeResponse<R>,
@@ -48,7 +47,7 @@ pub struct LongList<R = RecordRef> {
     pub bytes: usize,
 }
 
-/// Begins to load the first bytes of a record some way after the one at `place`.
+/// Prefetches the first `bytes` of the record that is `PREFETCH_DISTANCE` after index `place`.
 #[inline]
 fn prefetch<R: StoredKv>(records: &[R], place: usize, bytes: usize) {
     if let Some(later) = records.get(place + PREFETCH_DISTANCE).and_then(R::record) {
@@ -68,9 +67,9 @@ impl<R: StoredKv> LongList<R> {
         self.records.as_mut_slice()
     }
 
-    /// Continues to measure. Returns false if the work was spent before the end.
+    /// Continues measuring. Returns false if the work budget ran out before the end.
     pub fn measure(&mut self, work: &mut Work) -> bool {
-        // The reference to a record knows its length, but not that of its value.
+        // A record reference stores the record's length, but not its value's.
         let per_unit = if self.range.values == Values::Included { MEASURED_PER_UNIT } else { 1 };
         for records in self.records.as_slice()[self.measured..].chunks(per_unit) {
             if work.is_spent() {
@@ -113,7 +112,7 @@ impl<R: StoredKv> LongList<R> {
             let bytes = std::mem::replace(&mut before, body.message_len());
             work.charge(1 + ((before - bytes) / BYTES_PER_UNIT) as u32);
         };
-        // Dropping a record is an atomic operation, which would wait for the copy before it.
+        // Dropping a record is an atomic operation, which inside the loop would stall on the preceding copy.
         self.records.by_ref().take(done).for_each(drop);
         is_over
     }
@@ -127,12 +126,12 @@ impl<R: StoredKv> LongTxn<R> {
         LongTxn { response, lists, measured: 0, between: VecDeque::new() }
     }
 
-    /// Approximate bytes of the ranges that were not written yet.
+    /// The approximate memory held by the ranges that have not been written yet.
     pub fn kept_bytes(&self) -> usize {
         self.lists.iter().map(|list| Self::range_bytes(list.records.len())).sum()
     }
 
-    /// Approximate bytes that a range of so many records keeps. The records themselves are in the store.
+    /// The approximate memory held by a range of `records` records, excluding the records in the store.
     pub fn range_bytes(records: usize) -> usize {
         RANGE_BYTES + records * size_of::<R>()
     }
@@ -142,7 +141,7 @@ impl<R: StoredKv> LongTxn<R> {
         (self.lists.make_contiguous(), self.between.make_contiguous())
     }
 
-    /// Continues to measure. Returns the length of the message when everything was measured.
+    /// Continues measuring. Returns the length of the message once everything is measured.
     pub fn measure(&mut self, work: &mut Work) -> Option<usize> {
         while let Some(list) = self.lists.get_mut(self.measured) {
             if !list.measure(work) {

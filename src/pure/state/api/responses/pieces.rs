@@ -26,20 +26,20 @@ pub struct Body<R = RecordRef> {
 }
 
 impl<R: StoredKv> Body<R> {
-    /// An empty message. Its first piece begins with `head` zero bytes that are not part of the message. The
-    /// caller puts the message's frame there when it knows the length.
+    /// An empty message, preceded by `head` zero bytes. The caller writes the frame header there once it knows the
+    /// length.
     pub fn new(head: usize) -> Body<R> {
         Body { pieces: Vec::new(), tail: vec![0; head], closed: 0, head }
     }
 
-    /// An empty message as by [`Body::new`], with capacity for `capacity` bytes.
+    /// Like [`Body::new`], with capacity for `capacity` message bytes.
     pub fn with_capacity(head: usize, capacity: usize) -> Body<R> {
         let mut tail = Vec::with_capacity(head + capacity);
         tail.resize(head, 0);
         Body { pieces: Vec::new(), tail, closed: 0, head }
     }
 
-    /// Bytes of the message so far, without the head.
+    /// The length of the message so far, excluding the `head` bytes.
     pub fn message_len(&self) -> usize {
         self.closed + self.tail.len() - self.head
     }
@@ -76,7 +76,7 @@ impl<R: StoredKv> Body<R> {
         self.pieces.is_empty().then_some(&self.tail)
     }
 
-    /// Gives the pieces in order, and the number of bytes of the message without the head.
+    /// Returns the pieces in order, and the length of the message excluding the `head` bytes.
     pub fn finish(mut self) -> (Vec<Piece<R>>, usize) {
         let length = self.message_len();
         if !self.tail.is_empty() {

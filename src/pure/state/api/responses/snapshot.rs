@@ -1,4 +1,4 @@
-//! Responses to Snapshot, each of which has a part of the file.
+//! Responses to Snapshot, each of which carries a chunk of the file.
 
 use etchd_protocol::wire::protobuf as pb;
 
@@ -9,13 +9,12 @@ pub struct SnapshotResponse<'a> {
     pub remaining_bytes: u64,
     /// The part, or in the last message the SHA-256 of the file.
     pub blob: &'a [u8],
-    /// The version of the storage.
+    /// The storage version.
     pub version: &'a str,
 }
 
 impl SnapshotResponse<'_> {
-    /// Encodes what the message has before the bytes of the blob and after them, so that the blob need not
-    /// be copied.
+    /// Encodes the bytes before and after the blob, so that the blob need not be copied.
     pub fn around_blob(&self) -> (Vec<u8>, Vec<u8>) {
         let (mut before, mut after) = (Vec::with_capacity(16), Vec::with_capacity(16));
         pb::put_uint_field(&mut before, 2, self.remaining_bytes);

@@ -89,7 +89,7 @@ fn ranges() {
     range.values = Values::of(true);
     show(&range, &shown(&format!("{a} lease:77")));
     assert_eq!(Values::of(false), Values::Included);
-    // A chunk in the middle of a stream, and an empty answer.
+    // A chunk in the middle of a stream, and an empty response.
     range = RangeResponse { header: None, more: false, count: 0, ..range };
     range.records.pop();
     let length = range.encoded_len() + 2;
@@ -258,8 +258,8 @@ fn users_and_roles() {
     }
 }
 
-/// A record is referenced if it is longer than the bound by at least one byte. The bytes between two
-/// referenced records are one piece.
+/// A record is referenced if it exceeds the limit by at least one byte. The bytes between two referenced records
+/// form one piece.
 #[test]
 fn large_records_stay_where_they_are() {
     let sized = |length: usize| {

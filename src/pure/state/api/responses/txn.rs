@@ -1,4 +1,4 @@
-//! Responses of the service KV, alone and nested in the response to a transaction.
+//! Responses of the KV service, standalone and nested in a transaction response.
 
 use super::{Body, ResponseHeader, StoredKv};
 use crate::api::codec::WriteField;
@@ -11,7 +11,7 @@ pub enum Values {
     /// The records are sent with all fields.
     Included,
     /// The request has `keys_only`, so all fields but the value are sent. etcd 3.7 also leaves out the lease.
-    /// As etcd 3.5 and 3.6, etchd sends it, because some clients look there to see whether a lock is held.
+    /// Like etcd 3.5 and 3.6, etchd sends it, because some clients use it to check whether a lock is held.
     Omitted,
 }
 
@@ -62,7 +62,7 @@ pub struct TxnResponse<R = RecordRef> {
     pub responses: Vec<ResponseOp<R>>,
 }
 
-/// One response inside of a transaction's. The first three kinds have the header [`ResponseHeader::nested`].
+/// One response inside a transaction response. The first three kinds have the header [`ResponseHeader::nested`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are etcd's own")]
 pub enum ResponseOp<R = RecordRef> {
@@ -95,7 +95,7 @@ impl<R: StoredKv> RangeResponse<R> {
         self.encode_tail(body);
     }
 
-    /// Appends what the message has before the records.
+    /// Appends the fields that precede the records.
     pub fn encode_head(&self, body: &mut Body<R>) {
         if let Some(header) = self.header {
             header.write(1, body.out());
@@ -119,7 +119,7 @@ impl<R: StoredKv> RangeResponse<R> {
         }
     }
 
-    /// Appends what the message has after the records.
+    /// Appends the fields that follow the records.
     pub fn encode_tail(&self, body: &mut Body<R>) {
         self.more.write(3, body.out());
         self.count.write(4, body.out());
@@ -196,12 +196,11 @@ impl<R: StoredKv> TxnResponse<R> {
     }
 }
 
-// As for requests (`codec`), one pass notes the lengths in the order in which the other pass needs them, so
-// that the work does not grow with the depth. Each response in a transaction notes its own length before
-// those of the responses inside of it.
+// As for requests (`codec`), one pass records the lengths in the order in which the writing pass needs them, so
+// that the work does not grow with the depth. A response's length precedes those of its nested responses.
 
-/// Notes the lengths of all messages in a response, and returns its own. `elsewhere` returns for one range
-/// after the other the bytes of the records that are not in it.
+/// Records the lengths of all nested messages, and returns the total. `elsewhere` is called once per range, in
+/// order, and returns the size of the records that were moved out of it.
 pub(super) fn measure<R: StoredKv>(
     txn: &TxnResponse<R>,
     lengths: &mut Vec<usize>,
@@ -237,7 +236,7 @@ fn write<R: StoredKv>(txn: &TxnResponse<R>, lengths: &mut impl Iterator<Item = u
     }
 }
 
-/// Appends the bytes before the response of an operation. `length` is the length of that response.
+/// Appends the keys and lengths that precede an operation's response, whose length is `length`.
 pub(super) fn write_op_head<R: StoredKv>(op: &ResponseOp<R>, length: usize, body: &mut Body<R>) {
     let number = match op {
         ResponseOp::Range(_) => 1,
