@@ -1,8 +1,8 @@
 //! The table of all RPCs.
 //!
-//! Owns: the table, which tells which RPC a call's `:path` names.
+//! Owns: the table, which maps a call's `:path` to its RPC.
 //! Always true: the table has all services that etcd registers on its client port.
-//! Not here: what an RPC does, and how a path is refused that is not in the table (`wire/grpc/head`).
+//! Not here: what an RPC does, and how an unknown path is rejected (`wire/grpc/head`).
 
 /// How many messages each side of a call sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,20 +18,20 @@ pub enum Kind {
     Bidi,
 }
 
-/// What a caller must be allowed to do while authentication is on. It is checked before the request runs.
+/// The permission that a caller needs while authentication is on. It is checked before the request runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
-    /// Everybody may call it, and a token is not even looked at.
+    /// Anyone may call it, and any token is ignored.
     Open,
-    /// Everybody may call it, but a token that comes with the call must be valid. The request becomes an
-    /// entry of the log, and apply checks the permissions for what the entry touches.
+    /// Anyone may call it, but a token, if present, must be valid. The request becomes a log entry, and apply
+    /// checks the permissions for what the entry touches.
     AtApply,
-    /// The caller must be some user.
+    /// The caller must be an authenticated user.
     User,
     /// The caller must be allowed to read or write the requested keys. If the request becomes an entry of the
     /// log, apply checks this.
     Keys,
-    /// Any user may call it to look at something, but only a user with the role root may change something.
+    /// Any user may call it to read, but only a user with the role root may make changes.
     AdminToChange,
     /// The caller must have the role root.
     Admin,
@@ -43,7 +43,7 @@ pub enum Permission {
     Monitor,
 }
 
-/// How far apply may be behind before the request is refused.
+/// How far apply may lag before the request is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
     /// Up to `limits::request::APPLY_BACKLOG_ENTRIES_MAX` entries.
@@ -56,22 +56,22 @@ pub enum Priority {
 /// How the requests of an RPC are scheduled among those of other clients and of their own connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// It waits for its client's share, and counts for the client's limits.
+    /// It waits for its client's share, and counts toward the client's limits.
     Plain,
-    /// It decides whether a client or this member counts as alive. It goes first, and no limit refuses it.
+    /// It decides whether a client or this member counts as alive. It has priority, and is exempt from limits.
     Liveness,
-    /// It makes room, and goes first while there is none.
+    /// It frees space, and has priority while space is exhausted.
     Relief,
-    /// It may list many keys, in slices that count for its client's pace.
+    /// It may list many keys, in slices that count toward its client's pacing.
     List,
-    /// Like `List`, but a long answer is made in one piece.
+    /// Like `List`, but a long response is built in one piece.
     Transaction,
-    /// The sequencer makes its answer in one piece, which may be long.
+    /// The sequencer builds its response in one piece, which may be long.
     LeaseList,
     /// Its client waits for other clients, so it never counts as slow.
     Contest,
-    /// No limit refuses it, because operators need it to lift the limits. Logins have their own queue, in
-    /// which clients take turns.
+    /// It is exempt from limits, because operators need it to lift them. Logins have their own queue, which serves
+    /// clients round-robin.
     Unlimited,
 }
 
@@ -82,7 +82,7 @@ impl Class {
         matches!(self, Class::List | Class::Transaction)
     }
 
-    /// True if no other long answer of its connection may be made beside a long answer of this class.
+    /// True if a long response of this class must be the only one that its connection is building.
     #[inline]
     pub fn is_made_in_one_piece(self) -> bool {
         matches!(self, Class::Transaction | Class::LeaseList)
@@ -92,13 +92,13 @@ impl Class {
 /// Which members serve an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServedBy {
-    /// A learner refuses it.
+    /// A learner rejects it.
     Voters,
     /// A learner serves it, too, unless it is a linearizable read.
     All,
 }
 
-/// What is known about an RPC: a row of the table.
+/// A row of the RPC table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row {
     /// The call's `:path`: `/`, the service, `/` and the method.
@@ -109,9 +109,9 @@ pub struct Row {
     pub method: &'static str,
     /// How many messages each side sends.
     pub kind: Kind,
-    /// What the caller must be allowed to do.
+    /// The permission that the caller needs.
     pub permission: Permission,
-    /// How far apply may be behind.
+    /// How far apply may lag.
     pub priority: Priority,
     /// How its requests are scheduled.
     pub class: Class,
@@ -120,11 +120,11 @@ pub struct Row {
     /// The label `type` of its requests in `etcd_server_request_duration_seconds`; `None` if etcd does not
     /// count them there.
     pub duration_type: Option<&'static str>,
-    /// Its paths in the gateway, without the version in front.
+    /// Its paths in the gateway, without the version prefix.
     pub gateway_paths: &'static [&'static str],
 }
 
-/// `untimed`, `timed` as a type with the RPC's own name, or the type's name.
+/// The `type` label: `untimed` for none, `timed` for the RPC's own name, or a literal.
 macro_rules! duration_type {
     ($rpc:ident, untimed) => {
         None

@@ -1,6 +1,6 @@
 //! etcd's messages and RPCs as data, read from the schema files.
 //!
-//! Owns: what was read from the files: fields by number, names of enum values, and the messages of each RPC.
+//! Owns: the parsed schema: fields by number, names of enum values, and the messages of each RPC.
 //! Always true: the files are part of this repository, and every line of them is understood. Tests compare
 //! the codecs with them.
 //! Not here: the codecs themselves, which know each message (`codec`, `responses`).
@@ -26,9 +26,9 @@ pub struct SchemaField {
     pub name: String,
     /// A simple type such as `int64` or `bytes`, or the full name of a message or an enum.
     pub kind: String,
-    /// True if the field may come any number of times.
+    /// True if the field is `repeated`.
     pub repeated: bool,
-    /// The name of the message's only union, if the field is a member of it.
+    /// The name of the message's only `oneof`, if the field is a member of it.
     pub union: Option<String>,
 }
 

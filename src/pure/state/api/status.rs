@@ -2,7 +2,7 @@
 //!
 //! Owns: the texts and codes that clients compare with.
 //! Always true: every text and code is etcd's (`cases/errors.txt`). No status has details.
-//! Not here: which check fails at which time (`validate`, `apply`).
+//! Not here: which check returns which status (`validate`, `apply`).
 
 use std::borrow::Cow;
 use std::fmt;
@@ -154,13 +154,13 @@ named_errors! {
 
 // Statuses that have no name in etcd's table follow.
 
-/// The refusal of a learner, with the code that it has in etcd 3.5.
+/// A learner's rejection, with the code that it has in etcd 3.5.
 pub const LEARNER_UNAVAILABLE: Status =
     Status::new(Code::Unavailable, "etcdserver: rpc not supported for learner");
 /// RangeStream was requested with an order in which records cannot be streamed.
 pub const RANGE_STREAM_SORT: Status =
     Status::new(Code::Unimplemented, "RangeStream does not support custom sort orders");
-/// RangeStream was requested with a bound on revisions.
+/// RangeStream was requested with a revision filter.
 pub const RANGE_STREAM_FILTERS: Status =
     Status::new(Code::Unimplemented, "RangeStream does not support revision filters");
 /// A compare has an undefined result or target. etcd evaluates most of these as true.
@@ -169,25 +169,25 @@ pub const INVALID_COMPARE: Status =
 /// A watch has an undefined filter, which etcd ignores.
 pub const INVALID_WATCH_FILTER: Status =
     Status::new(Code::InvalidArgument, "etcdserver: invalid watch filter");
-/// An alarm of an undefined type is to be raised.
+/// A request tries to raise an alarm of an undefined type.
 pub const INVALID_ALARM_TYPE: Status = Status::new(Code::InvalidArgument, "etcdserver: invalid alarm type");
 /// A permission has an undefined type. In etcd it allows nothing, and replaces the one for the same keys.
 pub const INVALID_PERMISSION_TYPE: Status =
     Status::new(Code::InvalidArgument, "etcdserver: invalid permission type");
-/// The request asks for an unknown action, of Downgrade or of Alarm. For Alarm etcd has no answer.
+/// A Downgrade or Alarm request has an unknown action. etcd has no response for the Alarm case.
 pub const UNKNOWN_METHOD: Status = Status::new(Code::Unknown, "etcdserver: unknown method");
 /// A user without a password tries to log in, or the hash of a password is not base64.
 pub const NO_PASSWORD_USER: Status =
     Status::new(Code::Unknown, "auth: authentication failed, password was given for no password user");
 /// A keep-alive reached a leader that cannot prove that it still is the leader.
 pub const NOT_PRIMARY_LESSOR: Status = Status::new(Code::Unknown, "not a primary lessor");
-/// Somebody on another machine calls a service for operators while authentication is off, so that nobody can
-/// prove to be root. Do not reword it: `etchd top` matches the exact text, also across releases.
+/// A remote client calls an operator service while authentication is off, so it cannot prove that it is root. Do
+/// not reword it: `etchd top` matches the exact text, also across releases.
 pub const NOT_LOCAL: Status = Status::new(
     Code::PermissionDenied,
     "etchd: while authentication is off, this can only be done from the machine of the member",
 );
-/// An answer would take the last memory of the process. etcd is killed in that case.
+/// A response would exhaust the process's memory. etcd is killed in that case.
 pub const NO_MEMORY_FOR_RESPONSE: Status = Status::new(
     Code::ResourceExhausted,
     "etchd: the response does not fit into this member's memory; request fewer keys, or raise the member's memory limit",
@@ -201,20 +201,19 @@ pub const SNAPSHOT_TOO_SLOW: Status = Status::new(
     Code::Unavailable,
     "etchd: the snapshot was read too slowly, and the member needs the space of compacted revisions; download it again",
 );
-/// A write would take more memory than is left. Scripts that delete in smaller parts after a refusal look for
-/// the words about space.
+/// A write needs more memory than is left. The text includes "database space exceeded", because scripts look for
+/// that to retry a delete in smaller parts.
 pub const NO_MEMORY_FOR_REQUEST: Status = Status::new(
     Code::ResourceExhausted,
     "etchd: database space exceeded: the request does not fit into this member's memory; use fewer keys per request, \
      or raise the member's memory limit",
 );
-/// The client cancelled the call before the answer.
+/// The client cancelled the call before the response.
 pub const CONTEXT_CANCELED: Status = Status::new(Code::Canceled, "context canceled");
-/// The client's deadline passed before the answer.
+/// The client's deadline passed before the response.
 pub const CONTEXT_DEADLINE: Status = Status::new(Code::DeadlineExceeded, "context deadline exceeded");
-/// This member cannot serve the request and has done nothing with it, but other members can serve it. Go's
-/// clients know this text, which is one of their own, and try even a write at another member when they
-/// see it.
+/// This member cannot serve the request and has not executed it, but other members can. The text is one of the Go
+/// client's own, and makes it retry even a write at another member.
 pub const NOT_HERE: Status = Status::new(Code::Unavailable, "there is no connection available");
 /// The request had begun on a state that the leader's snapshot has replaced.
 pub const LOST_IN_SNAPSHOT: Status =
@@ -223,24 +222,24 @@ pub const LOST_IN_SNAPSHOT: Status =
 pub const SPLIT_BRAIN: &str = "split brain: the cluster has another leader";
 /// A client has waited for a lock until its own key was gone, because its lease has ended.
 pub const SESSION_EXPIRED: Status = Status::new(Code::Unknown, "mutex: session is expired");
-/// A client wants to proclaim something, but does not lead the election any more.
+/// A client calls Proclaim, but no longer leads the election.
 pub const ELECTION_NOT_LEADER: Status = Status::new(Code::Unknown, "election: not leader");
-/// Nobody leads the election.
+/// The election has no leader.
 pub const NO_ELECTION_LEADER: Status = Status::new(Code::Unknown, "election: no leader");
-/// A request of a leader does not say through which key the client leads.
+/// An election request lacks the leader key.
 pub const NO_LEADER_KEY: Status = Status::new(Code::Unknown, "\"leader\" field must be provided");
-/// A health check asks for a service that has no status of its own.
+/// A health check names an unknown service.
 pub const HEALTH_UNKNOWN_SERVICE: Status = Status::new(Code::NotFound, "unknown service");
 
-/// Values of `cancel_reason` for watches that were refused.
+/// Values of `cancel_reason` for rejected watches.
 pub mod watch_reason {
     /// The key is not below the end of the range.
     pub const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
     /// Another watch on the stream has the same id.
     pub const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
-    /// The stream has `limits::watch::WATCHES_PER_STREAM_MAX` watches already. etcd has no such bound.
+    /// The stream has `limits::watch::WATCHES_PER_STREAM_MAX` watches already. etcd has no such limit.
     pub const TOO_MANY: &str = "etcdserver: too many watches on the stream";
-    /// The member has `limits::watch::WATCHES_MAX` watches already. etcd has no such bound.
+    /// The member has `limits::watch::WATCHES_MAX` watches already. etcd has no such limit.
     pub const TOO_MANY_OF_MEMBER: &str = "etcdserver: too many watches on the member";
     /// The start revision is negative.
     pub const NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compacted";

@@ -1,8 +1,8 @@
-//! Checks of requests that need nothing but the request itself.
+//! Stateless validation of requests.
 //!
-//! Owns: nothing. It finds the first fault of a decoded request.
-//! Always true: faults are found in etcd's order and answered with etcd's statuses. A hostile request of size
-//! n costs at most n log n steps and a bounded part of the stack.
+//! Owns: nothing. It finds the first error in a decoded request.
+//! Always true: errors are found in etcd's order and reported with etcd's statuses. A hostile request of size n
+//! costs at most n log n steps and bounded stack space.
 //! Not here: checks against the key space (`apply`), and the size of requests (`log_payload`).
 
 mod overlap;
@@ -39,11 +39,11 @@ pub fn validate_range(range: &RangeRequest) -> Result<(), Status> {
     if defined { Ok(()) } else { Err(status::INVALID_SORT_OPTION) }
 }
 
-/// Checks a RangeStream, whose answer has to be a range that can be sent in parts.
+/// Checks a RangeStream, whose result must be streamable in chunks.
 ///
 /// # Errors
 /// Those of [`validate_range`], then Unimplemented for a sort order other than that of the keys, then
-/// Unimplemented for bounds on revisions.
+/// Unimplemented for revision filters.
 pub fn validate_range_stream(range: &RangeRequest) -> Result<(), Status> {
     validate_range(range)?;
     // Without an order the target has no meaning.
@@ -96,11 +96,10 @@ pub fn validate_txn(txn: &TxnRequest, max_ops: usize) -> Result<(), Status> {
     overlap::check(&txn.failure)
 }
 
-/// Checks the operations of a transaction, which may be `budget` many. `level` is the transaction's level of
-/// nesting, counted from 1.
+/// Checks a transaction that may have up to `budget` operations. `level` is its nesting depth, counted from 1.
 ///
 /// The recursion is bounded in two ways: a nested transaction is one operation of its parent, which leaves it
-/// a smaller budget, and there are no more levels than the stack has room for.
+/// a smaller budget, and `TXN_LEVELS_MAX` caps the depth so that the stack cannot overflow.
 fn check_structure(txn: &TxnRequest, budget: usize, level: usize) -> Result<(), Status> {
     if level > TXN_LEVELS_MAX {
         return Err(status::TOO_MANY_OPS);
@@ -126,7 +125,7 @@ fn check_structure(txn: &TxnRequest, budget: usize, level: usize) -> Result<(), 
     Ok(())
 }
 
-/// Checks an operation that is no transaction.
+/// Checks an operation that is not a transaction.
 pub(super) fn check_leaf(op: &RequestOp) -> Result<(), Status> {
     match op {
         RequestOp::Range(range) => validate_range(range),
@@ -137,13 +136,13 @@ pub(super) fn check_leaf(op: &RequestOp) -> Result<(), Status> {
     }
 }
 
-/// True if the transaction changes nothing, whatever its compares say. Then it need not go through the log. A
-/// nested transaction counts as a write, as in etcd.
+/// True if the transaction changes nothing, whatever the result of its compares. Then it need not go through the
+/// log. A nested transaction counts as a write, as in etcd.
 pub fn is_read_only(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| matches!(op, RequestOp::Range(_)))
 }
 
-/// True if a read-only transaction asks for no linearizable read. That holds for an empty one, too.
+/// True if a read-only transaction has no linearizable read. That holds for an empty one, too.
 pub fn is_serializable(txn: &TxnRequest) -> bool {
     txn.success
         .iter()

@@ -1,4 +1,5 @@
-//! Alarms: replicated reasons to refuse requests. An alarm is raised for a member, and ended by an operator.
+//! Alarms: replicated conditions under which requests are rejected. An alarm is raised for a member, and cleared
+//! by an operator.
 
 use std::sync::Arc;
 
@@ -10,9 +11,9 @@ use crate::api::responses::AlarmMember;
 pub mod kind {
     /// Selects all kinds in a request. No alarm of this kind can be raised.
     pub const NONE: i32 = 0;
-    /// The data of a member has reached its quota. Requests that add data are refused.
+    /// A member's data has reached its quota. Requests that add data are rejected.
     pub const NO_SPACE: i32 = 1;
-    /// The data of members differ. All changes are refused.
+    /// The members' data differs. All changes are rejected.
     pub const CORRUPT: i32 = 2;
 }
 
@@ -22,7 +23,7 @@ pub mod action {
     pub const GET: i32 = 0;
     /// Raises an alarm.
     pub const ACTIVATE: i32 = 1;
-    /// Ends an alarm.
+    /// Clears an alarm.
     pub const DEACTIVATE: i32 = 2;
 }
 
@@ -34,13 +35,13 @@ pub struct Alarms {
     rejection: Option<ApplyError>,
 }
 
-/// The position of an alarm in the list.
+/// The sort key of an alarm.
 fn place(alarm: &AlarmMember) -> (i32, u64) {
     (alarm.alarm, alarm.member_id)
 }
 
 impl Alarms {
-    /// The alarms that were active when a checkpoint was made.
+    /// Restores the active alarms from a checkpoint.
     pub fn new(mut active: Vec<AlarmMember>) -> Alarms {
         active.sort_unstable_by_key(place);
         let mut alarms = Alarms { active: Arc::new(active), rejection: None };
@@ -66,7 +67,7 @@ impl Alarms {
         self.active.iter().any(|alarm| alarm.alarm == kind)
     }
 
-    /// Applies a request, and returns the alarms that it concerns.
+    /// Applies a request, and returns the alarms that it listed or affected.
     pub(super) fn apply(&mut self, request: &AlarmRequest) -> Vec<AlarmMember> {
         let alarm = AlarmMember { member_id: request.member_id, alarm: request.alarm };
         let found = self.active.binary_search_by_key(&place(&alarm), place);
@@ -83,12 +84,12 @@ impl Alarms {
         vec![alarm]
     }
 
-    /// The error for requests that add data, if they are refused now.
+    /// The error for requests that add data, if an alarm rejects them.
     pub fn reject_more(&self) -> Option<ApplyError> {
         self.rejection
     }
 
-    /// The error for requests that change anything, if they are refused now.
+    /// The error for requests that change anything, if an alarm rejects them.
     pub fn reject_change(&self) -> Option<ApplyError> {
         self.rejection.filter(|error| *error == ApplyError::Corrupt)
     }

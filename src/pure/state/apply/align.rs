@@ -1,5 +1,5 @@
-//! Finds out which entries of a log a state already has, by what they have written. Normally the manifest of
-//! the checkpoint says so; this is for the case that it is lost.
+//! Infers which log entries a state already contains, by matching them against its records. This is the fallback
+//! for a lost checkpoint manifest, which normally has the applied index.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,14 +13,13 @@ use etchd_store::mvcc::{KeyRange, KvView, LogCursor, RecordRef};
 /// The number of revisions that are compared with the log, from the newest one back.
 const COMPARED_MAX: Revision = 200;
 
-/// Returns the last entry whose effect is in the state. Entries after it that have written nothing may be
-/// there, too: they do no harm when they are applied again. If no entry has written the newest revision, the
-/// log begins after the state.
+/// Returns the last entry whose effect is in the state. Later entries that wrote nothing may have been applied
+/// too, but reapplying them is harmless. If no entry wrote the newest revision, the log begins after the state.
 pub fn last_applied(view: &KvView, entries: &BTreeMap<LogIndex, Entry>) -> LogIndex {
     let transactions = last_transactions(view);
     let before = entries.first_key_value().map_or(LogIndex(0), |(first, _)| LogIndex(first.0 - 1));
     let Some(newest) = transactions.front().and_then(Option::as_ref) else { return before };
-    // The entries that are still to be compared begin with the newest one. Each is decoded once.
+    // Newest first, so that each candidate is compared with a suffix. Each entry is decoded once.
     let operations: Vec<(LogIndex, Option<Operation>)> =
         entries.iter().rev().map(|(index, entry)| (*index, operation(entry))).collect();
     let agreement = |at: usize| {
@@ -29,14 +28,12 @@ pub fn last_applied(view: &KvView, entries: &BTreeMap<LogIndex, Entry>) -> LogIn
         wrote.then(|| agree(&operations[at..], &transactions)).flatten().map(|count| (count, *index))
     };
     let candidates = (0..operations.len()).filter_map(agreement);
-    // Among equal ones, the first entry is safest: what is applied twice in the same order gives the same
-    // values.
+    // On a tie the earliest entry is safest: reapplying entries in the same order gives the same values.
     let best = candidates.reduce(|best, next| if next.0 >= best.0 { next } else { best });
     best.map_or(before, |(_, index)| index)
 }
 
-/// The records of the newest revisions, the newest one first. `None` stands for a revision of which a
-/// compaction has left nothing.
+/// The records of the newest revisions, newest first. `None` is a revision that was compacted away entirely.
 fn last_transactions(view: &KvView) -> VecDeque<Option<Vec<RecordRef>>> {
     let first = (view.revision() - COMPARED_MAX).max(1) + 1;
     let mut cursor = LogCursor::at(first);
@@ -59,8 +56,7 @@ fn operation(entry: &Entry) -> Option<Operation> {
     }
 }
 
-/// Compares entries with transactions, both from the newest one back. Returns how many agree, or `None` if
-/// one contradicts.
+/// Compares entries with transactions, both newest first. Returns how many match, or `None` on a contradiction.
 fn agree(
     operations: &[(LogIndex, Option<Operation>)],
     transactions: &VecDeque<Option<Vec<RecordRef>>>,
@@ -75,7 +71,7 @@ fn agree(
             // It has changed nothing.
             Some(_) => continue,
             None if always_writes(operation) => {}
-            // Nobody can tell whether this one has written the revision that is gone.
+            // There is no way to know whether this entry wrote the compacted revision.
             None => break,
         }
         expected = left.next();
@@ -87,7 +83,7 @@ fn always_writes(operation: &Operation) -> bool {
     matches!(operation, Operation::Put(PutRequest { lease: 0, ignore_value: false, ignore_lease: false, .. }))
 }
 
-/// True if the operation can have written these records.
+/// True if the operation could have written these records.
 fn fits(operation: &Operation, records: &[RecordRef]) -> bool {
     match operation {
         Operation::Put(put) => matches!(records, [record] if puts(put, record)),
@@ -142,7 +138,7 @@ mod tests {
     fn entry(index: u64, random: &mut Prng) -> Entry {
         let header = Header { id: index, ..Header::default() };
         let key = format!("k{}", random.below(5));
-        // Some values come again and again.
+        // Some values repeat.
         let value = format!("v{}", if random.chance(1, 2) { 0 } else { index });
         let put =
             PutRequest { key: key.clone().into(), value: value.clone().into(), ..PutRequest::default() };

@@ -1,4 +1,4 @@
-//! Deletes the keys of an interval in slices. No record is read for that.
+//! Deletes a key range in slices, without reading any record.
 
 use bytes::Bytes;
 
@@ -15,11 +15,11 @@ pub(super) const DELETE_UNITS: u32 = 3;
 pub struct Deleted {
     /// The number of deleted keys.
     pub count: i64,
-    /// The records of the deleted keys, if the request asked for them.
+    /// The records of the deleted keys, if the request set `prev_kv`.
     pub previous: Vec<RecordRef>,
 }
 
-/// A delete that has begun.
+/// A delete in progress.
 pub struct DeleteRun {
     keys: KeyRange,
     pub(super) wants_previous: bool,

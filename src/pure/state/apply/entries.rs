@@ -1,8 +1,8 @@
 //! Decodes the entries of etcd's log.
 //!
 //! Owns: nothing.
-//! Always true: entries of every release from 3.4 on become what etchd's own log would contain in their
-//! place. An entry with a change that etchd does not know is an error that names it, and is never skipped.
+//! Always true: entries of every release from 3.4 on are decoded to their equivalents in etchd's own log. An entry
+//! with a change that etchd does not know is an error that names it, and is never skipped.
 //! Not here: what an operation does (`apply`).
 
 use std::fmt;
@@ -40,8 +40,8 @@ pub struct Error {
 pub enum Reason {
     /// It contains nothing that etcd would write.
     Undecodable,
-    /// It contains a password in plain text, as etcd wrote it before 3.5. The hash that etcd made of it is
-    /// not in the log.
+    /// It contains a plaintext password, as etcd wrote it before 3.5. The hash that etcd computed is not in the
+    /// log.
     Password,
     /// It holds a request that etchd does not know. The number is that of its field in `InternalRaftRequest`.
     Unsupported(u32),
@@ -117,8 +117,8 @@ pub fn decode(entry: &Entry) -> Result<Content, Error> {
     }
 }
 
-/// Decodes a request of the former v2 API, with which releases up to 3.5 publish the attributes of members
-/// and the cluster version. Returns `None` if the payload is no such request.
+/// Decodes a request of the old v2 API, which releases up to 3.5 use to publish member attributes and the cluster
+/// version. Returns `None` if the payload is not such a request.
 fn decode_v2(payload: &[u8]) -> Option<Option<Content>> {
     let [method, path, value] = v2_request(payload)?;
     Some(if method == b"PUT" { decode_v2_put(path, value) } else { Some(Content::Nothing) })

@@ -1,18 +1,18 @@
-//! What the calls of Lock and Campaign have lately done to keys that several of them share.
+//! Recent changes that Lock and Campaign calls have made to keys that several calls share.
 //!
-//! A mark is a put in a transaction that keeps the value and the lease of a key at version 1. Its record
-//! looks like that of a leader that proclaims its value again, which the observers of an election have to
-//! hear of. They must not hear of marks. A *withdrawal* is a delete in a transaction that names one key as an
-//! interval. The calls that wait with that key have to tell it from Unlock and from the end of their lease.
-//! This knowledge is not replicated, and no entry depends on it.
+//! A *mark* is a put in a transaction that keeps the value and the lease of a key at version 1. Its record looks
+//! like that of a leader that proclaims the same value again. Election observers must be notified of such a
+//! proclamation, but not of a mark. A *withdrawal* is a delete in a transaction that names a single key as a
+//! range. Calls that wait on that key must distinguish it from Unlock and from the end of their lease. This
+//! information is not replicated, and no entry depends on it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use etchd_stdx::types::Revision;
 
-/// Marks that a member remembers, and as many shared keys that a clean-up has deleted. An observer that lags
-/// behind by more hears the leader's value once again, and a waiter fails instead of entering again.
+/// How many marks a member remembers, and how many withdrawals. An observer that lags further behind gets the
+/// leader's value a second time, and a waiter fails instead of re-entering.
 const MARKS_MAX: usize = 1_024;
 
 /// The newest marks and withdrawals. A clone costs O(1) and never changes.

@@ -48,7 +48,7 @@ use etchd_store::mvcc::{
     KeyRange, LOOK_AHEAD, RangeQuery, Reads, RecordRef, SortOrder, SortTarget, Store, Version,
 };
 
-/// Keys of a revoked lease above which their set is freed outside of the loop.
+/// A revoked lease with more keys than this is freed outside the event loop.
 const DROPPED_LEASE_KEYS_MAX: usize = 500;
 
 /// All replicated state of a member, and the entry that is being applied to it.
@@ -71,7 +71,7 @@ pub struct Applier {
     delete_order_seed: Option<u64>,
 }
 
-/// An operation that can need more than one slice.
+/// An operation that may take more than one slice.
 enum Running {
     Delete(DeleteRun),
     Txn(Box<TxnRun>),
@@ -79,8 +79,8 @@ enum Running {
 }
 
 impl Applier {
-    /// Continues from a state. As in etcd, `ttl_seconds_min` raises the TTL of a grant, unless its proposer
-    /// has done that.
+    /// Resumes from a state. As in etcd, a grant's TTL is raised to `ttl_seconds_min`, unless its proposer has
+    /// marked it as final.
     pub fn new(store: Store, replicated: Replicated, ttl_seconds_min: i64) -> Applier {
         let Replicated { leases, members, cluster_version, downgrade_target, alarms, auth, removed_members } =
             replicated;
@@ -110,7 +110,7 @@ impl Applier {
         self
     }
 
-    /// Continues with another state, and returns the former one.
+    /// Switches to another state, and returns the old one.
     pub fn replace(&mut self, mut store: Store, replicated: Replicated) -> Applier {
         assert!(!self.is_busy(), "the state is replaced between entries");
         store.adopt_orphans(&self.store);
@@ -135,7 +135,7 @@ impl Applier {
         self.running.is_some()
     }
 
-    /// About the bytes of memory that the answer of the entry holds which is partly applied.
+    /// The approximate memory held by the response to the partly applied entry.
     #[cfg(any(test, feature = "testing"))]
     pub fn response_bytes(&self) -> usize {
         if let Some(Running::Txn(run)) = &self.running { run.kept_bytes() } else { 0 }
@@ -156,7 +156,7 @@ impl Applier {
         &self.leases
     }
 
-    /// The newest marks on keys of locks, and the shared keys that a clean-up has deleted.
+    /// The newest marks and withdrawals on lock keys.
     pub fn marks(&self) -> &Marks {
         &self.marks
     }
@@ -179,7 +179,7 @@ impl Applier {
         }
     }
 
-    /// What remains of former members.
+    /// The retained data about removed members.
     pub fn removed_members(&self) -> &Arc<RemovedMembers> {
         &self.removed_members
     }
@@ -204,7 +204,7 @@ impl Applier {
         &self.auth
     }
 
-    /// Replaces the users and roles. This is no Raft entry, so it is only for offline recovery.
+    /// Replaces the users and roles. This bypasses Raft, so it is only for offline recovery.
     pub fn replace_auth(&mut self, auth: Auth) {
         self.auth = auth;
     }
@@ -215,7 +215,7 @@ impl Applier {
         self.auth.skips_nested = skips;
     }
 
-    /// Applies a change of members.
+    /// Applies a membership change.
     ///
     /// # Errors
     /// Returns the reason if nothing was changed.
@@ -228,20 +228,20 @@ impl Applier {
         apply_change(Arc::make_mut(&mut self.members), removed, change, learners_max)
     }
 
-    /// Looks up keys that will probably be put next, so that these puts are faster. Changes nothing.
+    /// Prefetches the index entries of keys that will probably be put next. Changes nothing.
     pub fn prefetch<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) {
         self.store.prefetch(keys);
     }
 
-    /// Requires the values of single keys that an operation may read, so that it need not wait for the disk
-    /// once it has begun.
+    /// Schedules a fetch of the single-key values that an operation may read, so that it need not wait for the
+    /// disk once it has begun.
     pub fn require_values(&self, operation: &Operation, work: &mut Work) {
         if let Operation::Txn(txn) = operation {
             txn::keys_of_values(txn, &mut |key| self.require_value(key, work));
         }
     }
 
-    /// Requires the value of a key, if it has one.
+    /// Schedules a fetch of a live key's value, if it needs one.
     pub fn require_value(&self, key: &[u8], work: &mut Work) {
         self.store.live(key).iter().for_each(|version| self.store.record(version.addr).require(work));
     }
@@ -307,7 +307,7 @@ impl Applier {
         }
     }
 
-    /// The error of the alarm that refuses an operation, if there is one.
+    /// The error of the alarm that rejects an operation, if any.
     fn check_alarms(&self, operation: &Operation) -> Option<ApplyError> {
         self.alarms.reject_more()?;
         match operation {
@@ -328,8 +328,8 @@ impl Applier {
         }
     }
 
-    /// Checks if the caller may do an operation. Operations on users and roles check that themselves, and
-    /// operations of the members need no permission.
+    /// Checks the caller's permission for an operation. Auth operations check it themselves, and the members'
+    /// internal operations need none.
     fn check_caller(&self, caller: Caller<'_>, operation: &Operation) -> Result<(), AuthError> {
         let (auth, leases) = (&self.auth, &self.leases);
         match operation {
@@ -358,7 +358,7 @@ impl Applier {
         None
     }
 
-    /// Lets the operation that has begun make no lists for its answer, because nobody gets that. Its effect
+    /// Makes the operation in progress skip the lists in its response, because no client will get it. Its effect
     /// is the same.
     pub fn forgo_response(&mut self) {
         match &mut self.running {
@@ -403,7 +403,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Writes a put that was checked. Returns the record that it replaces if the request asks for it.
+    /// Writes a put that has been checked. Returns the replaced record if the request set `prev_kv`.
     fn write_put(&mut self, put: &PutView<'_>) -> Option<RecordRef> {
         if !put.ignore_value && !put.ignore_lease && !put.prev_kv {
             let previous = self.store.put(put.key, put.value, put.lease);
@@ -458,7 +458,7 @@ impl Applier {
             return Some(Outcome::Failed(ApplyError::LeaseNotFound));
         };
         let lease = Arc::clone(lease);
-        // This saves detaching each key from it.
+        // Revoking first avoids detaching each key from the lease.
         self.leases.revoke(id);
         self.run(Running::Revoke(RevokeRun { lease, after: None }))
     }
@@ -493,7 +493,7 @@ pub fn key_range(key: &Bytes, range_end: &Bytes) -> KeyRange {
     }
 }
 
-/// Makes the query for a validated range request, at a revision that was resolved.
+/// Builds the query for a validated range request, at an already resolved revision.
 pub fn range_query(request: &RangeRequest, revision: Revision) -> RangeQuery {
     RangeQuery {
         keys: key_range(&request.key, &request.range_end),
@@ -522,7 +522,7 @@ pub fn range_query(request: &RangeRequest, revision: Revision) -> RangeQuery {
 
 /// Revokes a lease: its keys are deleted in key order, in one revision.
 struct RevokeRun {
-    /// The lease, which has already left the table.
+    /// The lease, already removed from the table.
     lease: Arc<Lease>,
     after: Option<Bytes>,
 }

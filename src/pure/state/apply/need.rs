@@ -1,5 +1,5 @@
-//! Estimates the memory that an operation takes if it is applied to the present state. That can be far more
-//! than its own size.
+//! Estimates the memory needed to apply an operation to the current state. That can be far more than the
+//! operation's own size.
 
 use super::{Applier, key_range, txn};
 use crate::api::requests::{
@@ -8,25 +8,25 @@ use crate::api::requests::{
 use crate::auth::Auth;
 use etchd_store::mvcc::{KeyRange, RecordRef, tombstone_bytes};
 
-/// About the bytes of memory that a lease takes with its deadline.
+/// The approximate memory of a lease with its deadline.
 pub const LEASE_BYTES: u64 = 200;
-/// A list has room for up to twice as many records as it holds.
+/// The memory per listed record. A list's capacity may be twice its length.
 const LISTED_BYTES: u64 = 2 * size_of::<RecordRef>() as u64;
-/// About the bytes that each record of a sorted list takes in addition.
+/// The approximate extra memory per record of a sorted list.
 const SORTED_BYTES: u64 = 64;
-/// About the bytes that a user, a role or a permission takes beside its text.
+/// The approximate memory of a user, a role or a permission, excluding its text.
 const AUTH_ITEM_BYTES: u64 = 100;
-/// Each checkpoint encodes all users and roles, so that they are in memory so many times for a moment.
+/// The peak number of copies of the users and roles in memory, while a checkpoint encodes them.
 const AUTH_COPIES: u64 = 4;
 /// A range with a limit of at most this many keys counts as plain.
 const SHORT_LIST_MAX: i64 = 16;
 
-/// Bytes of memory.
+/// The memory that an operation needs, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryEstimate {
     /// For keys, versions, records, leases, users and roles, on every member.
     pub data: u64,
-    /// For lists in the answer, only on the member that was asked.
+    /// For lists in the response, only on the member that received the request.
     pub response: u64,
     /// True if the operation puts a key, grants a lease, or adds to the users and roles.
     pub adds: bool,
@@ -42,18 +42,17 @@ impl std::iter::Sum for MemoryEstimate {
     }
 }
 
-/// The circumstances of an estimate.
+/// The context of an estimate.
 #[derive(Clone, Copy, Debug)]
 pub struct EstimateContext {
-    /// The number of entries that may be applied first. With any, each branch of a transaction may be taken.
+    /// The number of entries that may be applied first. Unless it is 0, a transaction may take either branch.
     pub ahead: usize,
-    /// The bytes that the need is compared with. Below them an estimate may be far too high, which makes it
-    /// quick.
+    /// The budget that the estimate is compared with. A fast, loose upper bound is used if it stays below this.
     pub space: u64,
 }
 
-/// True if a transaction copies no stored value and makes no long list. It then needs a small multiple of its
-/// size, and at most one further version of each key.
+/// True if a transaction copies no stored value and builds no long list. It then needs a small multiple of its
+/// size, and at most one more version of each key.
 pub fn is_plain(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| match op {
         RequestOp::Put(put) => !put.ignore_value,
@@ -73,7 +72,7 @@ fn permission_bytes(permission: &Permission) -> u64 {
     auth_item(permission.key.len() + permission.range_end.len())
 }
 
-/// About the most bytes that all users and roles take. The time grows with their number.
+/// The approximate peak memory of all users and roles. Takes time linear in their number.
 pub fn auth_bytes(auth: &Auth) -> u64 {
     let of_users = auth.users().map(|user| {
         let roles = user.roles.iter().map(|role| auth_item(role.len()));
@@ -98,7 +97,7 @@ fn need_of_auth(operation: &AuthOperation) -> MemoryEstimate {
 }
 
 impl Applier {
-    /// The need of an operation. The end of a lease has none here, because it can't be refused.
+    /// The estimate for an operation. A lease revocation counts as 0 here, because it can't be rejected.
     pub fn need(&self, operation: &Operation, outlook: EstimateContext) -> MemoryEstimate {
         match operation {
             Operation::Put(put) => self.need_of_put(&PutView::from(put), outlook.ahead),
@@ -110,7 +109,7 @@ impl Applier {
         }
     }
 
-    /// The need of a put after at most `ahead` other entries.
+    /// The estimate for a put that follows at most `ahead` other entries.
     pub fn need_of_put(&self, put: &PutView<'_>, ahead: usize) -> MemoryEstimate {
         let kept = put.ignore_value.then(|| self.store.live(put.key)).flatten();
         let value_bytes = kept.map_or(put.value.len(), |version| self.store.record(version.addr).kv_len());
@@ -141,7 +140,7 @@ impl Applier {
     }
 
     fn need_of_branch(&self, branch: &[RequestOp], outlook: EstimateContext) -> MemoryEstimate {
-        // Rough estimates must not add up to more than the room.
+        // Loose estimates must not add up to more than the budget.
         let outlook = EstimateContext { space: outlook.space / branch.len().max(1) as u64, ..outlook };
         let mut deletes = Vec::new();
         let others = branch.iter().map(|op| match op {
@@ -160,7 +159,7 @@ impl Applier {
         [others, self.need_of_deletes(deletes, outlook)].into_iter().sum()
     }
 
-    /// A key that several of the deletes name counts once.
+    /// A key that several deletes cover counts once.
     fn need_of_deletes(
         &self,
         mut deletes: Vec<&DeleteRangeRequest>,

@@ -12,13 +12,13 @@ use etchd_store::mvcc::RecordRef;
 pub enum Outcome {
     /// There is no result to report. The entry came from a member, not from a client.
     Nothing,
-    /// The entry was refused, and nothing was changed.
+    /// The entry was rejected, and nothing was changed.
     Failed(ApplyError),
     /// A put was applied.
     Put {
         /// The revision of the put.
         revision: Revision,
-        /// The replaced record, if there was one and the request asked for it.
+        /// The replaced record, if there was one and the request set `prev_kv`.
         previous: Option<RecordRef>,
     },
     /// An interval was deleted.
@@ -27,7 +27,7 @@ pub enum Outcome {
         revision: Revision,
         /// The number of deleted keys.
         deleted: i64,
-        /// The deleted records in key order, if the request asked for them.
+        /// The deleted records in key order, if the request set `prev_kv`.
         previous: Vec<RecordRef>,
     },
     /// A transaction was applied. This is the response to the client: its header has the revision after the
@@ -37,16 +37,16 @@ pub enum Outcome {
     Members,
     /// The cluster has decided on a version.
     ClusterVersion {
-        /// The former version, if there was one.
+        /// The previous version, if there was one.
         from: Option<Arc<str>>,
     },
     /// A downgrade began or ended.
     Downgrade,
-    /// The alarms that were raised, ended or requested.
+    /// The alarms that were raised, cleared or listed.
     Alarms(Vec<AlarmMember>),
     /// The compact revision moved.
     Compaction {
-        /// The former compact revision.
+        /// The previous compact revision.
         previous: Revision,
         /// The current revision.
         revision: Revision,
@@ -64,7 +64,7 @@ pub enum Outcome {
     Auth {
         /// The current revision.
         revision: Revision,
-        /// The answer to the request.
+        /// The result of the request.
         response: AuthOutcome,
     },
     /// A lease was revoked.
@@ -93,7 +93,7 @@ impl From<AuthError> for ApplyError {
     }
 }
 
-/// Why an entry was refused.
+/// Why an entry was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApplyError {
     /// `etcdserver: requested lease not found`
@@ -112,8 +112,8 @@ pub enum ApplyError {
     NoSpace,
     /// `etcdserver: corrupt cluster`
     Corrupt,
-    /// The change of members does not fit the current ones.
+    /// The membership change conflicts with the current members.
     Members(MembershipError),
-    /// The caller lacks the permission, or the request does not fit the current users and roles.
+    /// The caller lacks the permission, or the request conflicts with the current users and roles.
     Auth(AuthError),
 }

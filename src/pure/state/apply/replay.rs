@@ -1,4 +1,4 @@
-//! Applies the entries of a log of which no server runs, such as that of a damaged data directory.
+//! Applies log entries offline, for example those of a corrupt data directory.
 
 use super::entries::{self, Content, Error};
 use super::{Applier, Outcome};
@@ -9,11 +9,11 @@ use etchd_consensus::raft::{Entry, EntryKind};
 use etchd_stdx::types::LeaseId;
 use etchd_stdx::work::{Step, Work};
 
-/// Applies an entry as the members of the cluster have done. If leases are lost, `lost_ttl` is the TTL in
-/// seconds of those that the entry needs.
+/// Applies an entry as the cluster's members did. If the leases were lost, `lost_ttl` is the TTL in seconds with
+/// which those that the entry needs are granted again.
 ///
 /// # Errors
-/// The entry can't be understood, and nothing was changed.
+/// The entry can't be decoded. Nothing was changed.
 pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Result<(), Error> {
     if entry.kind == EntryKind::Normal
         && !entry.payload.is_empty()
@@ -33,8 +33,8 @@ pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Resu
     }
     match entries::decode(entry)? {
         Content::Nothing => {}
-        // Whether there were too many learners is known only to the cluster. A change that it refused adds
-        // one too many here.
+        // Only the cluster knew its learner limit. So a change that it rejected for that reason adds a surplus
+        // learner here.
         Content::Members(change) => state.change_members(&change, usize::MAX).unwrap_or_default(),
         Content::Operation(operation) => {
             let caller = Caller { name: ROOT, revision: state.auth().revision() };

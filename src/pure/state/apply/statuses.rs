@@ -1,10 +1,10 @@
-//! The statuses of etcd for requests that were refused when their entry was applied.
+//! etcd's statuses for requests that were rejected at apply time.
 
 use super::ApplyError;
 use crate::api::status::{self, Status};
 use etchd_consensus::cluster::change::MembershipError;
 
-/// The status with which etcd ends a request that was refused when its entry was applied.
+/// The status that etcd returns for a request that was rejected at apply time.
 pub fn status_of(error: ApplyError) -> Status {
     match error {
         ApplyError::LeaseNotFound => status::LEASE_NOT_FOUND,

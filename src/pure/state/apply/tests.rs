@@ -273,7 +273,7 @@ fn alarms_reject_what_etcd_rejects() {
             Operation::LeaseGrant(LeaseGrantRequest::new(9, 9)),
             Operation::Txn(puts()),
             Operation::Txn(TxnRequest { success: vec![RequestOp::Txn(puts())], ..TxnRequest::default() }),
-            // Requests that add data are refused from here on.
+            // The operations above add data, and those below do not.
             Operation::Txn(TxnRequest::default()),
             Operation::DeleteRange(delete_request("none", "")),
             Operation::LeaseRevoke(LeaseRevokeRequest { id: 99 }),

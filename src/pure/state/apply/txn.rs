@@ -28,7 +28,7 @@ pub trait TxnState {
     fn live(&self, key: &[u8]) -> Option<Version>;
     /// The record of such a version.
     fn record(&self, version: &Version) -> RecordRef;
-    /// Looks up keys that will be put next, so that these puts are faster. Changes nothing.
+    /// Prefetches the index entries of keys that will be put next. Changes nothing.
     fn prefetch<'a>(&self, _keys: impl Iterator<Item = &'a [u8]>) {}
     /// A view of the current state, including writes of the transaction.
     fn view(&mut self) -> KvView;
@@ -40,7 +40,7 @@ pub trait TxnState {
     /// Returns the same errors as etcd. The lease is checked first, then the key that ignore_value and
     /// ignore_lease need.
     fn check_put(&self, put: &PutRequest) -> Result<(), ApplyError>;
-    /// Writes a put that was checked. Returns the replaced record if the request asks for it.
+    /// Writes a put that has been checked. Returns the replaced record if the request set `prev_kv`.
     fn put(&mut self, put: &PutRequest) -> Option<RecordRef>;
     /// Begins a delete.
     fn begin_delete(&mut self, request: &DeleteRangeRequest) -> DeleteRun;
@@ -52,7 +52,7 @@ pub trait TxnState {
     fn end(&mut self) -> Revision;
 }
 
-/// Calls `each` with the single keys whose values a transaction reads if it takes any of its branches.
+/// Calls `each` with every single key whose value a transaction may read, in any branch.
 pub(super) fn keys_of_values(txn: &TxnRequest, each: &mut impl FnMut(&[u8])) {
     for compare in
         txn.compare.iter().filter(|compare| compare.target == VALUE && compare.range_end.is_empty())
@@ -124,8 +124,8 @@ impl TxnState for Applier {
 }
 
 /// The state of a read-only transaction (`api::validate::is_read_only`). It reads one revision, through the
-/// newest view in each slice. No view is held from one turn to the next, because that would keep all memory
-/// that is cut off in the meantime.
+/// newest view in each slice. No view is held across turns, because that would keep alive all memory that is
+/// retired in the meantime.
 pub struct ReadState<'a> {
     /// The newest view.
     pub view: &'a KvView,
@@ -189,7 +189,7 @@ enum PathStep {
     End,
 }
 
-/// What the first pass still has to do. The last element comes next.
+/// The work stack of the first pass.
 enum Todo {
     Txn(TxnRequest),
     Step(PathStep),
@@ -205,7 +205,7 @@ enum Pass {
     },
     Execute {
         next: usize,
-        /// The keys of all steps before this one were looked up.
+        /// The keys of all steps before this index have been prefetched.
         ahead: usize,
         op: Option<OpRun>,
         open: Vec<TxnResponse>,
@@ -223,7 +223,7 @@ struct CompareRun {
     has_found: bool,
 }
 
-/// An operation that can need more than one slice.
+/// An operation that may take more than one slice.
 enum OpRun {
     Range { walk: Box<RangeWalk>, values: Values, revision: Revision },
     Delete(DeleteRun),
@@ -233,7 +233,7 @@ enum OpRun {
 pub struct TxnRun {
     path: Vec<PathStep>,
     pass: Pass,
-    /// False if nobody gets the answer. Ranges are then checked, and not executed.
+    /// False if no client gets the response. Ranges are then checked, but not executed.
     pub(super) has_response: bool,
 }
 
@@ -244,7 +244,7 @@ impl TxnRun {
         TxnRun { path: Vec::new(), pass: Pass::Compare { todo, current: None }, has_response: true }
     }
 
-    /// The approximate number of bytes of the references to records in the answer so far.
+    /// The approximate memory held by the record references in the response so far.
     pub fn kept_bytes(&self) -> usize {
         match &self.pass {
             Pass::Compare { current, .. } => {
@@ -267,7 +267,7 @@ impl TxnRun {
         }
     }
 
-    /// Continues for a slice. If the transaction is refused, the state is unchanged.
+    /// Runs one slice. If the transaction is rejected, the state is unchanged.
     pub fn step(
         &mut self,
         state: &mut impl TxnState,
@@ -339,7 +339,7 @@ fn compare_some(
     path.push(PathStep::Begin { succeeded });
     todo.push(Todo::Step(PathStep::End));
     let branch = if succeeded { txn.success } else { txn.failure };
-    // The operations before the first nested transaction, which are usually all, wait for no compare.
+    // The operations before the first nested transaction, usually all of them, depend on no further compare.
     let flat = branch.iter().take_while(|op| !matches!(op, RequestOp::Txn(_))).count();
     let mut branch = branch.into_iter();
     path.reserve(flat + 1);
@@ -488,7 +488,7 @@ fn check_revision(range: &RangeRequest, state: &impl TxnState) -> Result<(), App
     Ok(())
 }
 
-/// Looks up the keys that the next steps put, if there are enough of them that this saves time.
+/// Prefetches the keys that the next steps put, if there are enough steps for that to save time.
 fn prefetch(steps: &[PathStep], state: &impl TxnState) {
     const STEPS_MIN: usize = 6;
     if steps.len() >= STEPS_MIN {

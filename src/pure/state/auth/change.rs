@@ -1,4 +1,4 @@
-//! Applies the operations of the service Auth.
+//! Applies the operations of the Auth service.
 
 use std::sync::Arc;
 
@@ -219,8 +219,8 @@ impl Auth {
         let mut role = self.role(role).ok_or(AuthError::RoleNotFound)?.clone();
         let permissions = &mut role.permissions;
         let first = permissions.partition_point(|other| other.key < permission.key);
-        // etcd looks only at the first permission for this key. Another one with the same end may therefore
-        // stay beside the new one.
+        // etcd checks only the first permission for this key. Another one with the same end may therefore remain
+        // beside the new one.
         match permissions.get_mut(first) {
             Some(same) if (&same.key, &same.range_end) == (&permission.key, &permission.range_end) => {
                 same.perm_type = permission.perm_type;

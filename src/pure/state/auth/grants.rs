@@ -1,4 +1,4 @@
-//! The keys that all roles of a user allow together, as merged intervals, so that a check is a binary search.
+//! The keys that a user's roles allow, as merged intervals, so that a check is a binary search.
 
 use bytes::Bytes;
 
@@ -23,7 +23,7 @@ enum End {
     Never,
 }
 
-/// Half-open intervals in ascending order, with a gap between each two.
+/// Half-open intervals in ascending order, neither overlapping nor adjacent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Intervals(Vec<(Bytes, End)>);
 
@@ -35,7 +35,7 @@ pub(crate) struct Grants {
 }
 
 impl Grants {
-    /// The permissions of all these roles together.
+    /// The union of these roles' permissions.
     pub(crate) fn of<'a>(roles: impl Iterator<Item = &'a Role>) -> Grants {
         let (mut read, mut write) = (Vec::new(), Vec::new());
         for permission in roles.flat_map(|role| &role.permissions) {

@@ -5,13 +5,13 @@ use etchd_stdx::limits::response::BYTES_PER_UNIT;
 use etchd_stdx::work::Work;
 use etchd_store::mvcc::{RecordRef, require_some};
 
-/// The number of a message's next records that were required.
+/// How many of a message's upcoming records have already been passed to `require_some`.
 #[derive(Debug, Default)]
 pub struct Required(usize);
 
 impl Required {
-    /// Reads `next` from its file, if it lies in one. Returns false if it has to be fetched first, together
-    /// with some of those that follow it. `all` begins with it.
+    /// Reads `next` from its file, if it is stored in one. Returns false if it must be fetched first, in a batch
+    /// with some of the following records. `all` starts at `next`.
     #[inline]
     pub(super) fn read<'a>(
         &mut self,
@@ -42,7 +42,7 @@ impl<R: StoredKv> Unsent<R> {
         Unsent(body.finish().0.into_iter())
     }
 
-    /// About the bytes of memory that the pieces take.
+    /// The approximate memory held by the pieces.
     pub fn kept_bytes(&self) -> usize {
         let owned = |piece: &Piece<R>| if let Piece::Bytes(bytes) = piece { bytes.capacity() } else { 0 };
         self.0.as_slice().iter().map(|piece| size_of::<Piece<R>>() + owned(piece)).sum()

@@ -1,4 +1,4 @@
-//! Finds out whether a branch of a transaction puts a key twice, or both puts and deletes it.
+//! Detects whether a branch of a transaction puts a key twice, or both puts and deletes it.
 //!
 //! The rules are those of etcd's `checkIntervals` with all their quirks. The deletes of a transaction count
 //! before those of its nested transactions, and the deletes of a nested transaction count only after its
@@ -31,7 +31,7 @@ pub(super) fn check(ops: &[RequestOp]) -> Result<(), Status> {
     if clash { Err(status::DUPLICATE_KEY) } else { Ok(()) }
 }
 
-/// Operations up to which comparing every put with every operation is faster than building sets.
+/// Up to this many operations, comparing every put with every operation is faster than building sets.
 const PAIRWISE_OPS_MAX: usize = 16;
 
 fn clash_in_pairs(ops: &[RequestOp]) -> bool {
@@ -48,9 +48,8 @@ fn clash_in_pairs(ops: &[RequestOp]) -> bool {
     })
 }
 
-/// Checks many operations without nested transactions. Keys often share a long front, so they are sorted by
-/// their hashes. If a client makes the hashes collide, the keys decide, which costs no more than a set of
-/// them.
+/// Checks many operations without nested transactions. Keys often share a long prefix, so they are sorted by hash.
+/// If a client makes the hashes collide, the keys break the tie, which costs no more than a set of keys.
 fn clash_in_flat(ops: &[RequestOp]) -> bool {
     let mut deletes = Touched::default();
     deletes.add_deletes(ops);
@@ -144,8 +143,8 @@ impl<'a> Intervals<'a> {
         if end <= (start, false) {
             return;
         }
-        // Absorb every interval that this one meets: the one that begins before the start, and those that
-        // begin inside.
+        // Absorb every interval that overlaps or touches this one: the one that begins before the start, and those
+        // that begin inside.
         while let Some((&other, &other_end)) = self.0.range(..=end.0).next_back() {
             if other_end < (start, false) {
                 break;

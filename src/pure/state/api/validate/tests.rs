@@ -97,7 +97,7 @@ fn structure_in_etcds_order() {
     assert_eq!(result(&t), Err(status::KEY_NOT_FOUND));
     t.success = vec![get("k"), put(""), RequestOp::None];
     assert_eq!(result(&t), Err(status::EMPTY_KEY));
-    // The branch of success is checked before that of failure, and the structure of both before overlaps.
+    // The success branch is checked before the failure branch, and the structure of both before overlaps.
     t = txn(vec![put("a"), put("a")], vec![RequestOp::None]);
     assert_eq!(result(&t), Err(status::KEY_NOT_FOUND));
     t.failure.clear();
@@ -106,8 +106,8 @@ fn structure_in_etcds_order() {
     assert_eq!(result(&txn(many(128), many(128))), Ok(()));
     assert_eq!(result(&txn(many(128), many(129))), Err(status::TOO_MANY_OPS));
     assert_eq!(result(&txn(vec![], vec![])), Ok(()));
-    // A nested transaction may have as many operations as its parent leaves. A real server accepts 100 + 28
-    // and refuses 100 + 29.
+    // A nested transaction gets the budget that its parent leaves. A real server accepts 100 + 28 and rejects 100
+    // + 29.
     let shared = |inner: usize| {
         let mut outer: Vec<RequestOp> = (0..99).map(|i| get(&format!("{i}"))).collect();
         outer.push(nest(many(inner), vec![]));
@@ -117,7 +117,7 @@ fn structure_in_etcds_order() {
     assert_eq!(result(&shared(29)), Err(status::TOO_MANY_OPS));
 }
 
-/// A real server accepts 128 levels with one operation each and refuses 129.
+/// A real server accepts 128 levels with one operation each and rejects 129.
 #[test]
 fn depth_shares_the_budget() {
     let chain = |levels: usize| {

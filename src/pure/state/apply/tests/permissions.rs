@@ -1,4 +1,4 @@
-//! Compares users, roles and permissions with a real etcd, whose answers are in `cases/permissions.txt`.
+//! Compares users, roles and permissions with a real etcd, whose responses are in `cases/permissions.txt`.
 //! `tests/compat/permissions.py` records them.
 
 use super::*;
@@ -111,7 +111,7 @@ fn auth(what: &str, words: &mut Words<'_>) -> AuthOperation {
 
 const KINDS: [&str; 3] = ["READ", "WRITE", "READWRITE"];
 
-/// The answer to a request in the notation of the table.
+/// The response to a request, in the notation of the table.
 fn response_of(applier: &mut Applier, caller: Caller<'_>, line: &str) -> String {
     let mut words = line.split_whitespace();
     let what = word(&mut words);
@@ -160,8 +160,7 @@ fn response_of(applier: &mut Applier, caller: Caller<'_>, line: &str) -> String 
     std::iter::once("ok".to_owned()).chain(more).collect::<Vec<_>>().join(" ")
 }
 
-/// Sorts long answers. Go sorts more than twelve permissions without keeping the order of those with the same
-/// key.
+/// Sorts long responses, because Go's sort is not stable for more than twelve permissions.
 fn without_chance(response: &str) -> String {
     let mut words: Vec<&str> = response.split(' ').collect();
     if words.len() > 13 {
