@@ -12,7 +12,7 @@ use crate::usage::messages::ListedMember;
 /// The version of the file's format.
 const VERSION: u64 = 1;
 
-/// What all comparisons so far have found. Times are seconds of Unix time, and 0 stands for never.
+/// The results of all comparisons so far. Times are Unix seconds, and 0 means never.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Verdict {
     #[prost(uint64, tag = "1")]
@@ -83,7 +83,7 @@ impl Verdict {
         format!("{:#}\n", Value::Object(object))
     }
 
-    /// Reads that content. Returns `None` if it is damaged, or of a later version.
+    /// Parses the file. Returns `None` if it is corrupt, or of a later version.
     pub fn parse(text: &str) -> Option<Verdict> {
         let object =
             serde_json::from_str::<Value>(text).ok().filter(|object| object["version"] == VERSION)?;
@@ -95,7 +95,7 @@ impl Verdict {
     }
 }
 
-/// The answer to `etchdpb.Shadow/Report`.
+/// The response to `etchdpb.Shadow/Report`.
 #[derive(Clone, PartialEq, Message)]
 pub struct ShadowReport {
     #[prost(message, optional, tag = "1")]

@@ -74,9 +74,8 @@ pub struct Role {
 struct Account {
     user: User,
     roles: Vec<Arc<Role>>,
-    /// The merged permissions of all roles. They are computed when the user first needs them, because a
-    /// change of a role concerns all of its users, and a new role often gets many permissions, one at a time,
-    /// before anybody uses it.
+    /// The merged permissions of all roles. They are computed lazily, because a change to a role affects all of
+    /// its users, and a new role often gets many permissions, one at a time, before it is used.
     grants: OnceLock<Grants>,
 }
 
@@ -92,8 +91,8 @@ impl Account {
     }
 }
 
-/// The permissions of a user at one moment. Two values are equal only if neither the user nor a role of it
-/// has changed between them.
+/// A snapshot of a user's permissions. Two are equal only if neither the user nor any of its roles changed in
+/// between.
 #[derive(Clone, Debug)]
 pub struct Permissions(Arc<Account>);
 
@@ -103,7 +102,7 @@ impl PartialEq for Permissions {
     }
 }
 
-/// The state of authentication at one moment. A clone costs O(1).
+/// A snapshot of the auth state. A clone costs O(1).
 #[derive(Clone, Debug)]
 pub struct Auth {
     enabled: bool,
@@ -130,7 +129,7 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Restores a state from its parts, which may come in any order.
+    /// Restores a state from its users and roles, in any order.
     pub fn restore(enabled: bool, revision: u64, users: Vec<User>, roles: Vec<Role>) -> Auth {
         let mut auth = Auth { enabled, revision: revision.max(1), ..Auth::default() };
         roles.into_iter().for_each(|role| auth.put_role(role));
@@ -183,7 +182,7 @@ impl Auth {
         self.users.find(|key| (**key).cmp(name)).map(|(_, account)| Permissions(Arc::clone(account)))
     }
 
-    /// True if a user may read an interval now, whatever has become of the user's tokens.
+    /// True if a user may read an interval now, regardless of whether the user's tokens are still valid.
     pub fn may_read(&self, name: &str, key: &[u8], range_end: &[u8]) -> bool {
         let allows = |account: &Account| account.allows(AccessKind::Read, key, range_end);
         !self.enabled || self.account(name).is_some_and(allows)

@@ -1,18 +1,17 @@
 //! The order in which etcd keeps the permissions of a role.
 //!
-//! etcd sorts them only by their keys, with Go's `sort.Sort`, and a later grant looks only at the first
-//! permission for its key. The order of several permissions for one key therefore decides what a grant
-//! changes. If members differed in this, users could do different things on them. This module follows the
-//! pattern-defeating quicksort of Go 1.19 and newer step by step, so that equal elements get the same order.
+//! etcd sorts them only by key, with Go's unstable `sort.Sort`, and a later grant checks only the first permission
+//! for its key. The order of several permissions for one key therefore decides what a grant changes. If members
+//! differed in this order, their permissions would diverge. This module follows the pattern-defeating quicksort of
+//! Go 1.19 and newer step by step, so that equal elements get the same order.
 
-/// Parts up to this length are sorted by insertion.
+/// Ranges up to this length use insertion sort.
 const SHORT: usize = 12;
-/// From this length on, the pivot is a median of medians, and elements out of order are repaired where they
-/// are found.
+/// From this length on, the pivot is a median of medians, and a partial insertion sort is tried.
 const LONG: usize = 50;
-/// The number of elements out of order that are repaired before a part counts as unordered.
+/// The number of out-of-order elements that a partial insertion sort fixes before it fails.
 const REPAIRED_MAX: usize = 5;
-/// The number of exchanges during the choice of the pivot if a long part is in descending order.
+/// The number of swaps during pivot selection if a long range is in descending order.
 const EXCHANGES_MAX: u32 = 12;
 
 /// Sorts like `sort.Sort`. `is_less` compares two elements.
@@ -33,7 +32,7 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
         (self.is_less)(&self.items[one], &self.items[other])
     }
 
-    /// Sorts the elements from `from` to before `to`. After `patience` bad pivots it uses heapsort.
+    /// Sorts `from..to`. After `timeout` bad pivots it falls back to heapsort.
     fn sort(&mut self, mut from: usize, mut to: usize, mut timeout: u32) {
         let (mut was_balanced, mut was_partitioned) = (true, true);
         while to - from > SHORT {
@@ -112,7 +111,7 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
         }
     }
 
-    /// Exchanges three elements in the middle with others. The choice depends only on the length.
+    /// Swaps three elements in the middle with pseudorandom others. The choice depends only on the length.
     fn break_patterns(&mut self, from: usize, to: usize) {
         let length = to - from;
         let mask = (1_u64 << (u64::BITS - (length as u64).leading_zeros())) - 1;
@@ -127,8 +126,7 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
         }
     }
 
-    /// Returns the position of the pivot, and the number of exchanges that would have sorted the examined
-    /// elements.
+    /// Returns the position of the pivot, and the number of swaps that would have sorted the sampled elements.
     fn choose_pivot(&self, from: usize, to: usize) -> (usize, u32) {
         let (quarter, mut exchanges) = ((to - from) / 4, 0);
         let mut some = [from + quarter, from + 2 * quarter, from + 3 * quarter];
@@ -152,8 +150,7 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
         b
     }
 
-    /// Repairs a part with few elements out of order. False if there are more, or if the part is too short
-    /// for this.
+    /// Sorts a range with few out-of-order elements. False if there are more, or if the range is too short.
     fn partial_insertion_sort(&mut self, from: usize, to: usize) -> bool {
         let mut at = from + 1;
         for _ in 0..REPAIRED_MAX {
@@ -168,8 +165,8 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
             }
             self.items.swap(at, at - 1);
             if at - from >= 2 {
-                // Go stops at the first element of the whole list, not of the part. The result is the same,
-                // because no element before the part is greater.
+                // Go stops at the first element of the whole list, not of the range. The result is the same,
+                // because no element before the range is greater.
                 self.insert(at - 1, 0);
             }
             let mut next = at + 1;
@@ -203,7 +200,7 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
     }
 
     /// Moves the elements that are less than the pivot before it. Returns the new position of the pivot, and
-    /// whether the part was already partitioned.
+    /// whether the range was already partitioned.
     fn partition(&mut self, from: usize, to: usize, pivot: usize) -> (usize, bool) {
         self.items.swap(from, pivot);
         let (mut left, mut right, mut was_partitioned) = (from + 1, to - 1, true);
@@ -230,7 +227,7 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
 mod tests {
     use super::sort;
 
-    /// The number of elements, the kind of order, and a hash of the order in which Go 1.26 has put them.
+    /// The number of elements, the kind of input order, and a hash of the order that Go 1.26 produces.
     const BY_GO: [(usize, u32, u32); 36] = [
         (12, 0, 0x6382_dc47),
         (12, 1, 0x292a_0633),

@@ -1,5 +1,5 @@
 //! The permission rules, with one function for each kind of request. Admission uses them for reads and to
-//! refuse other requests early, and apply uses them for every entry.
+//! reject other requests early, and apply uses them for every entry.
 //!
 //! While authentication is off, they allow everything. The errors are etcd's, in etcd's order.
 
@@ -15,8 +15,8 @@ fn is_root(auth: &Auth, name: &str) -> bool {
     auth.user(name).is_some_and(|user| user.has_role(ROOT))
 }
 
-/// The account of a caller who wants to access keys. A missing user, an old token and an unknown user are
-/// refused, whatever the keys are.
+/// The account of a caller who accesses keys. A missing user, an old token and an unknown user are rejected,
+/// whatever the keys are.
 #[inline]
 fn account<'a>(auth: &'a Auth, caller: Caller<'_>) -> Result<&'a Account, AuthError> {
     if caller.revision == 0 {
@@ -48,8 +48,8 @@ pub fn check_range(auth: &Auth, caller: Caller<'_>, key: &[u8], range_end: &[u8]
     check_keys(auth, caller, AccessKind::Read, key, range_end)
 }
 
-/// Checks a read of this member's present state. If the token belongs to a newer revision of users and roles,
-/// some permissions here may already be revoked.
+/// Checks a read of this member's current state. If the token has a newer auth revision, some permissions here may
+/// already have been revoked.
 ///
 /// # Errors
 /// AuthOldRevision.
@@ -91,7 +91,7 @@ pub fn check_delete_range(auth: &Auth, caller: Caller<'_>, delete: &DeleteRangeR
 
 /// Checks a transaction. The caller has to be allowed to read the compared keys, and to do every operation of
 /// both branches, including nested ones. A transaction without comparisons and operations is allowed for
-/// everybody.
+/// anyone.
 ///
 /// # Errors
 /// UserEmpty, AuthOldRevision, PermissionDenied.
@@ -129,7 +129,7 @@ pub fn check_watch(auth: &Auth, caller: Caller<'_>, key: &[u8], range_end: &[u8]
 }
 
 /// Checks a read or write of every key that is attached to a lease. A lease without keys, or one that does
-/// not exist, is allowed for everybody.
+/// not exist, is allowed for anyone.
 ///
 /// # Errors
 /// UserEmpty, AuthOldRevision, PermissionDenied.
@@ -150,7 +150,7 @@ pub fn check_lease_keys(
     }
 }
 
-/// Checks a request of an administrator. The revision of the token does not matter.
+/// Checks that the caller is an administrator. The revision of the token does not matter.
 ///
 /// # Errors
 /// UserEmpty, UserNotFound, PermissionDenied.
@@ -183,7 +183,7 @@ pub fn check_monitor(auth: &Auth, caller: Caller<'_>, monitoring_role: Option<&s
 }
 
 /// Checks a request for the roles of a user, which administrators and that user may make. A caller without a
-/// name may ask for the empty name.
+/// name may request the empty name.
 ///
 /// # Errors
 /// As for [`check_admin`].

@@ -20,7 +20,7 @@ impl User {
         (self.name.as_bytes().to_vec(), encode(&message))
     }
 
-    /// Decodes a stored user. `None` if the message is damaged or belongs to another user.
+    /// Decodes a stored user. `None` if the message is corrupt or belongs to another user.
     pub fn decode(name: &[u8], message: &[u8]) -> Option<User> {
         let stored: StoredUser = decode(&message.to_vec().into()).ok()?;
         let mut roles: Vec<_> = stored.roles.into_iter().map(|role| role.into()).collect();
@@ -42,7 +42,7 @@ impl Role {
         (name, encode(&message))
     }
 
-    /// Decodes a stored role. `None` if the message is damaged or belongs to another role.
+    /// Decodes a stored role. `None` if the message is corrupt or belongs to another role.
     pub fn decode(name: &[u8], message: &[u8]) -> Option<Role> {
         let stored: StoredRole = decode(&message.to_vec().into()).ok()?;
         let name = (stored.name == name).then(|| std::str::from_utf8(name).ok())??;

@@ -1,5 +1,5 @@
 //! Tests of the permission rules against brute force, and tests for published security advisories. The tests
-//! of `apply` compare the handling of users and roles with the answers of a real etcd.
+//! of `apply` compare the handling of users and roles with the responses of a real etcd.
 
 use bytes::Bytes;
 
@@ -34,8 +34,7 @@ fn auth(roles: Vec<Vec<Permission>>) -> Auth {
     Auth::restore(true, 1, vec![user("u", names), user("root", vec!["root".into()])], roles)
 }
 
-/// The knowledge of the brute-force check: all permissions, and all keys that could distinguish two
-/// intervals.
+/// The brute-force model: all permissions, and all keys that could distinguish two intervals.
 struct Model {
     permissions: Vec<Permission>,
     keys: Vec<Vec<u8>>,
@@ -43,7 +42,7 @@ struct Model {
 
 const LETTERS: [u8; 3] = [0, b'a', b'b'];
 
-/// All texts of up to `length` letters, except the empty one.
+/// All non-empty strings of up to `length` letters.
 fn texts(length: usize) -> Vec<Vec<u8>> {
     let mut all: Vec<Vec<u8>> = vec![vec![]];
     let mut longest = all.clone();
@@ -271,7 +270,7 @@ fn a_transaction_opens_no_door() {
     assert_eq!(rules::check_txn(&auth, &leases, Caller::default(), &TxnRequest::default()), Ok(()));
 }
 
-/// GHSA-xg4h-6gfc-h4m8: the permission for one key was taken for a permission for all keys from it on.
+/// GHSA-xg4h-6gfc-h4m8: a permission for one key was treated as a permission for all keys from it on.
 #[test]
 fn a_right_to_one_key_is_none_to_those_behind_it() {
     let auth = limited();
@@ -300,7 +299,7 @@ fn keys_of_a_lease_are_shown_to_their_readers() {
     assert_eq!(check(&leases, Caller { name: "root", revision: 0 }, AccessKind::Write), Ok(()));
 }
 
-/// PR 15619 and PR 10907: permissions for no key, and roles without a name.
+/// etcd's PRs 15619 and 10907: permissions that cover no key, and roles without a name.
 #[test]
 fn what_says_nothing_is_not_stored() {
     let mut auth = limited();
@@ -316,8 +315,8 @@ fn what_says_nothing_is_not_stored() {
     assert_eq!(auth.revision(), 1);
 }
 
-/// The checks come in etcd's order: a missing user, an old token, an unknown user, the keys. Tokens of
-/// administrators never become too old.
+/// The checks run in etcd's order: a missing user, an old token, an unknown user, the keys. The admin check
+/// ignores the token's revision.
 #[test]
 fn the_user_is_checked_first() {
     let mut auth = limited();

@@ -1,14 +1,12 @@
-//! Checkpoints store the whole replicated state on disk, so that the log before them can be removed.
+//! Checkpoints store the whole replicated state on disk, so that the WAL before them can be removed.
 //!
-//! Owns: the names of the files in the durable manifest, and the steps of the checkpoint under way.
-//! Takes: the state at a moment between two entries, the results of file jobs, and at a start the files
-//! themselves.
-//! Gives: file jobs, the position from which the log is still needed, and the restored state.
+//! Owns: the names of the files in the durable manifest, and the steps of the checkpoint in progress.
+//! Takes: the state between two entries, the results of file jobs, and at startup the files themselves.
+//! Gives: file jobs, the position from which the WAL is still needed, and the restored state.
 //! Always true: a manifest gets its final name only when all files that it names are durable. Files that the
 //! durable manifest names are neither changed nor removed. The state of a manifest is that after its
-//! `applied` entry, without any later effect. One checkpoint is under way at a time, and one job of it.
-//! Not here: files, when a checkpoint is due (`sequencer::node`), and the format of the log
-//! (`consensus::wal`).
+//! `applied` entry, without any later effect. At most one checkpoint is in progress, with one job in flight.
+//! Not here: file I/O, when a checkpoint is due (`sequencer::node`), and the WAL format (`consensus::wal`).
 //!
 //! `schema/disk/checkpoint.md` describes the files.
 

@@ -14,20 +14,20 @@ use etchd_store::files::FileName;
 use etchd_store::mvcc::{CheckedImage, Loader, ScannedSegment, SegmentCorruption, SegmentScan, Store};
 use etchd_store::revfile::HeaderError;
 
-/// The reason why a checkpoint can't be used. The member must not start without it, because the log before it
-/// no longer exists.
+/// Why a checkpoint can't be used. The member must not start without it, because the WAL before it no longer
+/// exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CorruptFile {
-    /// The damaged file.
+    /// The corrupt file.
     pub file: FileName,
-    /// The kind of damage.
+    /// The kind of corruption.
     pub kind: CorruptionKind,
 }
 
-/// A kind of damage to a file.
+/// How a file is corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CorruptionKind {
-    /// The manifest, or the state without the keys, can't be read.
+    /// The manifest or the state file can't be decoded.
     Format(FormatError),
     /// The file is shorter or longer than the manifest says.
     Size {
@@ -36,7 +36,7 @@ pub enum CorruptionKind {
         /// The actual size, in bytes.
         found: u64,
     },
-    /// A segment of records is damaged.
+    /// A segment of records is corrupt.
     Records(SegmentCorruption),
 }
 
@@ -83,7 +83,7 @@ pub struct Restored {
     pub replicated: Replicated,
     /// The term and the index of the last entry whose effect is in the state; (0, 0) for a new member.
     pub applied: (Term, LogIndex),
-    /// The position from which the log has to be applied.
+    /// The position from which the WAL must be replayed.
     pub log: RecoveryStart,
     /// The cluster and the member to which the data belongs; `None` for the empty checkpoint.
     pub identity: Option<Identity>,
@@ -108,10 +108,10 @@ impl Restored {
     }
 }
 
-/// Checks every byte of a segment's file, which should have the length `bytes`. Any thread may do this.
+/// Verifies every byte of a segment's file, whose expected length is `bytes`. Any thread may do this.
 ///
 /// # Errors
-/// The damage that was found.
+/// The corruption that was found.
 pub fn check_segment(
     name: FileName,
     bytes: u64,
@@ -128,13 +128,13 @@ fn check_size(expected: u64, image: &AppendBuf) -> Result<(), CorruptionKind> {
 
 /// A segment of a checkpoint that is being read.
 pub struct Scan<'a> {
-    /// The size that the file should have.
+    /// The expected size of the file.
     bytes: u64,
     records: SegmentScan<'a>,
 }
 
 impl Scan<'_> {
-    /// Goes on as far as the file was read. See [`SegmentScan::advance`].
+    /// Scans the part of the file that has been read so far. See [`SegmentScan::advance`].
     pub fn advance(&mut self, front: &[u8]) {
         self.records.advance(front);
     }
@@ -142,7 +142,7 @@ impl Scan<'_> {
     /// Checks and scans the rest. `image` is the whole file.
     ///
     /// # Errors
-    /// The damage that was found.
+    /// The corruption that was found.
     pub fn finish(self, image: Arc<AppendBuf>) -> Result<ScannedSegment, CorruptionKind> {
         check_size(self.bytes, &image)?;
         self.records.finish(image).map_err(CorruptionKind::Records)
@@ -153,7 +153,7 @@ impl Scan<'_> {
 /// revision file should have, if that is known.
 ///
 /// # Errors
-/// The damage that was found.
+/// The corruption that was found.
 pub fn check_file(name: FileName, bytes: Option<u64>, content: Arc<AppendBuf>) -> Result<(), CorruptionKind> {
     match name {
         FileName::Records(_) => {
@@ -196,20 +196,20 @@ pub struct Restore {
     loader: Loader,
     /// The number of segments that were added.
     added: usize,
-    /// The bytes of segments that are read at a time, if they stay in their files.
+    /// How many bytes of segments to read at a time, if they are mapped and not loaded.
     step_bytes: Option<u64>,
 }
 
 impl Restore {
-    /// The valid manifest among the files of a directory, which is the newest one.
+    /// The newest manifest among the files of a directory, which is the valid one.
     pub fn newest(names: &[FileName]) -> Option<FileName> {
         names.iter().copied().filter(|name| matches!(name, FileName::Manifest(_))).max()
     }
 
-    /// Begins with the content of the manifest.
+    /// Starts a restore from the content of the manifest.
     ///
     /// # Errors
-    /// The damage of the manifest.
+    /// The manifest is corrupt.
     pub fn new(
         name: FileName,
         bytes: &[u8],
@@ -238,7 +238,7 @@ impl Restore {
     /// Adds the state without the keys.
     ///
     /// # Errors
-    /// The damage of the state file.
+    /// The state file is corrupt.
     pub fn add_state(&mut self, bytes: &[u8]) -> Result<(), CorruptFile> {
         let corruption =
             |error| CorruptFile { file: FileName::State(self.number), kind: CorruptionKind::Format(error) };
@@ -246,7 +246,7 @@ impl Restore {
         Ok(())
     }
 
-    /// The position from which the log has to be applied.
+    /// The position from which the WAL must be replayed.
     pub fn log(&self) -> RecoveryStart {
         self.manifest.log
     }
@@ -256,8 +256,8 @@ impl Restore {
         self.manifest.applied.1
     }
 
-    /// Has the segments mapped instead of being kept in memory. They are read about `step_bytes` at a time,
-    /// and the page cache should have room for as many.
+    /// Requests that segments be mapped instead of loaded into memory. They are read about `step_bytes` at a time,
+    /// which should fit into the page cache.
     pub fn leave_in_files(&mut self, step_bytes: u64) {
         self.step_bytes = Some(step_bytes);
     }
@@ -267,8 +267,7 @@ impl Restore {
         self.step_bytes.is_some()
     }
 
-    /// The segments that have to be added next, in this order: the place of each among all, its file, and its
-    /// size in bytes.
+    /// The segments to add next, in order: each one's index in the manifest, its file, and its size in bytes.
     pub fn next_segments(&self) -> Vec<(usize, FileName, u64)> {
         let mut left = self.step_bytes.unwrap_or(u64::MAX).max(1);
         let rest = self.manifest.segments.iter().enumerate().skip(self.added);
@@ -280,7 +279,7 @@ impl Restore {
         next.map(|(nth, segment)| (nth, FileName::Records(segment.file), segment.bytes)).collect()
     }
 
-    /// Takes in the segments that were added so far. See [`Loader::gather`].
+    /// Processes the segments added so far. See [`Loader::gather`].
     pub fn gather(&mut self, workers: Workers) {
         self.loader.gather(workers);
     }
@@ -290,12 +289,12 @@ impl Restore {
         self.manifest.marks.keys
     }
 
-    /// Bytes of the files of all segments.
+    /// The total size of the segment files.
     pub fn bytes(&self) -> u64 {
         self.manifest.segments.iter().fold(0, |sum, segment| sum.saturating_add(segment.bytes))
     }
 
-    /// Begins to read the segment at this place among all.
+    /// Starts scanning the manifest's `nth` segment.
     pub fn scan(&self, nth: usize) -> Scan<'_> {
         let SegmentEntry { file, bytes, dead } = &self.manifest.segments[nth];
         Scan { bytes: *bytes, records: self.loader.scan(nth, *file, dead.clone()) }
@@ -304,7 +303,7 @@ impl Restore {
     /// Adds the next segment, as [`Scan::finish`] returned it.
     ///
     /// # Errors
-    /// The damage of the segment.
+    /// The segment is corrupt.
     pub fn add_segment(
         &mut self,
         segment: Result<ScannedSegment, CorruptionKind>,
@@ -316,7 +315,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Returns the state when everything was added. `names` are all files of the directory.
+    /// Returns the state once everything has been added. `names` are all files in the directory.
     pub fn finish(self, names: &[FileName], workers: Workers) -> Restored {
         assert_eq!(self.added, self.manifest.segments.len(), "all segments were added");
         let Restore { number, manifest, mut replicated, loader, .. } = self;

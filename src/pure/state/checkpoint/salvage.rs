@@ -1,4 +1,4 @@
-//! Makes a state of what is left of a damaged checkpoint.
+//! Rebuilds a state from the readable remains of a corrupt checkpoint.
 
 use super::Replicated;
 use etchd_stdx::append::PageSource;
@@ -7,16 +7,14 @@ use etchd_stdx::workers::Workers;
 use etchd_store::mvcc::{CheckedImage, Loader, Marks, Store};
 use etchd_store::revfile::DeadRecords;
 
-/// The TTL in seconds of a lease that is known only by its keys. It is the longest one, so that no key
-/// vanishes.
+/// The TTL in seconds of a lease that is known only from its keys. It is the maximum, so that no key expires.
 pub const LEASE_TTL_UNKNOWN: i64 = LEASE_TTL_SECONDS_MAX;
 
 /// The readable records of a segment, and the marks of the dead ones among them.
 type Segment = (CheckedImage, DeadRecords);
 
-/// Chooses among the segments of a directory without a manifest those that belong together, and returns them
-/// in revision order. Each comes with the number of its file. Where two have the same revisions, the newer
-/// file has replaced the older one.
+/// Selects a consistent set of segments from a directory without a manifest, and returns it in revision order.
+/// Each input segment is paired with its file number. Where two overlap, the newer file supersedes the older.
 pub fn in_order(mut segments: Vec<(u64, Segment)>) -> Vec<Segment> {
     segments.sort_unstable_by_key(|(file, _)| std::cmp::Reverse(*file));
     let mut chosen: Vec<Segment> = Vec::new();
@@ -34,7 +32,7 @@ pub fn in_order(mut segments: Vec<(u64, Segment)>) -> Vec<Segment> {
     chosen
 }
 
-/// Makes the state out of segments in revision order. Without a `state`, the leases are those that keys name.
+/// Builds the state from segments in revision order. Without a `state`, the leases are inferred from the keys.
 ///
 /// # Panics
 /// Panics if the segments are not in order, or newer than `marks`.

@@ -1,4 +1,4 @@
-//! Tests that write a key space, damage its files, and read it again.
+//! Tests that write a key space, corrupt its files, and read it again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use etchd_store::mvcc::{
 
 const IDENTITY: Identity = Identity { cluster_id: 3, member_id: 4 };
 
-/// A disk that carries out each job at once.
+/// A disk that completes each job at once.
 #[derive(Clone, Default)]
 struct Disk(BTreeMap<FileName, Vec<u8>>);
 
@@ -61,7 +61,7 @@ impl Disk {
         }
     }
 
-    /// Carries out all remaining jobs.
+    /// Runs all remaining jobs.
     fn finish(&mut self, checkpointer: &mut Checkpointer) {
         let mut durable = 0;
         while let Some(job) = checkpointer.poll_job(false) {
@@ -75,7 +75,7 @@ impl Disk {
         self.0.values().map(Vec::len).sum()
     }
 
-    /// Carries out all remaining jobs on a disk of so many bytes, and returns how the checkpoint has ended.
+    /// Runs all remaining jobs on a disk of `capacity` bytes, and returns the checkpoint's result.
     fn finish_within(&mut self, checkpointer: &mut Checkpointer, capacity: usize) -> Done {
         let mut ended = Done::Step;
         while let Some(job) = checkpointer.poll_job(false) {
@@ -146,8 +146,8 @@ fn change(store: &mut Store, prng: &mut Prng) {
     store.end_txn();
 }
 
-/// A checkpoint can be made at any time, also in the middle of cleaning and with segments that are mostly
-/// dead. The restored state has to be equal, and to behave equally afterwards.
+/// A checkpoint can be taken at any time, even in the middle of cleaning and with segments that are mostly dead.
+/// The restored state must be equal, and behave the same afterwards.
 #[test]
 fn what_is_restored_looks_and_goes_on_the_same() {
     for seed in 0..3 {
@@ -232,7 +232,7 @@ fn a_store_that_has_filled_its_disk_shrinks_in_steps() {
     disk.finish(&mut checkpointer);
     let capacity = disk.bytes() + 150_000;
     let mut checkpoints = 0;
-    // The second compaction comes while segments of the first still wait.
+    // The second compaction runs while segments of the first still wait to be written.
     for (tenths, most) in [(0..6, 2), (6..7, 20)] {
         keys().filter(|(tenth, _)| tenths.contains(tenth)).for_each(|(_, key)| _ = store.delete(&key));
         let revision = store.end_txn();
@@ -260,7 +260,7 @@ fn a_store_that_has_filled_its_disk_shrinks_in_steps() {
     assert_eq!(disk.restore().expect("is whole").store.bytes(), store.bytes());
 }
 
-/// Records die, and segments are rewritten again or found damaged, while their originals stand in for them.
+/// Records die, and segments are rewritten again or found corrupt, while their originals stand in for them.
 #[test]
 fn originals_stand_in_for_segments_without_space() {
     let mut stood_in = 0;
@@ -424,7 +424,7 @@ fn an_unfinished_checkpoint_changes_nothing() {
         let (mut store, mut checkpointer) = (restored.store, restored.checkpointer);
         assert_eq!(seen(&store.view()), before);
         let mut prng = Prng::new(6);
-        // These are several batches of files.
+        // This needs several batches of files.
         store.set_segment_bytes(200);
         (0..600).for_each(|_| change(&mut store, &mut prng));
         checkpointer.begin(snapshot(&mut store, Replicated::default(), 2));

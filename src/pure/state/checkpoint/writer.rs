@@ -20,7 +20,7 @@ pub struct Snapshot {
     pub kv: Cut,
     /// The replicated state without the keys.
     pub replicated: Replicated,
-    /// The position from which the log is needed in addition.
+    /// The position from which the WAL is still needed.
     pub log: RecoveryStart,
 }
 
@@ -30,7 +30,7 @@ pub struct Snapshot {
 pub enum Done {
     /// The caller has nothing to do.
     Step,
-    /// The checkpoint is valid. The log before this position is no longer needed.
+    /// The checkpoint is durable. The WAL before this position is no longer needed.
     Durable(RecoveryStart),
     /// The disk was full. The previous checkpoint remains valid, and the caller has to try again later.
     NoSpace,
@@ -40,17 +40,17 @@ pub enum Done {
 }
 
 /// Writes checkpoints. When one is due and [`Checkpointer::is_tidy`] is true, call [`Checkpointer::begin`].
-/// Then carry out each job of [`Checkpointer::poll_job`] and report its result to
+/// Then run each job of [`Checkpointer::poll_job`] and report its result to
 /// [`Checkpointer::handle_done`].
 ///
 /// ```text
 /// write new segments, state, manifest (under another name) -> sync names -> rename -> sync names: durable
-///                                                           -> remove what only the former one named
+///                                                           -> remove what only the old manifest named
 /// ```
 ///
-/// Segments that cleaning has rewritten need room before their originals give any back. If the disk lacks it,
-/// a checkpoint writes only some of them, and names the originals of the others. The next checkpoint goes on
-/// in the room that this one has won.
+/// Segments that cleaning has rewritten need disk space before their originals free any. If the disk is too full,
+/// a checkpoint writes only some of them, and names the originals of the others. The next checkpoint continues in
+/// the space that this one freed.
 #[derive(Debug, Default)]
 pub struct Checkpointer {
     /// The number of the newest checkpoint that was begun.
@@ -58,27 +58,27 @@ pub struct Checkpointer {
     /// The durable manifest and all files that it names.
     durable: BTreeSet<FileName>,
     running: Option<Running>,
-    /// Files that no durable manifest names. They are to be removed.
+    /// Files that no durable manifest names, queued for removal.
     unnamed: VecDeque<FileName>,
-    /// True while a job is under way.
+    /// True while a job is in flight.
     is_waiting: bool,
-    /// The bytes of rewritten segments that the next checkpoint may write. There is no bound until one has
-    /// had no room.
+    /// The bytes of rewritten segments that the next checkpoint may write. Unlimited until a checkpoint hits a
+    /// full disk.
     step_bytes: Option<u64>,
 }
 
 #[derive(Debug)]
 struct Running {
-    /// The files that no job has yet, and the jobs that follow them.
+    /// The files that are not yet in a job, and the jobs that follow them.
     queued: VecDeque<(FileName, Content)>,
     steps: VecDeque<FileJob>,
     files: BTreeSet<FileName>,
     written: Vec<FileName>,
-    /// How many of these files are complete.
+    /// How many files of `written` are complete.
     complete: usize,
     /// The rewritten segments among them, and their bytes.
     step: Vec<(FileName, u64)>,
-    /// The bytes of the smallest rewritten segment that was put off.
+    /// The size of the smallest rewritten segment that was deferred.
     put_off: Option<u64>,
     log: RecoveryStart,
 }
@@ -101,7 +101,7 @@ impl Checkpointer {
         &self.durable
     }
 
-    /// True if a segment of records has a file, which may belong to the checkpoint that is under way.
+    /// True if a segment has a complete file, possibly from the checkpoint in progress.
     pub fn has_file(&self, file: u64) -> bool {
         let name = FileName::Records(file);
         self.durable.contains(&name)
@@ -113,8 +113,8 @@ impl Checkpointer {
         self.step_bytes.is_some()
     }
 
-    /// Divides the rewritten segments whose originals can stand in for them into those that are written now
-    /// and those that are put off. The smallest come first.
+    /// Splits the rewritten segments whose originals can stand in for them into those to write now and those to
+    /// defer. The smallest are written first.
     fn plan_step<'a>(
         &self,
         segments: &'a [SealedSegment],
@@ -174,7 +174,7 @@ impl Checkpointer {
         }
         files.extend(segments.iter().map(|segment| FileName::Records(segment.file)));
         write(state, Content::Encoded(Box::new(move || replicated.encode())));
-        // These come last, so that a failure shows how many of them fit.
+        // These are written last, so that a failure shows how many of them fit.
         step.iter().for_each(|segment| write(FileName::Records(segment.file), content(segment)));
         let step = step
             .iter()
@@ -212,7 +212,7 @@ impl Checkpointer {
         job
     }
 
-    /// Handles the result of the job that is under way.
+    /// Handles the result of the job in flight.
     pub fn handle_done(&mut self, result: Result<(), NoSpace>) -> Done {
         assert!(std::mem::take(&mut self.is_waiting), "a job was given out");
         let Some(running) = self.running.take_if(|running| result.is_err() || running.steps.is_empty())
@@ -227,7 +227,7 @@ impl Checkpointer {
             assert!(!running.steps.is_empty(), "names that can't be synced stop the process");
             // Some of these files may not exist yet, but removing them does no harm.
             self.unnamed.extend(&running.written);
-            // A single segment that does not fit needs room from elsewhere, which takes time.
+            // If even a single segment does not fit, space must be freed elsewhere, which takes time.
             let is_least = running.step.len() <= usize::from(self.is_stepping());
             if !running.step.is_empty() {
                 let fitting = running.step.iter().filter(|(name, _)| running.has_completed(*name));
@@ -247,8 +247,8 @@ impl Checkpointer {
 fn content(segment: &SealedSegment) -> Content {
     let (file, image) = (segment.file, Arc::clone(&segment.image));
     if revfile::check_header(&image.bytes()[..HEADER_BYTES], file).is_err() {
-        // The segment's first file was damaged. Its memory still has the number of that file, which a start
-        // would refuse.
+        // The segment's first file was corrupt and is being replaced. The header in memory still has that file's
+        // number, which startup would reject.
         let encode =
             move || [&revfile::header(file)[..HEADER_BYTES], &image.bytes()[HEADER_BYTES..]].concat();
         return Content::Encoded(Box::new(encode));

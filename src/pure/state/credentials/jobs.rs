@@ -1,4 +1,4 @@
-//! Work with passwords and tokens that takes too long for a thread that serves clients.
+//! Password and token computations that take too long for a thread that serves clients.
 
 use std::sync::Arc;
 
@@ -26,8 +26,7 @@ pub enum CredentialJob {
         /// The hash of the user's password.
         hash: PasswordHash,
     },
-    /// Draws the letters of a token for a login whose password was compared for another login in the
-    /// meantime.
+    /// Generates only the random token, for a login that reuses another login's password comparison.
     DrawToken {
         /// The result of that comparison.
         fits: bool,
@@ -40,7 +39,7 @@ pub enum CredentialJob {
         name: Arc<str>,
         /// The revision of users and roles at the time of the login.
         revision: u64,
-        /// The wall clock's seconds since 1970.
+        /// The current Unix time in seconds.
         unix_seconds: u64,
     },
 }
@@ -50,7 +49,7 @@ pub enum CredentialJob {
 pub enum CredentialResult {
     /// The hash as bcrypt writes it, or the error that etcd returns to the client.
     Hashed(Result<Secret, Status>),
-    /// The result of a comparison, with 16 random letters for the token, which nobody can guess.
+    /// The result of a comparison, with 16 unguessable random letters for the token.
     Checked {
         /// True if the password is correct.
         fits: bool,
@@ -59,7 +58,7 @@ pub enum CredentialResult {
     },
     /// The signed token, or the error that etcd returns to the client.
     Signed(Result<Secret, Status>),
-    /// The job was not done. The client gets this error.
+    /// The job was not run. The client gets this error.
     Rejected(Status),
 }
 
@@ -69,8 +68,7 @@ pub const TOO_MANY_JOBS: Status =
     Status::new(Code::ResourceExhausted, "etcdserver: too many password checks are pending");
 
 impl CredentialJob {
-    /// Does the job, which can take 50 ms or more. `random` comes from the kernel and is used for this job
-    /// only.
+    /// Runs the job, which can take 50 ms or more. `random` comes from the kernel and is used for this job only.
     pub fn carry_out(self, random: [u8; 16]) -> CredentialResult {
         match self {
             CredentialJob::HashPassword { password, cost } => {

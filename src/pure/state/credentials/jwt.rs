@@ -1,4 +1,4 @@
-//! Signed tokens that name their user: JSON Web Tokens, made and checked as etcd does.
+//! Signed tokens that name their user: JSON Web Tokens, issued and verified as in etcd.
 //!
 //! The cryptography is that of aws-lc. The format around it (three parts in base64, two of which are small
 //! JSON objects) is implemented here, because a token may deviate from the standard exactly as far as etcd's
@@ -27,7 +27,7 @@ use webpki::EndEntityCert;
 use super::pem::{Mistake, Wanted};
 use crate::api::status::{Code, Status};
 
-/// Base64 without padding. As in Go, the unused bits of the last letter may have any value.
+/// Base64 without padding. As in Go, the unused bits of the last character may have any value.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &URL_SAFE,
     GeneralPurposeConfig::new()
@@ -36,7 +36,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_allow_trailing_bits(true),
 );
 
-/// The error of a member that has only the public key. Other members have to make the tokens.
+/// The error of a member that has only the public key. Other members must issue the tokens.
 pub const VERIFY_ONLY: Status =
     Status::new(Code::Unknown, "auth: token signing attempted with verify-only key");
 
@@ -49,25 +49,25 @@ pub struct Options<'a> {
     pub public_key: &'a [u8],
     /// The contents of the file `priv-key`, empty if there is none.
     pub private_key: &'a [u8],
-    /// The value of `ttl` in whole seconds, rounded down. With zero or less, tokens have expired when they
-    /// are made.
+    /// The value of `ttl` in whole seconds, rounded down. With zero or less, tokens are already expired when
+    /// issued.
     pub ttl_seconds: i64,
 }
 
-/// Why tokens cannot be made or checked with these options.
+/// Why tokens cannot be issued or verified with these options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unusable {
     /// The signing method is unknown.
     Method,
     /// The method needs a key, but none was given.
     MissingKey,
-    /// The two keys do not belong together.
+    /// The two keys are not a pair.
     Mismatch,
     /// A file for a key contains no readable key.
     Unreadable(Mistake),
-    /// The private key does not fit the method.
+    /// The private key does not match the method.
     Private(KeyKind),
-    /// The public key does not fit the method.
+    /// The public key does not match the method.
     Public(KeyKind),
 }
 
@@ -97,11 +97,11 @@ pub struct Claims {
     pub name: String,
     /// The revision of users and roles when the user logged in.
     pub revision: u64,
-    /// The first second since 1970 in which the token is invalid, `u64::MAX` if it never expires.
+    /// The Unix time in seconds from which the token is invalid, or `u64::MAX` if it never expires.
     pub expires: u64,
 }
 
-/// Makes and checks signed tokens.
+/// Issues and verifies signed tokens.
 pub struct Jwt {
     method: &'static str,
     ttl_seconds: i64,
@@ -206,7 +206,7 @@ impl Jwt {
                 Ok((key.public_key().as_ref().to_vec(), Signer::Ed25519(key)))
             })?,
         };
-        // The keys belong together if one accepts a signature of the other.
+        // The keys are a pair if the public one verifies a signature of the private one.
         let is_pair = signer.as_ref().is_none_or(|signer| verifier.verify(b"", &signer.sign(b"")));
         if !is_pair {
             return Err(Unusable::Mismatch);
@@ -214,7 +214,7 @@ impl Jwt {
         Ok(Jwt { method, ttl_seconds: options.ttl_seconds, signer, verifier })
     }
 
-    /// Makes a token for a user who has logged in. This can take some milliseconds.
+    /// Issues a token for a user who has logged in. This can take a few milliseconds.
     ///
     /// # Errors
     /// Returns [`VERIFY_ONLY`] if the private key is missing.
@@ -232,7 +232,7 @@ impl Jwt {
         Ok(token)
     }
 
-    /// Returns the contents of the token if it is valid in this second.
+    /// Returns the claims of the token if it is valid at `unix_seconds`.
     pub fn verify(&self, token: &str, unix_seconds: u64) -> Option<Claims> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.').filter(|(_, claims)| !claims.contains('.'))?;
@@ -291,8 +291,8 @@ impl Verifier {
     }
 }
 
-/// Reads the keys of a method with a public and a private one. The public key is sufficient. `read_private`
-/// returns it together with the signer.
+/// Reads the keys of an asymmetric method. The public key alone is sufficient. `read_private` parses a private
+/// key, and returns its public key together with the signer.
 fn read_keys(
     options: &Options<'_>,
     kind: KeyKind,
@@ -321,7 +321,7 @@ fn read_keys(
 }
 
 fn parse_pem(contents: &[u8], wanted: Wanted) -> Result<pem::Pem, Unusable> {
-    // Unlike the parser for TLS, this one takes indented lines.
+    // Unlike the parser for TLS, this one accepts indented lines.
     if let Some(mistake) = Mistake::find(contents, wanted)
         && mistake != Mistake::Indented
     {

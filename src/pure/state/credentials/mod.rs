@@ -1,9 +1,9 @@
 //! Passwords and tokens, with which clients prove who they are.
 //!
-//! Owns: the simple tokens of this member, and the order of jobs that take too long for a thread that serves
+//! Owns: the simple tokens of this member, and the queue of jobs that take too long for a thread that serves
 //! clients (hashing a password takes 50 ms).
-//! Always true: a password or token is never shown, and never written to the log.
-//! Not here: the users and their permissions (`pure/state/auth`), and the threads that do the jobs
+//! Always true: a password or token is never printed, and never written to the log.
+//! Not here: the users and their permissions (`pure/state/auth`), and the threads that run the jobs
 //! (`edge/platform/reactor/credentials`).
 
 mod jobs;

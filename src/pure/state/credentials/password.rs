@@ -55,8 +55,7 @@ mod tests {
         PasswordHash(hash(&secret(password), COST_MIN, SALT).expect("is short enough").0.into())
     }
 
-    /// These hashes were made by `GenerateFromPassword` of `golang.org/x/crypto/bcrypt` v0.58.0, with costs 4
-    /// to 6.
+    /// The hashes are from `GenerateFromPassword` of `golang.org/x/crypto/bcrypt` v0.58.0, with costs 4 to 6.
     #[test]
     fn hashes_of_go_fit() {
         let long = "x".repeat(72);
@@ -68,7 +67,7 @@ mod tests {
             assert!(!fits(&secret(&format!("y{password}")), &go), "{password:?}");
             let longer = password == long;
             assert_eq!(fits(&secret(&format!("{password}y")), &go), longer, "{password:?}");
-            // With the same salt, etchd has to make the same text.
+            // With the same salt, etchd must produce the same hash.
             let parts: bcrypt::HashParts = hash.parse().expect("is a hash");
             let ours = super::hash(&secret(&password), parts.get_cost(), parts.get_salt_raw());
             assert_eq!(ours.expect("is short enough").0, hash, "{password:?}");

@@ -1,7 +1,7 @@
-//! Finds out why a file does not contain the expected certificate or key in PEM form.
+//! Diagnoses why a file does not contain the expected certificate or key in PEM format.
 //!
 //! Libraries only report that a file contains no certificate or key. Operators need to know the cause. Most
-//! of these files were made by a tool that also writes other forms, or were confused with another file.
+//! of these files were exported in the wrong format, or were confused with another file.
 
 use std::fmt;
 
@@ -84,8 +84,8 @@ impl fmt::Display for Mistake {
 }
 
 impl Mistake {
-    /// Finds out what is wrong with a file. Returns `None` if the labels are the expected ones. The content
-    /// of a block is damaged then.
+    /// Diagnoses a file. Returns `None` if the labels are the expected ones, so that any parse error is due to a
+    /// corrupt block.
     pub fn find(contents: &[u8], wanted: Wanted) -> Option<Mistake> {
         let labels = labels(contents);
         if labels.is_empty() {
@@ -129,7 +129,7 @@ pub fn labels(contents: &[u8]) -> Vec<String> {
     text.split("-----BEGIN ").skip(1).filter_map(label).collect()
 }
 
-/// True if blocks begin only after blanks, as they do in a file of YAML.
+/// True if all blocks are indented, as in a YAML file.
 fn is_indented(contents: &[u8]) -> bool {
     let lines = || contents.split(|byte| *byte == b'\n');
     let begins_block = |line: &[u8]| line.starts_with(b"-----BEGIN ");
@@ -144,7 +144,7 @@ fn contains(contents: &[u8], part: &[u8]) -> bool {
 
 /// Recognizes a file without PEM blocks by its first bytes.
 fn of_other_form(contents: &[u8]) -> Mistake {
-    // DER begins with a sequence. Its length is a single byte, or several whose number the first one gives.
+    // DER begins with a SEQUENCE. Its length is one byte, or a count byte followed by that many bytes.
     let der = contents.strip_prefix(b"\x30").and_then(|rest| {
         let length_bytes = match rest.first()? {
             count @ 0x80..=0x84 => 1 + usize::from(count & 0x7f),

@@ -1,10 +1,9 @@
-//! The jobs of one shard that wait for the threads that do them.
+//! One shard's queue of jobs for the credential threads.
 //!
-//! Comparing a password takes 50 ms of processor time. A client that tries wrong passwords must not delay the
-//! logins of others, so users take turns, and so do the clients that log in as the same user. Jobs are
-//! dropped if their clients have given up. Logins with equal passwords share one comparison, because many
-//! clients that return after a restart, or that have a wrong password, ask for the same comparison thousands
-//! of times.
+//! Comparing a password takes 50 ms of CPU time. A client that tries wrong passwords must not delay the logins of
+//! others, so users are served round-robin, and so are the clients that log in as the same user. Jobs are dropped
+//! if their clients no longer wait. Logins with equal passwords share one comparison, because clients that
+//! reconnect after a restart, or that have a wrong password, request the same one thousands of times.
 
 use std::collections::VecDeque;
 
@@ -15,7 +14,7 @@ use crate::api::status::Status;
 use etchd_stdx::limits::credentials::{JOBS_AT_ONCE, JOBS_WAITING_MAX};
 use etchd_stdx::turns::{Queue, RoundRobinQueue};
 
-/// The jobs that wait or are being done. The owner chooses a token for each job, which identifies it.
+/// The jobs that are queued or in flight. The owner identifies each job by a token of its choice.
 #[derive(Debug, Default)]
 pub struct JobQueue {
     /// Jobs of logins whose password was already compared. They take less than 1 ms.
@@ -23,11 +22,11 @@ pub struct JobQueue {
     /// All other jobs, first by the hash of the user's password, which differs even between users with equal
     /// passwords, and then by client.
     long: RoundRobinQueue<Bytes, RoundRobinQueue<u64, VecDeque<Requested>>>,
-    /// Jobs that were handed out and have no result yet.
+    /// Jobs that were dispatched and have no result yet.
     in_flight: Vec<Requested>,
-    /// The number of jobs in both queues. Nobody may be waiting for some of them any more.
+    /// The number of jobs in both queues, including abandoned ones.
     waiting: usize,
-    /// The number of jobs that were added since abandoned ones were last searched for.
+    /// The number of jobs added since the last sweep for abandoned ones.
     added: usize,
 }
 
@@ -38,7 +37,7 @@ struct Requested {
 }
 
 impl JobQueue {
-    /// Adds a job of a client. `is_wanted` tells if somebody still waits for the job with a token.
+    /// Adds a client's job. `is_wanted` returns whether a client still waits for the job with a given token.
     ///
     /// # Errors
     /// Returns ResourceExhausted if [`JOBS_WAITING_MAX`] other jobs wait.
@@ -50,7 +49,7 @@ impl JobQueue {
         is_wanted: impl Fn(u64) -> bool,
     ) -> Result<(), Status> {
         self.added += 1;
-        // A search takes as much time as adding the jobs since the last one.
+        // This amortizes the cost of a sweep over the jobs added since the last one.
         if self.added > JOBS_AT_ONCE + self.waiting / 2 {
             self.retain(|requested| is_wanted(requested.token));
             self.added = 0;
@@ -72,8 +71,8 @@ impl JobQueue {
         Ok(())
     }
 
-    /// The next job to do, with its token. The caller has to report its end with [`JobQueue::done`]. Returns
-    /// `None` also while [`JOBS_AT_ONCE`] jobs are being done.
+    /// The next job to run, with its token. The caller must report its result with [`JobQueue::done`]. Also
+    /// returns `None` while [`JOBS_AT_ONCE`] jobs are in flight.
     pub fn pop(&mut self, is_wanted: impl Fn(u64) -> bool) -> Option<(u64, CredentialJob)> {
         while self.in_flight.len() < JOBS_AT_ONCE {
             let next = self.short.pop().or_else(|| self.long.pop())?;
@@ -86,8 +85,7 @@ impl JobQueue {
         None
     }
 
-    /// Handles the result of a job. Other logins as the same user with the same password need no comparison
-    /// of their own then.
+    /// Handles the result of a job. Queued logins with the same user and password reuse its comparison.
     pub fn done(&mut self, token: u64, result: &CredentialResult) {
         let Some(place) = self.in_flight.iter().position(|requested| requested.token == token) else {
             return;
@@ -140,8 +138,7 @@ mod tests {
         CredentialResult::Checked { fits, token: Secret::default() }
     }
 
-    /// Does all jobs one after the other, with the result that every password is wrong. Returns the tokens in
-    /// this order.
+    /// Runs all jobs in turn, with every password wrong. Returns the tokens in that order.
     fn carry_out(queue: &mut JobQueue, gone: &BTreeSet<u64>) -> Vec<u64> {
         let mut order = Vec::new();
         while let Some((token, _)) = queue.pop(|token| !gone.contains(&token)) {
@@ -217,7 +214,7 @@ mod tests {
         assert_eq!(given, (0..JOBS_AT_ONCE as u64).collect::<Vec<_>>());
         queue.done(2, &checked(false));
         assert_eq!(queue.pop(|_| true).map(|(token, _)| token), Some(JOBS_AT_ONCE as u64));
-        // Clients that have given up make room, but not at every attempt.
+        // Abandoned jobs free their slots, but not on every push.
         for _ in 0..JOBS_WAITING_MAX {
             if push(&mut queue, 9_000).is_ok() && queue.waiting < 2_000 {
                 return;

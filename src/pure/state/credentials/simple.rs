@@ -1,8 +1,8 @@
-//! Simple tokens: random texts that a member keeps in memory, together with the users that they belong to.
+//! Simple tokens: random strings that a member keeps in memory, together with the users that they belong to.
 //!
-//! Every member learns of each token through the log, so a client can use any member. A token ends some time
-//! after its last use (`--auth-token-ttl`), when the password or the roles of its user change, and when the
-//! process ends.
+//! Every member learns of each token through the log, so a client can use any member. A token becomes invalid some
+//! time after its last use (`--auth-token-ttl`), when its user is deleted or gets a new password, and when the
+//! process exits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use etchd_stdx::time::Monotonic;
 /// Uses of a token are reported with at most this delay. Tokens last longer by the same time.
 pub const USE_REPORTED_AFTER: Duration = Duration::from_secs(1);
 
-/// The tokens at one moment, as a view contains them. Cloning takes O(1).
+/// A snapshot of the tokens, for a view. Cloning takes O(1).
 #[derive(Clone, Default)]
 pub struct TokenTable {
     users: Map<Arc<str>, Arc<str>>,
@@ -24,8 +24,8 @@ pub struct TokenTable {
 }
 
 impl TokenTable {
-    /// The stored token, and the user that it belongs to. A member of etcd before 3.5.3 ends the same token
-    /// with the next index.
+    /// The stored token and its user. An etcd member before 3.5.3 issues the same token with the next index as its
+    /// suffix, which is accepted too.
     pub fn find(&self, token: &str) -> Option<(&Arc<str>, &Arc<str>)> {
         let stored = |token: &str| self.users.find(|key| (**key).cmp(token));
         stored(token).or_else(|| {
@@ -40,14 +40,14 @@ impl TokenTable {
         self.users.iter().map(|(_, user)| &**user)
     }
 
-    /// The number of tokens that have ended. While it does not change, every token that was found is still
+    /// The number of tokens invalidated so far. While it does not change, every token that was found is still
     /// valid.
     pub fn ended(&self) -> u64 {
         self.ended
     }
 }
 
-/// The tokens with their end times, for the thread that maintains them.
+/// The tokens with their expiry times, for the thread that maintains them.
 pub struct SimpleTokens {
     ttl: Duration,
     table: TokenTable,
@@ -93,7 +93,7 @@ impl SimpleTokens {
         }
     }
 
-    /// Ends all tokens of a user who was changed or deleted.
+    /// Invalidates all tokens of a user who was changed or deleted.
     pub fn end_all_of(&mut self, user: &str) {
         let first: (Arc<str>, Arc<str>) = (user.into(), "".into());
         while let Some((_, token)) =
@@ -103,7 +103,7 @@ impl SimpleTokens {
         }
     }
 
-    /// Ends all tokens, because authentication was disabled.
+    /// Invalidates all tokens, because authentication was disabled.
     pub fn end_all(&mut self) {
         let ended = self.table.ended + self.ends.len() as u64;
         self.table = TokenTable { users: Map::default(), ended };
@@ -112,7 +112,7 @@ impl SimpleTokens {
         self.by_user.clear();
     }
 
-    /// Ends tokens whose last use is too long ago. Returns true if there were any.
+    /// Expires tokens that have been idle for too long. Returns true if there were any.
     pub fn end_unused(&mut self, now: Monotonic) -> bool {
         let before = self.table.ended;
         while let Some((_, token)) = self.by_end.first().filter(|(end, _)| *end <= now).cloned() {
@@ -121,7 +121,7 @@ impl SimpleTokens {
         self.table.ended != before
     }
 
-    /// The time at which [`SimpleTokens::end_unused`] will end the next token.
+    /// When [`SimpleTokens::end_unused`] will expire the next token.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         self.by_end.first().map(|(end, _)| *end)
     }

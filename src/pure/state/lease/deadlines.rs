@@ -9,56 +9,56 @@ use crate::api::requests::LeaseCheckpoint;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LeaseId;
 
-/// Leases and keys whose revokes the leader has under way together, which take about a millisecond to apply.
-/// Other expired leases wait for them, so that the writes of clients come in between.
+/// The limit on leases plus keys in in-flight revokes, which take about a millisecond to apply. Other expired
+/// leases wait, so that client writes are interleaved.
 const REVOKE_UNITS_MAX: usize = 1_024;
-/// Revokes that it may have under way however many keys they have, as in etcd.
+/// This many revokes may be in flight however many keys they have, as in etcd.
 const REVOKES_MIN: usize = 16;
-/// Deadlines that one turn looks at. The next turn goes on with the others.
+/// The most deadlines checked per turn. The next turn continues with the rest.
 const DEADLINES_PER_TURN_MAX: usize = 256;
 
-/// How often a lease is looked at that lives on the time of pauses, because a pause that goes on takes that
-/// time away again.
+/// How often to recheck a lease that is alive only because of pauses. An ongoing pause that outgrows the TTL
+/// cancels that extension.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
-/// The number of leases from which on a new leader spreads their deadlines, as in etcd.
+/// A new leader spreads the deadlines if there are at least this many leases, as in etcd.
 const SPREAD_FROM: usize = 1_000;
-/// The number of deadlines that it then gives to each second, as in etcd.
+/// The number of deadlines per second after spreading, as in etcd.
 const SPREAD_PER_SECOND: usize = 750;
 /// A revoke that was not applied is proposed again after this time.
 const REVOKE_RETRY: Duration = Duration::from_secs(3);
 /// How often the leader records the remaining TTLs in the log, as in etcd.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
-/// The largest number of leases that are examined for this in a second, as in etcd.
+/// The most leases examined for a checkpoint per second, as in etcd.
 const CHECKPOINTS_PER_SECOND_MAX: usize = 1_000;
 /// The clock error that every TTL allows for, in parts per million, so that no lease expires early.
 const CLOCK_ERROR_PPM: u64 = 500;
 
-/// The answer to a keepalive.
+/// The result of a keepalive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
     /// The lease was renewed. The value is the granted TTL in seconds.
     Renewed(i64),
     /// The leader has no such lease.
     Unknown,
-    /// The lease has expired, and its revoke is not applied yet. The answer has to wait for that.
+    /// The lease has expired, and its revoke is not applied yet. The response must wait for that.
     Expiring,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Deadline {
-    /// The end of the lease without pauses.
+    /// The expiry time, ignoring pauses.
     due: Monotonic,
     ttl: i64,
-    /// The clock of pauses when the deadline was set.
+    /// The pause clock when the deadline was set.
     paused: u64,
-    /// When the lease is looked at next. This is its key in `by_time` or in `revoking`.
+    /// When the lease is checked next. This is its key in `by_time` or in `revoking`.
     look_at: Monotonic,
     /// The units of work of its revoke once that is proposed, and 0 before.
     revoke_units: usize,
 }
 
 impl Deadline {
-    /// The time at which the lease ends after all pauses so far.
+    /// The expiry time, extended by the pauses so far.
     fn end(&self, pauses: &Pauses) -> Monotonic {
         if self.revoke_units > 0 {
             self.due
@@ -75,13 +75,12 @@ impl Deadline {
 pub struct Deadlines {
     by_id: BTreeMap<LeaseId, Deadline>,
     by_time: BTreeSet<(Monotonic, LeaseId)>,
-    /// The leases whose revoke is proposed and not applied yet, by the time at which it is proposed again.
+    /// The leases whose revoke is in flight, ordered by retry time.
     revoking: BTreeSet<(Monotonic, LeaseId)>,
     /// The sum of their units of work.
     revoke_units: usize,
     pauses: Pauses,
-    /// When remaining TTLs are to be recorded next, and the first lease id for that. `None` if they are not
-    /// recorded.
+    /// When to record remaining TTLs next, and the lease id to resume from. `None` if they are not recorded.
     checkpoints: Option<(Monotonic, LeaseId)>,
     /// The interval at which remaining TTLs are recorded. Leases with a TTL up to this long are not recorded.
     checkpoint_interval: Duration,
@@ -89,8 +88,8 @@ pub struct Deadlines {
 
 impl Deadlines {
     /// The deadlines for a new leader. Every lease gets its full or recorded remaining TTL plus `extend`. The
-    /// deadlines are spread as in etcd's `lessor.Promote`, so that many clients have as long as there to find
-    /// the new leader.
+    /// deadlines are spread as in etcd's `lessor.Promote`, so that a large number of clients has as much time to
+    /// find the new leader as with etcd.
     pub fn promote(table: &LeaseTable, now: Monotonic, extend: Duration) -> Deadlines {
         let mut deadlines = Deadlines::default();
         for lease in table.iter() {
@@ -108,7 +107,7 @@ impl Deadlines {
         Deadlines { checkpoints: Some((now + every, LeaseId::MIN)), checkpoint_interval: every, ..self }
     }
 
-    /// The remaining TTLs that are to be recorded now.
+    /// The remaining TTLs to record now.
     pub fn poll_checkpoints(&mut self, now: Monotonic) -> Vec<LeaseCheckpoint> {
         let Some((_, from)) = self.checkpoints.filter(|(at, _)| *at <= now) else { return Vec::new() };
         let mut rest = self.by_id.range(from..);
@@ -190,9 +189,9 @@ impl Deadlines {
         }
     }
 
-    /// Notes that keepalives could not be heard for this long. `is_continued` is true if that directly
-    /// follows the last such time. All leases whose revoke is not proposed yet get the time in addition, but
-    /// one TTL at most between two renewals, and nothing if a pause was longer than their TTL.
+    /// Records that keepalives could not be received for `time`. `is_continued` is true if this continues the
+    /// previous pause. All leases whose revoke is not proposed yet are extended by that time, but by at most one
+    /// TTL between two renewals, and not at all if a pause was longer than their TTL.
     pub fn pause(&mut self, time: Duration, is_continued: bool) {
         self.pauses.add(time, is_continued);
     }
@@ -213,9 +212,9 @@ impl Deadlines {
         self.revoking.len() < REVOKES_MIN || self.revoke_units < REVOKE_UNITS_MAX
     }
 
-    /// The leases whose revoke has to be proposed now, as far as the revokes under way leave room. `keys_of`
-    /// counts the keys of a lease. A lease comes again if its revoke was not applied within 3 s. This is
-    /// cheap enough to be called in every turn.
+    /// The leases whose revoke must be proposed now, within the limit on in-flight revokes. `keys_of` counts the
+    /// keys of a lease. A lease is returned again if its revoke was not applied within 3 s. This is cheap enough
+    /// to be called in every turn.
     pub fn poll_due(&mut self, now: Monotonic, keys_of: impl Fn(LeaseId) -> usize) -> Vec<LeaseId> {
         let mut due = Vec::new();
         for _ in 0..DEADLINES_PER_TURN_MAX {
@@ -239,7 +238,7 @@ impl Deadlines {
         due
     }
 
-    /// The lease that [`Deadlines::poll_due`] has to look at next, and when.
+    /// When [`Deadlines::poll_due`] must check the next lease, and which one.
     fn next_look(&self) -> Option<(Monotonic, LeaseId)> {
         let expiring = if self.may_revoke_more() { self.by_time.first() } else { None };
         expiring.into_iter().chain(self.revoking.first()).min().copied()

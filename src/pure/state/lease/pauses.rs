@@ -1,9 +1,9 @@
-//! The times in which the leader could not hear keepalives, and what they earn a lease.
+//! Periods in which the leader could not receive keepalives, and how much they extend a lease.
 
 use std::ops::Range;
 use std::time::Duration;
 
-/// A shorter pause is shorter than every TTL, in nanoseconds.
+/// Pauses below this length are shorter than every TTL, so they need not be remembered individually.
 const LONG_NANOSECONDS: u64 = 1_000_000_000;
 
 /// All pauses of a term, on a clock that runs only during pauses and counts nanoseconds. A lease remembers
@@ -34,12 +34,11 @@ impl Pauses {
         self.latest.end += u64::try_from(time.as_nanos()).expect("a process lives less than 584 years");
     }
 
-    /// The time that a lease gets in addition, which was renewed when the clock read `since`. That is the sum
-    /// of the pauses, but one TTL at most. After a pause longer than the TTL it is nothing, because Go's
-    /// client has given the lease up by then.
+    /// The extension for a lease that was renewed when the pause clock read `since`: the sum of the pauses since
+    /// then, but at most one TTL. It is zero after a pause longer than the TTL, because Go's client has abandoned
+    /// the lease by then.
     pub(super) fn earned(&self, since: u64, ttl: Duration) -> Duration {
-        // The renewal may lie within the first of these pauses, and the second one is the longest of the
-        // rest.
+        // The renewal may fall within the first of these pauses, and the second one is the longest of the rest.
         let later = &self.long[self.long.partition_point(|pause| pause.end <= since)..];
         let length = |pause: &Range<u64>| Duration::from_nanos(pause.end - pause.start.max(since));
         if later.iter().take(2).chain([&self.latest]).any(|pause| length(pause) > ttl) {

@@ -9,7 +9,7 @@ use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LeaseId;
 use etchd_store::mvcc::tombstone_bytes;
 
-/// Bytes of tombstones from which on a lease has memory reserved for its end. Those of smaller leases fit
+/// Memory is reserved for revoking a lease whose tombstones need at least this much. Those of smaller leases fit
 /// into the margin.
 const LARGE_LEASE_BYTES_MIN: u64 = 1 << 20;
 
@@ -50,7 +50,7 @@ pub struct LeaseTable {
     digest: u64,
 }
 
-/// A digest of the ids of leases, for which their order does not matter.
+/// An order-independent digest of lease ids.
 pub fn digest_of(ids: impl IntoIterator<Item = LeaseId>) -> u64 {
     ids.into_iter().map(|id| Prng::new(id.cast_unsigned()).next_u64()).fold(0, u64::wrapping_add)
 }
@@ -61,8 +61,7 @@ impl LeaseTable {
         self.digest
     }
 
-    /// The bytes of memory that have to stay free for the ends of large leases, because nobody can refuse or
-    /// divide those.
+    /// The memory that must stay free for revoking large leases, because a revoke cannot be rejected or split.
     pub fn reserved_bytes(&self) -> u64 {
         self.reserved_bytes
     }
