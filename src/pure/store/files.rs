@@ -1,8 +1,8 @@
-//! The names of the files in a data directory, and the jobs on files that are done outside of the loop.
+//! The names of the files in a data directory, and the file jobs that run outside the event loop.
 //!
-//! A thread or the simulator's disk carries out each job. When the end of a job is reported, its work is
-//! durable or has failed. Callers are responsible for the order: they request a job that depends on another
-//! one only when that one is done.
+//! A thread or the simulator's disk runs each job. When a job's completion is reported, its work is durable or has
+//! failed. Callers are responsible for ordering: they submit a dependent job only after its predecessor has
+//! completed.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -55,7 +55,7 @@ impl FileName {
             "tmp" => FileName::Unfinished(number),
             _ => return None,
         };
-        // Only the form in which the name would be written is accepted.
+        // Only the canonical spelling is accepted.
         (of_extension.to_string() == name).then_some(of_extension)
     }
 }
@@ -85,7 +85,7 @@ impl fmt::Display for StoredFile {
     }
 }
 
-/// A function that makes the content of a file. It runs on the thread that writes the file.
+/// A function that encodes the content of a file. It runs on the thread that writes the file.
 pub type Encode = Box<dyn FnOnce() -> Vec<u8> + Send>;
 
 /// The content of a file that is to be written.
@@ -94,7 +94,7 @@ pub enum Content {
     Image(Arc<AppendBuf>),
     /// The memory of a segment whose file is unlikely to be read, and so bypasses the page cache.
     Uncached(Arc<AppendBuf>),
-    /// Bytes that are made only when the file is written.
+    /// Bytes that are encoded only when the file is written.
     Encoded(Encode),
 }
 
@@ -138,9 +138,9 @@ impl fmt::Debug for Content {
 /// The purpose of a job. It is returned with the job's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobToken {
-    /// The log needs a segment with this number.
+    /// The WAL segment with this number is created.
     LogSegment(u64),
-    /// The log does not need a segment any more.
+    /// An obsolete WAL segment is removed.
     LogRemoval,
     /// The WAL's end mark is updated.
     EndMark,
@@ -150,13 +150,13 @@ pub enum JobToken {
     Reserve,
     /// The scrubber reads a file.
     Check(StoredFile),
-    /// The scrubber looks for all files.
+    /// The scrubber checks that all files exist.
     Find,
-    /// A corrupt file is kept before it is replaced.
+    /// A corrupt file is preserved before it is replaced.
     Evidence(StoredFile),
     /// The marker of a repair is updated or removed.
     RepairMarker,
-    /// A segment moves from memory to its file.
+    /// A segment is evicted from memory to its file.
     Map,
     /// The state that another member sends is stored.
     Received,
@@ -167,23 +167,22 @@ pub enum JobToken {
 /// A job on a file.
 #[derive(Debug)]
 pub enum FileJob {
-    /// Makes a segment of the log with this size. It holds zeros or old data, so that writing to it allocates
-    /// no blocks. When the job is done, the segment has its name, durably.
+    /// Creates a WAL segment. It is filled with zeros or old data, so that writing to it allocates no blocks. When
+    /// the job is done, the segment's name is durable.
     MakeLogSegment {
         /// The segment's number.
         number: u64,
         /// The segment's size in bytes.
         bytes: u64,
-        /// The number of a segment of this size that is not needed any more, and that is renamed to the new
-        /// one.
+        /// The number of an obsolete segment of the same size to rename and reuse.
         recycled: Option<u64>,
-        /// Bytes that have to stay free for a checkpoint if that is on the same disk. Otherwise there is no
-        /// space.
+        /// The bytes that must stay free for a checkpoint, if that is on the same disk. Otherwise the job fails
+        /// with [`NoSpace`].
         leaves: u64,
         /// The job is no longer throttled once the WAL has grown by this many bytes.
         urgent_after: u64,
     },
-    /// Removes a segment of the log.
+    /// Removes a WAL segment.
     RemoveLogSegment {
         /// The segment's number.
         number: u64,
@@ -195,12 +194,12 @@ pub enum FileJob {
         /// True if the member is stopping, so that no later mark follows.
         is_last: bool,
     },
-    /// Makes sure that there is a file of this size whose only purpose is to reserve space.
+    /// Ensures that the reserve file exists with this size.
     MakeReserve {
         /// The file's size in bytes.
         bytes: u64,
     },
-    /// Removes the file that reserves space.
+    /// Removes the reserve file.
     FreeReserve,
     /// Writes files, replacing any with the same names. When the job is done, their contents are durable, but
     /// their names may not be. If it fails, none of them may be used.
@@ -217,7 +216,7 @@ pub enum FileJob {
         /// The size of a checkpoint's file if it is known, or the durable bytes of a WAL segment.
         bytes: Option<u64>,
     },
-    /// Finds out whether files are still there.
+    /// Checks that files still exist.
     Find {
         /// The files.
         files: BTreeSet<StoredFile>,
@@ -229,10 +228,10 @@ pub enum FileJob {
         /// What is wrong with it.
         reason: String,
     },
-    /// Replaces the marker of a repair by this content, or removes it.
+    /// Replaces the repair marker with this content, or removes it.
     WriteRepairMarker(Option<Vec<u8>>),
-    /// Maps the durable file of a segment at the address of its memory, which the kernel gets back. The
-    /// segment stays in memory if the file is missing or has another size, or if nothing can be mapped.
+    /// Maps a segment's durable file over its memory, which is thereby released. The segment stays in memory if
+    /// the file is missing or has another size, or if mapping fails.
     Map {
         /// The file's name.
         name: FileName,
@@ -241,12 +240,12 @@ pub enum FileJob {
     },
     /// Renames a file.
     Rename {
-        /// The present name.
+        /// The current name.
         source: FileName,
         /// The new name.
         target: FileName,
     },
-    /// Makes all names durable.
+    /// Fsyncs the directory, which makes all names durable.
     SyncNames,
     /// Removes a file.
     Remove {
@@ -255,9 +254,9 @@ pub enum FileJob {
         /// True if the job must not be throttled.
         is_urgent: bool,
     },
-    /// Carries out a step in storing the state that another member sends.
+    /// Runs a step in storing the state that another member sends.
     Receive(ReceiveJob),
-    /// Replaces the verdict of a shadow by this text. After a crash the file has either text, whole.
+    /// Atomically replaces a shadow's verdict file with this text.
     WriteVerdict(String),
 }
 
@@ -272,21 +271,21 @@ impl FileJob {
     }
 }
 
-/// A step in storing the state of another member. The state has a folder of its own, which is ignored until
-/// it has the mark.
+/// A step in storing the state of another member. The state has its own directory, which is ignored until its
+/// marker is written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReceiveJob {
     /// Begins a database, and discards any earlier one.
     Begin {
-        /// True if a recent one could not be kept. The job fails if memory is still too small for that one.
+        /// True if a recent database could not be stored. The job fails if memory is still too small for that one.
         follows_failure: bool,
     },
     /// Appends these parts to the database, in memory or in a file.
     Add(Vec<Bytes>),
     /// Makes the state durable, as the database or converted to a checkpoint. The text is that of the future
-    /// mark, with any term and vote.
+    /// marker, with an arbitrary term and vote.
     Finish(String),
-    /// Frees the memory and the files of a state that will not be marked.
+    /// Frees the memory and the files of a state that will not be accepted.
     Discard,
     /// Writes the marker with this text, so that the next start uses the state, and replaces the WAL by an
     /// empty one that follows it.
@@ -298,7 +297,7 @@ pub enum ReceiveJob {
     },
 }
 
-/// There is no space on the disk, and nothing of the job's file is left. Any other error stops the process.
+/// The disk is full, and the job has left no partial file. Any other error stops the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoSpace;
 

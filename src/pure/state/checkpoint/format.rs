@@ -19,14 +19,14 @@ use etchd_store::revfile::DeadRecords;
 
 /// The format version that every release reads.
 const FORMAT_VERSION: u32 = 1;
-/// The format version of a state with authentication on. Releases that do not know authentication would serve
-/// everybody, so they must refuse this version.
+/// The format version of a state with authentication on. Releases without authentication would serve anyone, so
+/// they must reject this version.
 const AUTH_VERSION: u32 = 2;
-/// The format version of a manifest that may have its marks as lists. Earlier releases take version 2 in any
-/// file, and would revive dead keys.
+/// The format version of a manifest that may store its dead-record marks as lists. It is 3 because earlier
+/// releases accept version 2 in any file, and would revive dead keys.
 const LISTS_VERSION: u32 = 3;
 
-/// Bytes of marks above which a manifest has that version, because each checkpoint writes all of them.
+/// A manifest uses `LISTS_VERSION` if its marks exceed this size, because each checkpoint writes all of them.
 const MARKS_BYTES_MAX: usize = 8 << 20;
 
 /// The first byte of a segment's marks in that version.
@@ -49,7 +49,7 @@ pub struct Manifest {
     pub marks: Marks,
     /// The segments of records, in the order of their revisions.
     pub segments: Vec<SegmentEntry>,
-    /// The position from which the log is needed.
+    /// The position from which the WAL is needed.
     pub log: RecoveryStart,
 }
 
@@ -64,29 +64,29 @@ pub struct SegmentEntry {
     pub dead: Option<Arc<DeadRecords>>,
 }
 
-/// The replicated state without the keys. The keys of leases follow from the records.
+/// The replicated state without the keys.
 #[derive(Clone, Debug, Default)]
 pub struct Replicated {
-    /// The leases. They are stored without their keys, which follow from the records.
+    /// The leases. They are stored without their keys, which are derived from the records.
     pub leases: LeaseTable,
     /// The members, in the order of their ids.
     pub members: Arc<Vec<Member>>,
     /// The cluster version as `major.minor.patch`, once it is decided.
     pub cluster_version: Option<Arc<str>>,
-    /// The target version, while a downgrade is under way.
+    /// The target version of a downgrade in progress.
     pub downgrade_target: Option<Arc<str>>,
     /// The active alarms.
     pub alarms: Vec<AlarmMember>,
     /// The users, the roles, and whether authentication is on.
     pub auth: Auth,
-    /// What remains of removed members.
+    /// The retained data about removed members.
     pub removed_members: Arc<RemovedMembers>,
 }
 
 /// The reason why a file of a checkpoint can't be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FormatError {
-    /// The file is damaged, or it is no file of a checkpoint.
+    /// The file is corrupt, or is not a checkpoint file.
     Corrupt,
     /// The file has this format version, which this release does not know.
     OtherVersion(u32),
@@ -320,8 +320,8 @@ fn pair(position: &disk::EntryPosition) -> (Term, LogIndex) {
     (Term(position.term()), LogIndex(position.index()))
 }
 
-/// Puts the header in front of a body: the magic bytes, the version, and the checksum of version and body.
-/// These fields keep their places in every version.
+/// Prepends the header to a body: the magic bytes, the version, and the checksum of version and body. These fields
+/// have the same offsets in every version.
 fn frame(magic: [u8; 8], version: u32, body: &[u8]) -> Vec<u8> {
     let mut file = Vec::with_capacity(HEADER_BYTES + body.len());
     file.extend_from_slice(&magic);
@@ -331,8 +331,7 @@ fn frame(magic: [u8; 8], version: u32, body: &[u8]) -> Vec<u8> {
     file
 }
 
-/// Returns a manifest or a state as it was before a single bit of its file was flipped. `None` if the damage
-/// is greater.
+/// Repairs a single flipped bit in a manifest or state file. `None` if the corruption is worse.
 pub fn repair(file: &[u8]) -> Option<Vec<u8>> {
     let magic = file.first_chunk::<8>()?;
     let is_near =

@@ -1,4 +1,4 @@
-//! The figures that all cores of a member write to, and from which reports are made.
+//! The usage statistics that all cores of a member write to, and from which reports are built.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -28,14 +28,14 @@ impl Window {
         [(Window::Now, "now"), (Window::Minute, "minute"), (Window::Hour, "hour")];
 }
 
-/// For each window, the nanoseconds of its periods, and how many complete ones it has. Each length divides
-/// the next one.
+/// For each window, the length of its periods in nanoseconds, and how many complete ones it keeps. Each length
+/// divides the next one.
 const PERIODS: [(u64, u64); 3] = [(1_000_000_000, 2), (10_000_000_000, 6), (300_000_000_000, 12)];
 
-/// What the disk of the log has done.
+/// The load on the WAL's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogLoad {
-    /// The time during which a write was under way.
+    /// The time during which a write was in flight.
     pub nanoseconds: u64,
     /// The number of writes.
     pub writes: u64,
@@ -43,7 +43,7 @@ pub struct LogLoad {
     pub bytes: u64,
 }
 
-/// What was counted in a period of time.
+/// The counters of one period.
 #[derive(Clone, Debug)]
 pub struct Period {
     /// The heaviest clients.
@@ -56,9 +56,9 @@ pub struct Period {
     pub reads: Latencies,
     /// The durations of puts, deletes and transactions.
     pub writes: Latencies,
-    /// The requests that have failed.
+    /// The number of failed requests.
     pub errors: u64,
-    /// What the log has done.
+    /// The load on the WAL.
     pub log: LogLoad,
     /// The nanoseconds of CPU time of each core.
     cores: Vec<u64>,
@@ -103,8 +103,7 @@ impl Period {
 /// The periods of one window.
 #[derive(Default)]
 struct Periods {
-    /// The number of the period that has not ended, and what the periods of the next shorter window had in
-    /// it.
+    /// The number of the current period, and the sum of the next shorter window's completed periods within it.
     open: (u64, Period),
     ended: VecDeque<(u64, Period)>,
 }
@@ -123,7 +122,7 @@ pub struct Competition {
 struct LastSeen(Vec<u8>, Monotonic);
 
 impl LastSeen {
-    /// Notes a client, and extends `competition` to the time until which another one counts as active.
+    /// Records a client's activity, and extends `competition` for as long as another client counts as active.
     fn note(&mut self, name: &[u8], now: Monotonic, competition: &mut Monotonic) {
         if self.0 != name {
             *competition = self.1.max(*competition);
@@ -136,13 +135,13 @@ impl LastSeen {
 #[derive(Default)]
 struct Figures {
     windows: [Periods; PERIODS.len()],
-    /// The time of the first figures.
+    /// When the statistics began.
     begun: Option<Monotonic>,
     competition: Competition,
     last_client: LastSeen,
     last_writer: LastSeen,
     clients: BTreeMap<Arc<[u8]>, Arc<ClientTotals>>,
-    /// The number of clients at which those are forgotten that have gone.
+    /// The number of clients at which departed ones are purged.
     clients_max: usize,
 }
 
@@ -166,18 +165,18 @@ impl Figures {
     }
 }
 
-/// The figures of a member.
+/// The usage statistics of a member.
 #[derive(Default)]
 pub struct UsageStats {
     figures: Mutex<Figures>,
-    /// What decides whether greedy clients pause. It needs no lock.
+    /// The flags that decide whether greedy clients pause. They need no lock.
     pub crowding: Arc<Crowding>,
     /// Each connection that renews leases has a clone of this while its requests wait.
     pub held_keepalives: Arc<()>,
 }
 
 impl fmt::Debug for UsageStats {
-    /// Leaves out the figures, which have names of keys and users.
+    /// Omits the statistics, which contain key and user names.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Board").finish_non_exhaustive()
     }
@@ -208,9 +207,8 @@ impl UsageStats {
         client
     }
 
-    /// Adds what a core has counted since its last call, in which it has used `cpu`. That time is divided by
-    /// the units of work in `period`. `writers` are some of the clients that have written, and two if there
-    /// were several.
+    /// Adds a core's counters since its last call, during which it used `cpu`. That time is apportioned by the
+    /// units of work in `period`. `writers` is a sample of the clients that wrote, with two if there were several.
     pub fn add(
         &self,
         core: usize,
@@ -221,7 +219,7 @@ impl UsageStats {
     ) -> Competition {
         let cpu = u64::try_from(cpu.as_nanos()).unwrap_or(u64::MAX);
         period.cores = std::iter::repeat_n(0, core).chain([cpu]).collect();
-        // A core also works for other members, and a client that asks for little has not caused that.
+        // A core also works for other members, which must not be charged to a light client.
         let unit = (cpu / period.total[Measure::Time as usize].max(1)).min(UNIT_NANOSECONDS_MAX);
         let in_nanoseconds = |mut usage: Usage| {
             usage[Measure::Time as usize] *= unit;
@@ -240,7 +238,7 @@ impl UsageStats {
         figures.competition
     }
 
-    /// The figures of a window, with the `rows` heaviest clients and prefixes by each measure, and as many
+    /// The statistics of a window, with the `rows` heaviest clients and prefixes by each measure, and the `rows`
     /// clients with the most open watches.
     pub fn report(&self, window: Window, rows: usize, now: Monotonic) -> TopResponse {
         let figures = &mut *self.figures();
@@ -298,7 +296,7 @@ mod tests {
         Monotonic(seconds * 1_000_000_000)
     }
 
-    /// Adds a request of ten units of each of these clients.
+    /// Adds one request of ten units for each of these clients.
     fn add(board: &UsageStats, clients: &[&str], cpu: Duration, now: Monotonic) -> Competition {
         let mut period = Period::default();
         for name in clients {

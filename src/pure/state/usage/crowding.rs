@@ -1,4 +1,4 @@
-//! Finds out whether greedy clients take the processors that modest ones need. Decision 0019 has the reasons.
+//! Detects whether greedy clients take the CPUs that modest ones need. Decision 0019 has the reasons.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -6,30 +6,29 @@ use std::time::Duration;
 use etchd_stdx::limits::pace::{CROWDED_MILLISECONDS, WAKE_NANOSECONDS};
 use etchd_stdx::time::Monotonic;
 
-/// Milliseconds between two readings of a thread's CPU time, and between two readings of its waits for a
-/// processor.
+/// The sampling interval for a thread's CPU time and for its run queue waits.
 const LOOK_MILLISECONDS: u64 = 5;
-/// Percent of the time for which a thread may wait beyond that.
+/// The percentage of time that a thread may wait, beyond `WAKE_NANOSECONDS` per wakeup.
 const WAIT_PERCENT_MAX: u64 = 1;
-/// Nanoseconds of further waits from which on the processors count as crowded.
+/// The excess wait time at which the CPUs count as crowded.
 const WAIT_NANOSECONDS_MAX: u64 = 2_000_000;
 
-/// The shortest time between two questions to the kernel.
+/// The minimum interval between two queries to the kernel.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(LOOK_MILLISECONDS);
 
-/// A fact that holds until some time. All shards read it often, and it is written rarely.
+/// A flag that is set until some time. All shards read it often, and it is written rarely.
 #[derive(Debug, Default)]
 pub struct ExpiringFlag(AtomicU64);
 
 impl ExpiringFlag {
-    /// True if the fact holds now.
+    /// True if the flag is set at `now`.
     #[inline]
     pub fn holds(&self, now: Monotonic) -> bool {
         self.0.load(Ordering::Relaxed) > now.0
     }
 
-    /// Lets the fact hold for about so many milliseconds. It may end a tenth earlier, so that most calls
-    /// write nothing.
+    /// Sets the flag for about `milliseconds`. It may expire up to a tenth earlier, so that most calls write
+    /// nothing.
     #[inline]
     pub fn renew(&self, milliseconds: u64, now: Monotonic) {
         let nanoseconds = milliseconds * 1_000_000;
@@ -38,7 +37,7 @@ impl ExpiringFlag {
         }
     }
 
-    /// Ends the fact until it is renewed.
+    /// Clears the flag.
     pub fn end(&self) {
         self.0.store(0, Ordering::Relaxed);
     }
@@ -47,11 +46,11 @@ impl ExpiringFlag {
 /// What the shards of a member have seen recently.
 #[derive(Debug, Default)]
 pub struct Crowding {
-    /// A client uses more of a core than its part.
+    /// Some client uses more than its share of a core.
     pub greedy: ExpiringFlag,
-    /// A client that does so on no core sends requests.
+    /// Some client that is greedy on no core sends requests.
     pub modest: ExpiringFlag,
-    /// The thread of a shard has to wait for a processor.
+    /// A shard's thread has to wait for a CPU.
     pub waiting: ExpiringFlag,
 }
 
@@ -63,20 +62,20 @@ impl Crowding {
     }
 }
 
-/// What the kernel's scheduler has counted for a thread since its start.
+/// The kernel scheduler's counters for a thread since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProcessorWaits {
-    /// The nanoseconds in which the thread was ready to run and had no processor.
+    /// The time for which the thread was runnable but had no CPU.
     pub nanoseconds: u64,
-    /// How often it has got one.
+    /// How often it was scheduled.
     pub count: u64,
 }
 
-/// Judges the waits of one thread with a leaky bucket.
+/// Detects excessive run queue waits of one thread, with a leaky bucket.
 #[derive(Default)]
 pub struct WaitChecker {
     last: (Monotonic, ProcessorWaits),
-    /// The nanoseconds of waits beyond those that are usual.
+    /// The wait time beyond the normal allowance, in nanoseconds.
     excess: u64,
 }
 
@@ -107,7 +106,7 @@ impl WaitChecker {
 mod tests {
     use super::*;
 
-    /// Whether a thread waits too long at the end of a second in which it has so many waits of this length.
+    /// Whether a thread counts as waiting too long after a second with `count` waits of this length.
     fn waits_too_long(count: u64, nanoseconds: u64) -> bool {
         let mut check = WaitChecker::default();
         let verdicts = (1..=100).map(|step| {

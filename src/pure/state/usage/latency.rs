@@ -1,5 +1,5 @@
-//! Durations of requests, in buckets that are a quarter apart. Those of etcd's metrics begin at 1 ms, which
-//! is too coarse.
+//! A histogram of request durations, with four buckets per power of two. The buckets of etcd's metrics begin at 1
+//! ms, which is too coarse.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ impl Latencies {
         add(&mut self.0, &other.0);
     }
 
-    /// The end of the bucket with this quantile, from 0 to 1. Returns `None` if nothing was counted.
+    /// The upper bound of the bucket that contains `quantile` (0 to 1). Returns `None` if nothing was counted.
     pub fn at(&self, quantile: f64) -> Option<Duration> {
         let wanted = ((self.0.iter().sum::<u64>() as f64 * quantile).ceil() as u64).max(1);
         let mut seen = 0;

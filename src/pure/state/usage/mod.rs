@@ -1,13 +1,13 @@
-//! The load that each client causes, and its keys. `etchd top`, `etchd size` and the limits for clients use
-//! these figures.
+//! The load that each client causes, and the keys that it uses. These statistics feed `etchd top`, `etchd size`
+//! and the per-client limits.
 //!
 //! Owns: the [`UsageStats`] that all cores of a member share, with the heaviest clients and prefixes of the last
-//! hour and with what each client has open.
-//! Takes: what each core has counted, a few times a second. Gives: reports, whether clients compete, and
-//! whether the machine is crowded.
-//! Always true: memory is bounded by the connections, whatever clients send. No core takes the board's lock
-//! for a request of a client that it knows, unless the request asks for a report.
-//! Not here: counting requests, and who is served next (`clients::front`).
+//! hour, and each client's open resources.
+//! Takes: each core's counters, a few times a second. Gives: reports, whether clients compete, and whether the
+//! machine is crowded.
+//! Always true: memory is bounded by the number of connections, whatever clients send. No core takes the lock of
+//! [`UsageStats`] for a request of a client that it knows, unless the request is for a report.
+//! Not here: counting requests, and scheduling (`clients::front`).
 
 mod board;
 mod client;
@@ -25,14 +25,14 @@ pub use latency::Latencies;
 pub use size::SizeWalk;
 pub use sketch::Sketch;
 
-/// What clients and prefixes are compared by.
+/// A metric by which clients and prefixes are ranked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Measure {
     /// Requests, and messages on streams of requests.
     Requests,
     /// Bytes that were received and sent.
     Bytes,
-    /// The time of a core. A shard counts units of work, and the board has nanoseconds.
+    /// CPU time. A shard counts units of work, and [`UsageStats`] converts them to nanoseconds.
     Time,
     /// Watches that were created.
     Watches,
@@ -49,7 +49,7 @@ impl Measure {
 /// A number for each [`Measure`].
 pub type Usage = [u64; Measure::ALL.len()];
 
-/// Adds each number of `more` to the one at its place.
+/// Adds `more` to `sum` element-wise, saturating.
 pub fn add(sum: &mut [u64], more: &[u64]) {
     sum.iter_mut().zip(more).for_each(|(sum, more)| *sum = sum.saturating_add(*more));
 }

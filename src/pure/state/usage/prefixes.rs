@@ -2,9 +2,9 @@
 
 use etchd_stdx::limits::usage::NAME_BYTES_MAX;
 
-/// The first prefixes of a key that are longer than its first `skipped` bytes, at most `levels` of them. A
-/// slash at the very beginning is no level of its own. A key without such a prefix counts under what it has
-/// up to there, which may be nothing.
+/// The first `levels` prefixes of a key that are longer than `skipped` bytes. A leading slash is not a level of
+/// its own. A key without such a prefix counts under its first `skipped` bytes or its leading slash, or else under
+/// the empty prefix.
 pub fn of_key(key: &[u8], skipped: usize, levels: usize) -> impl Iterator<Item = &[u8]> {
     let key = &key[..key.len().min(skipped + NAME_BYTES_MAX)];
     let skipped = skipped.max(usize::from(key.first() == Some(&b'/'))).min(key.len());
@@ -18,15 +18,14 @@ pub fn longest(key: &[u8], levels: usize) -> &[u8] {
     of_key(key, 0, levels).last().unwrap_or_default()
 }
 
-/// True if the figures of `outer` include those of `inner`. Those of the empty prefix and of a lone slash are
-/// only for the keys that have no other prefix.
+/// True if the counts of `outer` include those of `inner`. The empty prefix and a lone slash count only the keys
+/// that have no other prefix.
 fn includes(outer: &[u8], inner: &[u8]) -> bool {
     outer.len() > 1 && inner.len() > outer.len() && inner.starts_with(outer)
 }
 
-/// Sorts rows by their weights, heaviest first, and leaves out those without weight. It also leaves out each
-/// prefix of which a longer one has more than half, so that the first row names the culprit and not all the
-/// prefixes above it.
+/// Sorts rows by weight, heaviest first, and omits those without weight. It also omits each prefix for which a
+/// longer one accounts for more than half, so that the first row names the culprit and not its ancestors.
 pub fn most_informative<R>(rows: &[R], prefix: impl Fn(&R) -> &[u8], weight: impl Fn(&R) -> f64) -> Vec<&R> {
     let is_explained = |row: &R| {
         rows.iter().any(|inner| 2.0 * weight(inner) > weight(row) && includes(prefix(row), prefix(inner)))

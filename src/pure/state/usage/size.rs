@@ -1,8 +1,8 @@
-//! Finds out how much lies under each prefix, a slice at a time.
+//! Computes the size of the data under each prefix, a slice at a time.
 //!
-//! The walk reads all records in the order of their revisions, and counts their bytes as the quota does. It
-//! leaves out compacted records that still lie in their segments. It pins no revision and holds back no
-//! compaction. If one passes its revision, it misses the keys that were changed in between.
+//! The walk reads all records in revision order, and counts their bytes as the quota does. It skips compacted
+//! records that are still in their segments. It pins no revision and delays no compaction. If a compaction passes
+//! its revision, it misses the keys that were changed in between.
 
 use super::messages::{SizeRequest, SizeResponse, SizeRow};
 use super::{Sketch, add, prefixes};
@@ -11,7 +11,7 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KvView, LogCursor, RecordRef};
 
-/// Units of work for a look into the index, whose nodes are mostly not in the processor's cache.
+/// Units of work for an index lookup, whose nodes are mostly not in the CPU cache.
 const LOOK_UP_UNITS: u32 = 4;
 
 /// A walk over all records up to a revision. It may continue on a newer view.
@@ -25,10 +25,10 @@ pub struct SizeWalk {
 }
 
 impl SizeWalk {
-    /// The most bytes of memory that a walk takes, apart from the prefix of its request.
+    /// An upper bound on a walk's memory, excluding the prefix of its request.
     pub const KEPT_BYTES: usize = 8 * SIZE_ROWS_MAX * 384;
 
-    /// Begins a walk up to a revision that the view of its first step has.
+    /// Begins a walk up to `revision`, which the view of its first step must include.
     pub fn new(mut request: SizeRequest, revision: Revision) -> SizeWalk {
         request.levels = request.levels.clamp(1, LEVELS_MAX as u32);
         SizeWalk {
@@ -40,12 +40,12 @@ impl SizeWalk {
         }
     }
 
-    /// Begins a walk that finds only the bytes, for all levels of all keys.
+    /// Begins a walk that counts only bytes, for all levels of all keys.
     pub fn for_largest(revision: Revision) -> SizeWalk {
         SizeWalk::new(SizeRequest::for_largest(), revision)
     }
 
-    /// Walks for a slice. Returns the answer when the walk is complete.
+    /// Walks for a slice. Returns the response when the walk is complete.
     pub fn step(&mut self, view: &KvView, work: &mut Work) -> Step<SizeResponse> {
         let mut cursor = std::mem::take(&mut self.cursor);
         let step = view
@@ -72,7 +72,7 @@ impl SizeWalk {
         let bytes = record.stored_bytes() as u64;
         let counts = [bytes, 1, if is_live { bytes } else { 0 }, u64::from(is_live)];
         add(&mut self.total, &counts);
-        // The sketch has only what follows the prefix of the request, which may be long.
+        // The sketch stores only the suffix after the request's prefix, which may be long.
         for longer in prefixes::of_key(key, prefix.len(), self.request.levels as usize) {
             work.charge(1);
             self.prefixes.add(&longer[prefix.len()..], &counts);
@@ -98,14 +98,14 @@ impl SizeWalk {
 }
 
 impl SizeRequest {
-    /// The request whose answer has what [`SizeResponse::largest`] needs, at the least cost.
+    /// The cheapest request whose response has what [`SizeResponse::largest`] needs.
     pub fn for_largest() -> SizeRequest {
         SizeRequest { prefix: Vec::new(), levels: LEVELS_MAX as u32, counts_keys: false }
     }
 }
 
 impl SizeResponse {
-    /// The prefixes that tell best where the bytes are, largest first.
+    /// The prefixes that best explain where the bytes are, largest first.
     pub fn largest(&self) -> Vec<&SizeRow> {
         prefixes::most_informative(&self.prefixes, |row| &row.prefix, |row| row.bytes as f64)
     }

@@ -1,9 +1,9 @@
 //! Finds the heaviest of any number of names in bounded memory, by several measures at once.
 //!
-//! This is the algorithm Space-Saving, with evictions in batches. A new name is ranked as if it had as much
-//! as the heaviest name that was evicted, because it may be that one. So a name that has more than one part
-//! in `kept` of a measure's total is never lost. The reported counts are those since the name was last added,
-//! and are thus never too high.
+//! This is the Space-Saving algorithm, with batched evictions. A new name is ranked as if it already had the count
+//! of the heaviest evicted name, because it may be that one. So a name with more than `1 / kept` of a measure's
+//! total is never lost. The reported counts are those since the name was last inserted, and are thus never too
+//! high.
 
 use std::sync::Arc;
 
@@ -18,14 +18,14 @@ pub struct Sketch<const N: usize> {
     rows: HashMap<Arc<[u8]>, Row<N>, FixedState>,
     /// The number of names that an eviction keeps for each measure.
     kept: usize,
-    /// For each measure, the most that a name without a row can have.
+    /// For each measure, an upper bound on the count of any name without a row.
     evicted: [u64; N],
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Row<const N: usize> {
     counts: [u64; N],
-    /// The most that the name can have had before it got this row.
+    /// An upper bound on the name's counts before this row was inserted.
     earlier: [u64; N],
 }
 
@@ -53,7 +53,7 @@ impl<const N: usize> Sketch<N> {
         self.rows.insert(name.into(), Row { counts: *counts, earlier: self.evicted });
     }
 
-    /// Adds all names of another sketch, with the counts that `convert` makes of theirs.
+    /// Adds all names of another sketch, after mapping their counts with `convert`.
     pub fn merge(&mut self, other: &Sketch<N>, convert: impl Fn([u64; N]) -> [u64; N]) {
         other.iter().for_each(|(name, counts)| self.add(name, &convert(counts)));
     }
@@ -78,7 +78,7 @@ impl<const N: usize> Sketch<N> {
         self.rows.iter().map(|(name, row)| (&name[..], row.counts))
     }
 
-    /// The names that are among the `count` heaviest by any measure, in the order of their bytes.
+    /// The names that are among the `count` heaviest by any measure, sorted by name.
     pub fn heaviest(&self, count: usize) -> Vec<(&[u8], [u64; N])> {
         let (mut all, mut heaviest): (Vec<_>, Vec<_>) = (self.iter().collect(), Vec::new());
         for measure in 0..N {

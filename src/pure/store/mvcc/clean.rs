@@ -1,4 +1,4 @@
-//! Gives memory back after a compaction, a slice at a time.
+//! Reclaims memory after a compaction, a slice at a time.
 //!
 //! Owns: the progress of cleaning.
 //! Always true: cleaning touches nothing that a read at or above the oldest pinned revision needs, and no
@@ -12,9 +12,9 @@
 //! after every shard has seen a view that includes it, because until then a shard may still begin a read
 //! below the compact revision.
 //!
-//! A pass cleans from the revision P, where the former pass ended, up to F. A record is dead if it is below F
-//! and is a tombstone or has a successor at or below F. The pass looks once at every record from P to F. A
-//! record that was kept below P can die only through a successor, and is found at the end of its key's list.
+//! A pass cleans from the revision P, where the previous pass ended, up to F. A record is dead if it is below F
+//! and is a tombstone or has a successor at or below F. The pass visits every record from P to F once. A record
+//! that was kept below P can die only through a successor, and is found at the end of its key's list.
 //! After a pass, sealed segments that are mostly dead are rewritten together with their neighbours.
 
 use std::sync::Arc;
@@ -35,41 +35,41 @@ use super::store::Store;
 use super::versions::{Chain, EntryRef, Garbage};
 use super::{Addr, Version};
 
-/// Segments that cleaning joins into one at a time. The last step replaces all of them within a turn.
+/// The most segments merged in one rewrite. The last step replaces all of them within a turn.
 const SEGMENTS_JOINED_MAX: usize = 64;
 /// Percentage of dead bytes above which a sealed segment is rewritten.
 const SEGMENT_DEAD_PERCENT: u64 = 50;
 
-/// How far cleaning has come, and the work that is under way.
+/// The progress of cleaning, and the work in progress.
 #[derive(Default)]
 pub(super) struct Cleaner {
     /// The revision up to which the last complete pass has cleaned.
     cleaned: Revision,
     pass: Option<Pass>,
-    /// Where the search for sparse segments goes on.
+    /// Where the scan for sparse segments resumes.
     scan: Option<Scan>,
     rewrite: Option<Rewrite>,
-    /// Lists that were cut off and still have to be taken apart.
+    /// Chains that were cut off version lists and still have to be freed, piece by piece.
     detached: Vec<Chain>,
-    /// The bytes of the longest copy for which the memory has room, if that is known.
+    /// The largest segment copy that fits in memory, in bytes, if that is known.
     copy_bytes_max: Option<u64>,
-    /// True if a forced scan has left a segment as it is for that reason.
+    /// True if a forced scan has skipped a segment because of `copy_bytes_max`.
     has_skipped: bool,
 }
 
 struct Pass {
     up_to: Revision,
     cursor: LogCursor,
-    /// Number of records from the cursor on whose keys were already looked up together.
+    /// The number of records from the cursor on whose keys have been prefetched.
     ahead: usize,
-    /// Keys whose lists were cut in this pass and have so many newer versions that looking through them again
-    /// would cost too much.
+    /// Keys whose lists were cut in this pass and have so many newer versions that traversing them again would
+    /// cost too much.
     long: HashSet<EntryRef, FixedState>,
-    /// The bytes of keys and versions that it has freed.
+    /// The bytes of keys and versions that this pass has freed.
     freed_bytes: u64,
 }
 
-/// A list is long if a cut has to look through at least this many chunks.
+/// A list is long if a cut has to traverse at least this many chunks.
 const LONG_CHUNKS: u32 = 8;
 
 #[derive(Clone, Copy)]
@@ -81,7 +81,7 @@ struct Scan {
 /// Neighbouring segments that are being copied into one.
 struct Rewrite {
     inputs: Vec<(Position, Segment)>,
-    /// The next record to look at: the index of its segment in `inputs`, and its offset there.
+    /// The next record to copy: the index of its segment in `inputs`, and its offset there.
     input: usize,
     offset: usize,
     required: Required,
@@ -90,9 +90,9 @@ struct Rewrite {
     first: Option<(Position, u32)>,
     /// The number of the output's file.
     file: u64,
-    /// Where the output's records come from. It is `None` if one of these files may be damaged.
+    /// The source files of the output's records. It is `None` if one of them may be corrupt.
     origin: Option<Origin>,
-    /// Where the scan goes on afterwards.
+    /// Where the scan resumes afterwards.
     scan: Scan,
 }
 
@@ -100,8 +100,8 @@ impl Cleaner {
     /// Continues at the revision up to which a checkpoint was cleaned.
     pub(crate) fn resume(&mut self, cleaned: Revision, compact_revision: Revision) {
         self.cleaned = cleaned;
-        // A checkpoint does not say whether the scan after the pass had ended. A pass that is still due
-        // brings its own scan.
+        // A checkpoint does not record whether the scan after the pass had finished, so it is repeated. A pass
+        // that is still due starts its own scan.
         self.scan =
             (cleaned == compact_revision).then_some(Scan { from: Position::default(), forced: false });
     }
@@ -111,7 +111,7 @@ impl Cleaner {
         self.cleaned
     }
 
-    /// Makes sure that no file stands in for the segment that is being written.
+    /// Prevents the input files of the current rewrite from standing in for its output.
     pub(crate) fn distrust_originals(&mut self) {
         self.rewrite.iter_mut().for_each(|rewrite| rewrite.origin = None);
     }
@@ -122,14 +122,13 @@ impl Cleaner {
 }
 
 impl Store {
-    /// Lets cleaning leave segments as they are of which it would have to copy more than so many bytes into
-    /// memory.
+    /// Makes cleaning skip any rewrite that would copy more than `bytes` into memory.
     pub fn set_copy_bytes_max(&mut self, bytes: u64) {
         self.cleaner.copy_bytes_max = Some(bytes);
     }
 
-    /// The bytes of keys and versions that an unfinished pass has freed. Their records may not be marked as
-    /// dead yet, so that a start from a checkpoint of this moment needs them again.
+    /// The bytes of keys and versions that an unfinished pass has freed. Their records may not be marked as dead
+    /// yet, so a restart from a checkpoint taken now would need that memory again.
     pub fn bytes_freed_in_pass(&self) -> u64 {
         self.cleaner.pass.as_ref().map_or(0, |pass| pass.freed_bytes)
     }
@@ -139,7 +138,7 @@ impl Store {
         self.cleaner.pass.iter_mut().for_each(|pass| pass.freed_bytes += bytes);
     }
 
-    /// The bytes that the copy which is under way will have.
+    /// The final size of the segment copy in progress, or 0.
     pub fn copy_bytes(&self) -> u64 {
         self.cleaner.rewrite.as_ref().map_or(0, |rewrite| rewrite.output.buffer().capacity() as u64)
     }
@@ -184,7 +183,7 @@ impl Store {
         }
     }
 
-    /// Looks at the next record of the pass.
+    /// Processes the next record of the pass.
     fn pass_one(&mut self, work: &mut Work) {
         work.charge(1);
         let pass = self.cleaner.pass.as_ref().expect("the caller looked");
@@ -233,7 +232,7 @@ impl Store {
         below && (oldest.main > record.main() || (oldest.main == record.main() && oldest.addr != addr))
     }
 
-    /// Looks at the next segments, and begins to rewrite them if that saves enough memory.
+    /// Checks the next segments, and begins to rewrite them if that saves enough memory.
     fn scan_one(&mut self, scan: Scan, work: &mut Work) {
         work.charge(1);
         let (inputs, next) = self.neighbours(scan, work);
@@ -264,15 +263,15 @@ impl Store {
         });
     }
 
-    /// The neighbouring segments at the scan's place that fit into one segment, and where the scan goes on.
+    /// The adjacent segments at the scan's position that fit into one segment, and where the scan resumes.
     fn neighbours(&self, scan: Scan, work: &mut Work) -> (Vec<(Position, Segment)>, Option<Position>) {
         let (mut run, mut retained) = (Vec::new(), 0);
         let segment_size = self.log.segment_size() as u64;
         let mut segments = self.log.table.iter_from(|first| *first < scan.from).peekable();
         while let Some((first, segment)) = segments.next() {
             work.charge(1);
-            // All records above the cleaned revision are retained. Their segments wait, so that the slot of
-            // each record that is moved lies at the end of its list, where it is found quickly.
+            // All records above the cleaned revision are retained. Their segments wait, so that the slot of each
+            // moved record is at the end of its list, where it is found quickly.
             let settled = segments.peek().is_some_and(|(next, _)| next.main <= self.cleaner.cleaned);
             let live = segment.record_bytes() - self.log.dead(segment);
             let eligible = !self.log.is_active(segment)

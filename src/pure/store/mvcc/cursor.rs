@@ -1,4 +1,4 @@
-//! A position in the log of revisions, from which records are read in their order.
+//! A cursor that reads records in revision order.
 
 use std::sync::{Arc, Weak};
 
@@ -19,8 +19,8 @@ pub struct LogCursor {
     hint: Option<Hint>,
 }
 
-/// Where the record after `after` begins, or an earlier one. The hint is valid as long as the segment is in
-/// memory, and does not keep it there.
+/// The offset of the record after `after`, or of an earlier one. The hint is a weak reference, valid as long as
+/// the segment is alive.
 #[derive(Clone, Debug)]
 struct Hint {
     buffer: Weak<AppendBuf>,
@@ -123,15 +123,15 @@ impl LogCursor {
         Step::Done(slot.as_ref().map(|record| (addr, record)))
     }
 
-    /// Returns the segment at which the cursor stands and the offset of its next record there, unless the
-    /// segment lies in a file.
+    /// Returns the cursor's segment and the offset of its next record there, unless the segment is in a mapped
+    /// file.
     pub(super) fn place_in_memory(mut self, table: &Table) -> Option<(Arc<AppendBuf>, usize)> {
         let buffer = self.buffer(table).filter(|buffer| !buffer.is_in_file())?;
         let offset = offset_after(&buffer, self.hint?.offset, self.after);
         Some((buffer, offset))
     }
 
-    /// Returns a segment that has more after the hint's offset, and leaves the hint in it.
+    /// Returns a segment that has data after the hint's offset, and points the hint at it.
     #[inline]
     fn buffer(&mut self, table: &Table) -> Option<Arc<AppendBuf>> {
         let hinted = self.hint.as_ref().and_then(|hint| Some((hint.buffer.upgrade()?, hint)));
@@ -168,9 +168,9 @@ impl LogCursor {
     }
 }
 
-/// The offset of the first record after a position, searched from the record at `begin` on, or the end of the
-/// segment. This reads one record header after the other, but only for a cursor that starts or jumps, or
-/// whose segment was cleaned away.
+/// The offset of the first record after a position, searching from `begin`, or the end of the segment. This is a
+/// linear scan of record headers, but is needed only for a cursor that starts or jumps, or whose segment was
+/// cleaned away.
 #[inline]
 fn offset_after(buffer: &AppendBuf, begin: usize, after: Position) -> usize {
     let (mut offset, bytes) = (begin, buffer.bytes());
@@ -184,7 +184,7 @@ fn offset_after(buffer: &AppendBuf, begin: usize, after: Position) -> usize {
     offset
 }
 
-/// The offset up to which a reader that goes through a segment has required it.
+/// The offset up to which a sequential reader has passed a segment to `Work::require`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Required(usize);
 

@@ -1,8 +1,8 @@
-//! The memory that the key space takes, and what changes would add to it.
+//! The memory used by the key space, and how much a change would add.
 //!
-//! Owns: the counts of the bytes that keys and their versions take.
-//! Always true: the counts follow from the operations alone. What the allocator wastes is not in them.
-//! Not here: how much memory there is, and what is refused (`sequencer::node`).
+//! Owns: the byte counts of keys and their versions.
+//! Always true: the counts depend only on the operations. They exclude allocator overhead.
+//! Not here: how much memory is available, and which requests are rejected (`sequencer::node`).
 
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
@@ -12,27 +12,27 @@ use super::store::Store;
 use super::versions::{Entry, bytes_of_key};
 use super::{KeyRange, range};
 
-/// About the bytes of a record beside its key and its value.
+/// The approximate size of a record, excluding its key and value.
 const RECORD_BYTES: u64 = 40;
 
-/// About the bytes that a deleted key takes beside a copy of the key: its record, its version, and its part
+/// The approximate memory of a deleted key, excluding the copy of the key: its record, its version, and its share
 /// of the copied index.
 const TOMBSTONE_BYTES: u64 = 128;
 
-/// The lengths of keys up to this many bytes hardly matter beside that.
+/// Key lengths up to this are negligible next to `TOMBSTONE_BYTES`.
 const SHORT_KEY_BYTES_MAX: usize = 32;
 
-/// About the bytes of memory that a deleted key takes until the next compaction.
+/// The approximate memory that a deleted key uses until the next compaction.
 pub fn tombstone_bytes(key: &[u8]) -> u64 {
     TOMBSTONE_BYTES + key.len() as u64
 }
 
-/// The counts.
+/// The memory counters of a store.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Footprint {
     pub key_bytes: u64,
     grown_bytes: u64,
-    /// The length of the longest key that there has been.
+    /// The length of the longest key ever stored.
     key_length_max: usize,
 }
 
@@ -65,25 +65,24 @@ impl Footprint {
 }
 
 impl Store {
-    /// About the bytes of memory that all keys and the lists of their versions take. They can't move to
-    /// files.
+    /// The approximate memory of all keys and their version lists. It cannot be evicted to files.
     pub fn key_bytes(&self) -> u64 {
         self.footprint.key_bytes
     }
 
-    /// About the bytes of memory that changes have taken since the store was made or loaded, records
-    /// included. It never falls.
+    /// The approximate memory allocated by changes since the store was created or loaded, including records. It
+    /// never decreases.
     pub fn grown_bytes(&self) -> u64 {
         self.footprint.grown_bytes
     }
 
-    /// The bytes of the records that lie in no mapped file. The time grows with the number of segments.
+    /// The size of the records that are not in mapped files. Takes time linear in the number of segments.
     pub fn record_bytes_in_memory(&self) -> u64 {
         let in_memory = self.log.table.iter().filter(|(_, segment)| !segment.buffer.is_in_file());
         in_memory.map(|(_, segment)| segment.record_bytes()).sum()
     }
 
-    /// About the bytes of memory that a put takes, after at most `ahead` other transactions.
+    /// The approximate memory that a put needs, after at most `ahead` other transactions.
     pub fn put_bytes(&self, key: &[u8], value_bytes: usize, ahead: usize) -> u64 {
         let of_key =
             self.keys.find(key).map_or(bytes_of_key(key.len()), |entry| entry.entry().growth(ahead + 1));
@@ -102,9 +101,9 @@ impl Store {
         }
     }
 
-    /// About the bytes of memory that deleting these keys takes until the next compaction. All keys count as
-    /// the longest of the store, unless that is far too many bytes, and more than `room`. The keys are then
-    /// looked at, one by one.
+    /// The approximate memory that deleting these keys needs until the next compaction. Every key is assumed to be
+    /// as long as the store's longest. If that bound exceeds `space` and may be far too high, the keys are
+    /// measured one by one.
     pub fn tombstones_bytes(&self, keys: &KeyRange, space: u64) -> u64 {
         let count = self.count(keys);
         let most = count * (TOMBSTONE_BYTES + self.footprint.key_length_max as u64);

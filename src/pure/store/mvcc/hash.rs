@@ -2,8 +2,8 @@
 //!
 //! Owns: the progress of a hash through the log.
 //! Always true: the result is exactly the number that etcd computes. It depends only on the revision and the
-//! logical compact revision at the start, not on how far cleaning has come.
-//! Not here: which hashes are remembered, and that the compact revision stays pinned in the meantime.
+//! logical compact revision at the start, not on the progress of cleaning.
+//! Not here: which hashes are remembered, and pinning the compact revision during the walk.
 
 use etchd_stdx::crc;
 use etchd_stdx::types::Revision;
@@ -37,8 +37,8 @@ pub enum HashKv {
 }
 
 impl HashKv {
-    /// Begins to hash the history up to the revision `asked`; 0 stands for the current one. `taken` are the
-    /// hashes that compactions have stored.
+    /// Begins to hash the history up to the revision `requested`; 0 means the current one. `taken` are the hashes
+    /// that compactions have stored.
     ///
     /// # Errors
     /// Returns an error if that revision cannot be read.
@@ -65,15 +65,15 @@ pub struct HashWalk {
 }
 
 enum Stage {
-    /// Looks for a live key at `revision`. There was none up to the key `visited`.
+    /// Searches for a live key at `revision`. There was none up to the key `visited`.
     Search { visited: Option<Vec<u8>> },
     /// Hashes the records.
     Hash { cursor: LogCursor, visibility: Visibility, keep_is_empty: bool },
 }
 
 impl HashWalk {
-    /// Hashes the history up to `revision`, which must lie in `compact..=revision` of the view. The logical
-    /// compact revision is that of `view`.
+    /// Hashes the history up to `revision`, which must be in `compact..=revision` of the view. The logical compact
+    /// revision is that of `view`.
     pub fn new(view: &KvView, revision: Revision) -> HashWalk {
         assert!(revision <= view.revision(), "the caller refuses future revisions");
         HashWalk {
@@ -113,9 +113,9 @@ impl HashWalk {
         let Stage::Hash { cursor, visibility, keep_is_empty } = &mut self.stage else {
             unreachable!("the search is over")
         };
-        // A record at or below the compact revision counts only if it is the live version at the hashed
-        // revision. But if nothing is live then, etcd has no set of what to keep, and hashes what a finished
-        // compaction has left on disk. No release hashes a tombstone at the compact revision.
+        // A record at or below the compact revision counts only if it is the live version at the hashed revision.
+        // But if no key is live then, etcd's `keep` set is empty, and it hashes whatever a finished compaction has
+        // left on disk. No release hashes a tombstone at the compact revision.
         let (compacted, mut slot) = (self.compact_revision, None);
         let kept_at = if *keep_is_empty { compacted } else { self.revision };
         while !work.is_spent() {
@@ -134,11 +134,11 @@ impl HashWalk {
 
 /// Computes the hash that a compaction stores, a slice at a time. The writer does this, because it finds the
 /// versions of a key faster than a view does. Until the walk is over, nothing may be cleaned away that a read
-/// at the former compact revision needs.
+/// at the previous compact revision needs.
 pub struct CompactionHashWalk {
     hash: HistoryHash,
     cursor: LogCursor,
-    /// Number of records from the cursor on whose keys were already looked up together.
+    /// The number of records from the cursor on whose keys have been prefetched.
     ahead: usize,
     has_keys: bool,
 }
@@ -157,9 +157,8 @@ impl CompactionHashWalk {
 
     /// Hashes for a slice. Returns the hash when the walk is complete.
     ///
-    /// etcd's compaction also keeps a deletion at exactly its revision, so its set of what to keep is never
-    /// empty. A record at or below the former compact revision counts if it is in that set, but a deletion
-    /// there does not.
+    /// etcd's compaction also keeps a deletion at exactly its revision, so its `keep` set is never empty. A record
+    /// at or below the previous compact revision counts if it is in that set, unless it is a deletion.
     pub fn step(&mut self, store: &Store, work: &mut Work) -> Step<HistoryHash> {
         let HistoryHash { revision, compact_revision, .. } = self.hash;
         let (log, mut slot) = ((&store.log.table, store.log.end), None);
@@ -222,7 +221,7 @@ fn units_of(record: &RecordRef) -> u32 {
     1 + (record.kv_len() / 2048) as u32
 }
 
-/// Adds the revision key and the stored value to the hash, as they lie in etcd's `key` bucket.
+/// Adds the revision key and the stored value to the hash, as they are stored in etcd's `key` bucket.
 #[inline]
 fn append(crc: u32, record: &RecordRef) -> u32 {
     let mut key = [b'_'; 18];

@@ -1,12 +1,12 @@
-//! Memory that was cut off from the key space but may still be visible to a view.
+//! Deferred reclamation of memory that was unlinked from the key space but may still be visible to a view.
 //!
 //! Owns: garbage and replaced nodes of the index, in generations, and the number of views of each generation.
-//! Always true: the garbage of a generation is given out only when all views of that generation and of
+//! Always true: the garbage of a generation is released only when all views of that generation and of
 //! earlier ones are gone. What is left when the store is dropped is freed by the last view.
 //! Not here: what garbage consists of (`versions`).
 //!
-//! Every view carries the [`Hold`] of its generation. A view may look at what was cut off during or after its
-//! generation, but never at what was cut off before it. The reference count of the `Arc` counts the views.
+//! Every view carries the [`Hold`] of its generation. A view may access what was unlinked during or after its
+//! generation, but never what was unlinked before it. The reference count of the `Arc` counts the views.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -19,7 +19,7 @@ pub(super) struct Hold {
     _heap: Arc<Heap>,
 }
 
-/// What the store leaves behind when it is dropped. It lives as long as there is a view.
+/// The memory that outlives a dropped store. It is freed with the last view.
 #[derive(Default)]
 struct Heap {
     leftovers: OnceLock<(Vec<Garbage>, Vec<Chain>)>,
@@ -37,7 +37,7 @@ pub(super) struct GarbageGenerations {
     generations: VecDeque<Generation>,
     unreachable: Vec<Garbage>,
     unreachable_nodes: OldNodes,
-    /// An empty list whose memory is used again.
+    /// An empty list, kept to reuse its allocation.
     spare: OldNodes,
 }
 
@@ -67,7 +67,7 @@ impl GarbageGenerations {
 
     /// A hold for a view of the current state.
     pub(crate) fn hold(&mut self) -> Arc<Hold> {
-        // A new view must not keep memory that was cut off before it.
+        // A new view must not pin memory that was unlinked before it.
         let current = self.current();
         if !current.garbage.is_empty() || !current.nodes.is_empty() {
             self.begin();
@@ -76,7 +76,7 @@ impl GarbageGenerations {
         Arc::clone(&self.current().hold)
     }
 
-    /// Takes garbage that can no longer be reached from the newest state.
+    /// Retires garbage that can no longer be reached from the newest state.
     pub(crate) fn discard(&mut self, garbage: Garbage) {
         self.current().garbage.push(garbage);
     }
@@ -119,7 +119,7 @@ impl GarbageGenerations {
         }
     }
 
-    /// Hands everything over to the last view, which frees it.
+    /// Transfers all remaining memory to the last view, which frees it.
     pub(crate) fn leave(&mut self, mut garbage: Vec<Garbage>, chains: Vec<Chain>) {
         self.generations.iter_mut().for_each(|g| garbage.append(&mut g.garbage));
         let set = self.heap.leftovers.set((garbage, chains));

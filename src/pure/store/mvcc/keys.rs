@@ -1,6 +1,6 @@
 //! A hash map from keys to their entries, for the writer alone.
 //!
-//! Owns: the hash tables, and the memory that entries lie in.
+//! Owns: the hash tables, and the pool that entries are allocated from.
 //! Always true: the order of the tables never has a visible effect.
 //! Not here: the order of keys (`index`), and the contents of an entry (`versions`).
 
@@ -15,8 +15,8 @@ use etchd_stdx::append::PageSource;
 use etchd_stdx::pool::Pool;
 use etchd_stdx::prefetch;
 
-/// A reference to an entry, with a part of its key's hash, so that a table can grow without looking at
-/// entries. It is packed because there is one for each key.
+/// A reference to an entry, with part of its key's hash, so that a table can grow without reading entries. It is
+/// packed because there is one for each key.
 #[derive(Clone, Copy)]
 #[repr(C, packed(4))]
 struct Item {
@@ -43,8 +43,8 @@ impl KeyHash {
     /// shares of the keys, and the last gets nearly twice as many as the first. They then grow one after the
     /// other, and the memory of all together is proportional to the number of keys.
     pub(crate) fn table(self) -> usize {
-        // For x evenly distributed in 0..1 and shares that grow linearly from 1 to 2, the table's place is y
-        // = sqrt(1 + 3x) - 1.
+        // For x uniform in 0..1 and shares that grow linearly from 1 to 2, the table's relative index is sqrt(1 +
+        // 3x) - 1.
         let x = (self.0 >> 40) as f32 / (1 << 24) as f32;
         (((1.0 + 3.0 * x).sqrt() - 1.0) * TABLES as f32) as usize % TABLES
     }
@@ -55,8 +55,8 @@ impl KeyHash {
     }
 }
 
-/// Makes the hash that a table works with from the part that it keeps. The table takes the place from the low
-/// bits and a tag from the highest ones.
+/// Expands the stored part of a hash to 64 bits. The table takes the bucket from the low bits and a tag from the
+/// highest ones.
 fn spread(kept: u32) -> u64 {
     u64::from(kept) << 32 | u64::from(kept)
 }
@@ -77,7 +77,7 @@ impl Keys {
         &self.pool
     }
 
-    /// Makes an entry. The caller has to add it or to free it.
+    /// Allocates an entry. The caller must insert or free it.
     pub(crate) fn make(&self, key: &[u8], version: Version) -> EntryRef {
         EntryRef::alloc(key, version, &self.pool)
     }
@@ -99,9 +99,8 @@ impl Keys {
         self.tables[hash.table()].find(spread(kept), same).map(|item| item.entry)
     }
 
-    /// Begins to load the place of a hash in its table into the processor's cache. The table's tag for that
-    /// place is read at once, but nothing depends on it, so that the processor waits for those of many hashes
-    /// together.
+    /// Prefetches a hash's bucket. The bucket's tag is read at once, but nothing depends on it, so the cache
+    /// misses of many hashes overlap.
     #[inline]
     pub(crate) fn prefetch(&self, hash: KeyHash) {
         let table = &self.tables[hash.table()];
@@ -155,21 +154,21 @@ impl Keys {
     }
 }
 
-/// One of the tables. Its hashes are those of [`KeyHash::kept`], of keys whose [`KeyHash::table`] it is.
+/// One of the tables. It holds the keys whose [`KeyHash::table`] selects it, hashed by [`KeyHash::kept`].
 pub(super) struct KeyTable<'a>(&'a mut HashTable<Item>);
 
 impl KeyTable<'_> {
-    /// Makes room for so many further entries.
+    /// Reserves capacity for `entries` more entries.
     pub(crate) fn reserve(&mut self, entries: usize) {
         self.0.reserve(entries, rehash);
     }
 
-    /// Gives back room that was reserved and is not needed.
+    /// Releases unused capacity.
     pub(crate) fn shrink(&mut self) {
         self.0.shrink_to_fit(rehash);
     }
 
-    /// Finds an entry. `is_wanted` is asked about the keys of those with this hash.
+    /// Finds an entry. `is_wanted` is called with the key of each entry that has this hash.
     pub(crate) fn find(&self, hash: u32, is_wanted: impl Fn(&[u8]) -> bool) -> Option<EntryRef> {
         let same = |item: &Item| item.hash == hash && is_wanted({ item.entry }.entry().key());
         self.0.find(spread(hash), same).map(|item| item.entry)

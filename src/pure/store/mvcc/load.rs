@@ -5,9 +5,9 @@
 //! Records that were dead stay dead.
 //! Not here: files and the manifest (`state::checkpoint`).
 //!
-//! Random access to memory is slow, and a start waits for all of it. So there are four steps, each of which
-//! consists of independent parts that fit into a processor's cache or read memory in bulk:
-//! 1. `scan` checks each segment while it is read, hashes the keys, and makes most entries.
+//! Random memory access is slow, and startup waits for all of it. So there are four steps, each of which consists
+//! of independent parts that fit into a CPU cache or read memory in bulk:
+//! 1. `scan` checks each segment while it is read, hashes the keys, and allocates most entries.
 //! 2. `gather` fills each hash table, and finds the further versions of each key there.
 //! 3. `sort` orders the entries.
 //! 4. The index is built from them, leaf by leaf.
@@ -56,29 +56,29 @@ pub struct Marks {
     pub keys: u64,
 }
 
-/// The key space at one moment, as a checkpoint stores it.
+/// A snapshot of the key space, as a checkpoint stores it.
 #[derive(Clone, Debug)]
 pub struct Cut {
-    /// The revisions and numbers.
+    /// The revisions and counters.
     pub marks: Marks,
     /// All segments in revision order. None of them grows any more.
     pub segments: Vec<SealedSegment>,
 }
 
-/// What one thread notes about its keys while the index is built.
+/// What one thread accumulates about its keys while the index is built.
 #[derive(Default)]
 struct Part {
     footprint: Footprint,
     leased: Vec<(LeaseId, EntryRef)>,
 }
 
-/// Takes the segments of a checkpoint, and makes a store of them.
+/// Builds a store from the segments of a checkpoint.
 pub struct Loader {
     store: Store,
     marks: Marks,
     /// The memory of all segments, indexed by the number in their addresses.
     images: Vec<Arc<AppendBuf>>,
-    /// The records that are not dead, of each segment that was not gathered yet.
+    /// The non-dead records of each segment that has not been gathered yet.
     notes: Vec<NotesByTable>,
 }
 
@@ -136,8 +136,8 @@ impl Loader {
         self.add(scanned)
     }
 
-    /// Gives the keys the versions in the segments that were added since the last call. This reads some of
-    /// their records again, at random, so segments that lie in files should still be in the page cache.
+    /// Adds the versions from the segments added since the last call to their keys. This rereads some of their
+    /// records in random order, so mapped segments should still be in the page cache.
     pub fn gather(&mut self, workers: Workers) {
         let images: Vec<&[u8]> = self.images.iter().map(|image| image.bytes()).collect();
         gather::gather(&mut self.store.keys, std::mem::take(&mut self.notes), &images, workers);

@@ -49,7 +49,7 @@ pub use store::{LOOK_AHEAD, Retired, Store};
 pub use versions::{ChunkCount, bytes_of_key};
 pub use view::{KvView, OutOfReach};
 
-/// Where a record lies: the number of its segment, its byte offset there, and nearly always its length.
+/// A record's address: the number of its segment, its byte offset there, and nearly always its length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Addr(pub u64);
 
@@ -116,14 +116,14 @@ pub enum SortOrder {
     Descend,
 }
 
-/// What is read of the records that a range finds. It matters only for records that lie in files.
+/// Which parts of its records a range reads. It matters only for records in mapped files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reads {
-    /// Everything but the value. Such a record is made from the index, and has an empty value.
+    /// Everything but the value. Such a record is built from the index, and has an empty value.
     Keys,
-    /// Nothing yet. A caller that reads a record later has to require it.
+    /// Nothing yet. A caller that reads a record later must call [`RecordRef::require`] first.
     Nothing,
-    /// The whole record, which the walk requires.
+    /// The whole record, which the walk fetches.
     Values,
 }
 
@@ -132,12 +132,12 @@ pub enum Reads {
 #[allow(missing_docs, reason = "the fields are those of RangeRequest")]
 pub struct RangeQuery {
     pub keys: KeyRange,
-    /// The resolved revision, which lies in `compact..=revision` of the view.
+    /// The resolved revision, which is in `compact..=revision` of the view.
     pub revision: Revision,
     /// There is no limit if this is 0 or less.
     pub limit: i64,
     pub count_only: bool,
-    /// This is no field of the request.
+    /// This is not a field of the request.
     pub reads: Reads,
     pub sort_order: SortOrder,
     pub sort_target: SortTarget,
@@ -148,7 +148,7 @@ pub struct RangeQuery {
 }
 
 impl RangeQuery {
-    /// Asks for all keys of an interval in key order, without a limit or filters.
+    /// A query for all keys of an interval in key order, without a limit or filters.
     pub fn plain(keys: KeyRange, revision: Revision) -> RangeQuery {
         RangeQuery {
             keys,
@@ -166,13 +166,13 @@ impl RangeQuery {
     }
 }
 
-/// The answer to a range request.
+/// The result of a range query.
 #[derive(Debug)]
 pub struct RangeResult {
     /// The records to send, in order.
     pub records: Vec<RecordRef>,
     /// The number of keys in the interval, regardless of the limit and the filters.
     pub count: i64,
-    /// True if the limit cut something off.
+    /// True if the limit truncated the result.
     pub more: bool,
 }

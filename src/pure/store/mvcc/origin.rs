@@ -1,8 +1,8 @@
 //! The files from which cleaning has copied the records of a segment, until the segment has a file of its
 //! own.
 //!
-//! A checkpoint on a disk without room names these files in the place of the segment. It is then the
-//! checkpoint that would have been made without the rewrite.
+//! A checkpoint on a full disk names these files instead of the segment. It then equals the checkpoint that would
+//! have been written without the rewrite.
 //!
 //! Always true: a record of an original is marked as dead unless its copy is in the segment and alive.
 
@@ -21,17 +21,17 @@ pub struct Original {
     pub dead: Option<Arc<DeadRecords>>,
 }
 
-/// Records that lie side by side in an original, and in the copy.
+/// Records that are contiguous both in an original and in the copy.
 #[derive(Clone, Copy)]
 struct Run {
     /// The offsets of the first one.
     in_copy: u32,
     in_original: u32,
-    /// The place in [`Origin::originals`].
+    /// The index in [`Origin::originals`].
     original: u32,
 }
 
-/// Where each record of a segment was copied from. A segment that cleaning has not made has no originals.
+/// Where each record of a segment was copied from. Only segments created by cleaning have originals.
 #[derive(Clone, Default)]
 pub(super) struct Origin {
     /// In revision order.
@@ -40,7 +40,7 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    /// Notes the next record of the copy.
+    /// Records the source of the copy's next record.
     pub(crate) fn add(&mut self, in_copy: usize, original: &Original, in_original: usize) {
         if self.originals.last().is_none_or(|last| last.file != original.file) {
             self.originals.push(original.clone());
@@ -75,7 +75,7 @@ impl Origin {
 }
 
 impl Run {
-    /// The place of the original and the offset there, if the run reaches to this offset of the copy.
+    /// The original's index and the offset there, assuming that the run extends to this offset of the copy.
     fn follow(self, in_copy: usize) -> (usize, usize) {
         (self.original as usize, self.in_original as usize + (in_copy - self.in_copy as usize))
     }

@@ -1,4 +1,4 @@
-//! Builds an index of sorted keys.
+//! Bulk-loads an index from sorted keys.
 
 use super::change::Fences;
 use super::inner::{CHILDREN_MAX, Child, Totals};
@@ -12,11 +12,11 @@ use etchd_stdx::workers::Workers;
 const KEYS: usize = KEYS_MAX - KEYS_MAX / 8;
 const CHILDREN: usize = CHILDREN_MAX - CHILDREN_MAX / 8;
 
-/// Leaves that a thread fills at a time.
+/// The number of leaves that a thread fills at a time.
 const LEAVES_PER_PART: usize = if cfg!(test) { 3 } else { 512 };
 
-/// Fills a leaf with the keys that belong to the `nth` one, and returns their totals. Calls `each` with every
-/// entry and its newest version.
+/// Fills the `nth` leaf with its keys, and returns their totals. Calls `each` with every entry and its newest
+/// version.
 fn fill(leaf: &Leaf, sorted: &[EntryRef], nth: usize, mut each: impl FnMut(EntryRef, &Version)) -> Totals {
     let rest = &sorted[nth * KEYS..];
     let fences = Fences { low: (nth > 0).then_some(rest[0]), high: rest.get(KEYS).copied() };
@@ -38,9 +38,9 @@ fn fill(leaf: &Leaf, sorted: &[EntryRef], nth: usize, mut each: impl FnMut(Entry
 }
 
 impl Index {
-    /// Makes an index of entries whose keys ascend. Reading all entries is slow, so `visit` can use the
-    /// occasion: it gets each with its newest version, and with what it has noted about that part of the
-    /// keys. These notes are returned in key order.
+    /// Builds an index from entries in ascending key order. Reading all entries is slow, so `visit` shares the
+    /// pass: it gets each entry, its newest version, and an accumulator for that part of the keys. The
+    /// accumulators are returned in key order.
     pub(crate) fn from_sorted<T: Default + Send>(
         sorted: &[EntryRef],
         workers: Workers,
@@ -71,7 +71,7 @@ impl Index {
         (index, notes)
     }
 
-    /// Makes the nodes above a level. Each gets about the same number of subtrees.
+    /// Builds the parent level. Each node gets about the same number of subtrees.
     fn above(&mut self, level: &[Child]) -> Vec<Child> {
         let nodes = level.len().div_ceil(CHILDREN);
         let place = |nth: usize| level.len() * nth / nodes;

@@ -8,7 +8,7 @@ use super::{HEIGHT_MAX, Index, Root};
 use crate::mvcc::versions::EntryRef;
 use etchd_stdx::types::Revision;
 
-/// When keys are added in ascending order, nodes become full except for this part.
+/// When keys are added in ascending order, a split leaves `1 / SPACE_PART` of a node free.
 const SPACE_PART: usize = 8;
 /// Two neighbouring leaves are joined if they hold at most this many keys together.
 const JOINED_KEYS: usize = KEYS_MAX * 3 / 4;
@@ -29,14 +29,14 @@ impl Fences {
         Fences { low: inner.first(at).or(self.low), high }
     }
 
-    /// The number of bytes that all keys between the fences have in common at the front. `None` if there is
-    /// no fence on one side, because any key can be there.
+    /// The length of the prefix that all keys between the fences share. `None` if a fence is missing, because any
+    /// key can then be there.
     pub(crate) fn shared(self) -> Option<usize> {
         Some(shared_length(self.low?.entry().key(), self.high?.entry().key()))
     }
 }
 
-/// Where a change goes: a leaf, and the subtrees that lead to it.
+/// The path to a leaf: its id, and the inner node and child index at each level.
 struct Path {
     leaf: Id,
     inners: [(Id, u32); HEIGHT_MAX],
@@ -53,14 +53,13 @@ impl Index {
         self.inners.get(id)
     }
 
-    /// Makes sure that a node may be changed. Returns its number.
+    /// Makes a node writable, copying it if a view can reach it. Returns its id.
     #[inline]
     fn own(&mut self, node: Id, height: usize) -> Id {
         if height == 0 { self.leaves.own(node) } else { self.inners.own(node) }
     }
 
-    /// Makes sure that a subtree's node may be changed, and that the changed node contains it. Returns its
-    /// number.
+    /// Makes a child writable, and points its parent at any copy. Returns its id.
     #[inline]
     fn own_child(&mut self, parent: Id, at: usize, height: usize) -> Id {
         let node = self.inner(parent).node(at);
@@ -113,8 +112,8 @@ impl Index {
         self.keys += 1;
     }
 
-    /// The fences of the subtree of this height that contains a key. Only a split needs them, and they lie in
-    /// parts of the nodes that a search does not read.
+    /// The fences of the subtree of this height that contains a key. They are computed on demand, because only a
+    /// split needs them, and they are in parts of the nodes that a search does not read.
     fn fences(&self, key: &[u8], height: usize) -> Fences {
         let (mut node, mut fences) = (self.root.node, Fences::default());
         for _ in height..self.root.height {
@@ -126,8 +125,8 @@ impl Index {
         fences
     }
 
-    /// Splits a full subtree, because a key is added there. Its node and the parent may be changed, and the
-    /// parent has room.
+    /// Splits a full child to make space for `key`. The child and the parent must be writable, and the parent must
+    /// not be full.
     fn split(&mut self, parent: Id, at: usize, height: usize, fences: Fences, key: &[u8]) {
         let left = self.inner(parent).node(at);
         let changed = self.inner(parent).totals(at).changed;
@@ -155,7 +154,7 @@ impl Index {
         parent.insert(at + 1, Child { first: Some(first), node: right, totals: totals[1] });
     }
 
-    /// Makes sure that the nodes on the way to a key may be changed.
+    /// Makes all nodes on the path to a key writable.
     fn own_path(&mut self, key: &[u8]) -> Path {
         let mut path = Path { leaf: self.own_root(), inners: [(0, 0); HEIGHT_MAX] };
         for height in (0..self.root.height).rev() {
@@ -166,9 +165,8 @@ impl Index {
         path
     }
 
-    /// Marks keys as live or dead since a revision. They must have been the opposite, and successive: no
-    /// other key that was like them may lie between them. The index is searched once for each leaf, not once
-    /// for each key.
+    /// Marks keys as live or dead as of a revision. They must all be in the opposite state, and be consecutive
+    /// among the keys in that state. The index is searched once per leaf, not once per key.
     pub(crate) fn mark(&mut self, mut entries: &[EntryRef], is_live: bool, revision: Revision) {
         while let Some(first) = entries.first() {
             let path = self.own_path(first.entry().key());
@@ -189,7 +187,7 @@ impl Index {
         let key = entry.entry().key();
         let mut node = self.own_root();
         let (mut fences, mut height, mut is_separating) = (Fences::default(), self.root.height, false);
-        // The parent of the leaf, and the leaf's place there.
+        // The parent of the leaf, and the leaf's index there.
         let mut parent = None;
         while height > 0 {
             height -= 1;
@@ -235,7 +233,7 @@ impl Index {
         }
     }
 
-    /// Replaces the root, which has only one subtree, by that one. Returns its node.
+    /// Replaces a root that has only one child with that child. Returns the new root.
     fn drop_root(&mut self) -> Id {
         let former = self.root.node;
         self.root.node = self.inner(former).node(0);
@@ -244,8 +242,8 @@ impl Index {
         self.root.node
     }
 
-    /// Joins a leaf with the next one of its parent, if both fit into one. Returns the key that has separated
-    /// them. `fences` are those of the parent.
+    /// Merges a leaf with its right sibling, if both fit into one. Returns the key that separated them. `fences`
+    /// are those of the parent.
     fn join_leaves(&mut self, parent: Id, at: usize, fences: Fences) -> Option<EntryRef> {
         let inner = self.inner(parent);
         if at + 1 >= inner.len() {
@@ -268,8 +266,7 @@ impl Index {
         first
     }
 
-    /// Joins an inner node, which has few subtrees, with a neighbour, or gives both the same number of
-    /// subtrees. `fences` are those of the parent.
+    /// Merges an underfull inner node with a sibling, or rebalances the two. `fences` are those of the parent.
     fn refill(&mut self, parent: Id, at: usize, fences: Fences) {
         let at = at.min(self.inner(parent).len() - 2);
         let [left, right] = [at, at + 1].map(|at| self.own_child(parent, at, 1));

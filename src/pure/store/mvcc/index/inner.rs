@@ -1,11 +1,11 @@
-//! An inner node: successive subtrees, which are separated by keys.
+//! An inner node: consecutive subtrees, separated by keys.
 //!
-//! Like in a leaf, the bytes that all keys below the node have in common are skipped. The node has the
-//! sixteen bytes of each separating key that follow.
+//! As in a leaf, the prefix shared by all keys below the node is skipped. The node stores the next sixteen bytes
+//! of each separating key.
 //!
 //! The first and the last node of a level have a fence on one side only, and the root has none. Such a node
-//! is open: any key can get there. It skips what its separating keys have in common, and compares these bytes
-//! first.
+//! is *open*: any key can reach it. It skips the common prefix of its separating keys, and a search compares that
+//! prefix first.
 
 use std::mem::offset_of;
 
@@ -19,7 +19,7 @@ use etchd_stdx::types::Revision;
 /// The most subtrees of an inner node. The node has exactly twenty cache lines.
 pub(super) const CHILDREN_MAX: usize = 31;
 
-/// What is known about the keys of a subtree.
+/// A summary of the keys of a subtree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     /// The number of live keys.
@@ -56,9 +56,9 @@ pub(super) struct Child {
 pub(super) struct Inner {
     born: Word,
     len: Half,
-    /// The number of bytes that all separating keys have in common at the front.
+    /// The length of the prefix that all separating keys share.
     skipped: Half,
-    /// 1 if keys without these bytes can get here.
+    /// 1 if keys without that prefix can reach this node.
     is_open: Half,
     starts: [Word; CHILDREN_MAX],
     /// The eight bytes after those in `starts`.
@@ -69,7 +69,7 @@ pub(super) struct Inner {
     changed: [Word; CHILDREN_MAX],
 }
 
-// The atomics of the model checker are larger.
+// Loom's atomics are larger.
 #[cfg(not(etchd_loom))]
 const _: () = assert!(size_of::<Inner>() == 20 * 64);
 
@@ -110,7 +110,7 @@ impl Inner {
         self.len() == CHILDREN_MAX
     }
 
-    /// The place of the subtree that contains the key or would contain it.
+    /// The index of the subtree that contains the key or would contain it.
     #[inline]
     pub(crate) fn search(&self, key: &[u8]) -> usize {
         let skipped = self.skipped.get() as usize;
@@ -127,7 +127,7 @@ impl Inner {
         found.map_or_else(|at| at, |at| at + 1)
     }
 
-    /// Begins to load what [`Inner::search`] and [`Inner::node`] usually read into the processor's cache.
+    /// Prefetches the fields that [`Inner::search`] and [`Inner::node`] usually read.
     #[inline]
     pub(crate) fn prefetch_for_search(&self) {
         prefetch::lines(self, offset_of!(Inner, firsts));
@@ -206,7 +206,7 @@ impl Inner {
         self.skip_if_open();
     }
 
-    /// Inserts a subtree after the first one. The node must not be full.
+    /// Inserts a subtree at `at`, which must not be 0. The node must not be full.
     pub(crate) fn insert(&self, at: usize, child: Child) {
         let len = self.len();
         move_up(&self.starts[at..=len]);
@@ -222,7 +222,7 @@ impl Inner {
         }
     }
 
-    /// Skips what the separating keys have in common, if the node is open.
+    /// Recomputes the skipped prefix from the separating keys, if the node is open.
     fn skip_if_open(&self) {
         let len = self.len();
         if self.is_open.get() == 0 || len < 2 {

@@ -1,9 +1,8 @@
-//! A leaf: successive keys, each with its entry.
+//! A leaf: consecutive keys, each with its entry.
 //!
-//! All keys that can ever be in a leaf lie between two fences, so they have some bytes in common at the
-//! front. These are skipped when keys are compared. For each key the leaf has the four bytes that follow, and
-//! they decide nearly all comparisons without access to the entries, most of which are not in the processor's
-//! cache.
+//! All keys that can ever be in a leaf are between two fences, so they share a prefix, which comparisons skip. The
+//! leaf stores the next four bytes of each key. These decide nearly all comparisons without reading the entries,
+//! most of which are not in the CPU cache.
 
 use std::cmp::Ordering;
 use std::iter;
@@ -25,17 +24,17 @@ pub(super) struct Leaf {
     /// One bit for each key in order, beginning with the lowest: set if the key is live.
     live: Half,
     len: Half,
-    /// The number of bytes that all keys have in common at the front.
+    /// The length of the prefix that all keys share.
     skipped: Half,
     starts: [Half; KEYS_MAX],
     entries: [EntryCell; KEYS_MAX],
 }
 
-// The atomics of the model checker are larger.
+// Loom's atomics are larger.
 #[cfg(not(etchd_loom))]
 const _: () = assert!(size_of::<Leaf>() == 6 * 64);
 
-/// A key with what a leaf knows about it.
+/// A leaf's data about one key.
 #[derive(Clone, Copy)]
 pub(super) struct Item {
     pub start: u32,
@@ -43,7 +42,7 @@ pub(super) struct Item {
     pub is_live: bool,
 }
 
-/// A word with the lowest `count` bits set, of at most [`KEYS_MAX`].
+/// A mask of the lowest `count` bits. `count` is at most [`KEYS_MAX`].
 pub(super) fn low_bits(count: usize) -> u32 {
     (1 << count) - 1
 }
@@ -96,20 +95,20 @@ impl Leaf {
         self.live.get()
     }
 
-    /// The entry at a place below [`Leaf::len`].
+    /// The entry at an index below [`Leaf::len`].
     #[inline]
     pub(crate) fn entry(&self, at: usize) -> Entry<'_> {
         self.entries[at].entry().expect("each key has an entry")
     }
 
-    /// The place of the key, or the place where it would be inserted.
+    /// The index of the key, or the index where it would be inserted.
     #[inline]
     pub(crate) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let start = half_start(key, self.skipped());
         search(&self.starts[..self.len()], u64::from(start), |at| self.entry(at).key().cmp(key))
     }
 
-    /// The entry that probably has this key, without a look at any entry.
+    /// The entry that probably has this key, without reading any entry.
     pub(crate) fn guess(&self, key: &[u8]) -> Option<Entry<'_>> {
         let start = u64::from(half_start(key, self.skipped()));
         search(&self.starts[..self.len()], start, |_| Ordering::Equal).ok().map(|at| self.entry(at))
@@ -142,14 +141,14 @@ impl Leaf {
         self.skipped.set(skipped as u32);
     }
 
-    /// Moves the keys from a place on to an empty leaf.
+    /// Moves the keys from index `middle` on to an empty leaf.
     pub(crate) fn split(&self, middle: usize, right: &Leaf) {
         right.fill(self.skipped(), (middle..self.len()).map(|at| self.item(at)));
         self.live.set(self.live() & low_bits(middle));
         self.len.set(middle as u32);
     }
 
-    /// Skips more bytes, if the fences have more in common and it is worth reading all keys.
+    /// Skips a longer prefix, if the fences allow it and it is worth rereading all keys.
     pub(crate) fn narrow(&self, fences: Fences) {
         let (first, last) = (self.starts[0].get(), self.starts[self.len() - 1].get());
         if (first ^ last).leading_zeros() < u32::BITS / 2 {
@@ -162,13 +161,13 @@ impl Leaf {
         }
     }
 
-    /// Computes the starts of all keys from the bytes after those that are skipped.
+    /// Recomputes `starts` for the current skipped prefix.
     pub(crate) fn restart(&self) {
         let skipped = self.skipped();
         (0..self.len()).for_each(|at| self.starts[at].set(half_start(self.entry(at).key(), skipped)));
     }
 
-    /// Adds a live key at the place that [`Leaf::search`] has returned. The leaf must not be full.
+    /// Adds a live key at the index that [`Leaf::search`] returned. The leaf must not be full.
     pub(crate) fn insert(&self, at: usize, entry: EntryRef, key: &[u8]) {
         let len = self.len();
         move_up(&self.starts[at..=len]);
@@ -202,7 +201,7 @@ impl Leaf {
         done
     }
 
-    /// One bit for each key that was live at a revision, of the places from `from` up to `to`.
+    /// One bit for each key in `from..to` that was live at a revision.
     pub(crate) fn live_at(&self, revision: Revision, from: usize, to: usize) -> u32 {
         let is_live = |at: usize| self.entry(at).at(revision).is_some_and(|version| version.is_live());
         (from..to).fold(0, |live, at| live | u32::from(is_live(at)) << at)

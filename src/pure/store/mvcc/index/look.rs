@@ -12,7 +12,7 @@ use etchd_stdx::prefetch;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 
-/// The index at one moment, borrowed from its owner.
+/// A borrowed, read-only state of the index.
 #[derive(Clone, Copy)]
 pub(in super::super) struct IndexRef<'a> {
     leaves: &'a [Arc<[Leaf]>],
@@ -20,7 +20,7 @@ pub(in super::super) struct IndexRef<'a> {
     root: Root,
 }
 
-/// The first key of an interval, or the key before the first one.
+/// The lower bound of an interval: exclusive if `is_after`, otherwise inclusive.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct From<'a> {
     pub key: &'a [u8],
@@ -36,7 +36,7 @@ impl From<'_> {
     }
 }
 
-/// A count that is under way.
+/// A count in progress.
 struct Count<'w> {
     revision: Revision,
     keys: u64,
@@ -71,10 +71,9 @@ impl<'a> IndexRef<'a> {
         leaf.search(key).ok().map(|at| leaf.entry(at))
     }
 
-    /// Begins to load the nodes that a search for each of these keys reads into the processor's cache, for at
-    /// most [`LOOK_AHEAD`] keys. They go down level by level, so that the processor waits for the memory of
-    /// all at once. Returns for each key the entry that is probably its own. A change copies the nodes, and
-    /// therefore needs more of them.
+    /// Prefetches the nodes on the search paths of up to [`LOOK_AHEAD`] keys. The searches descend level by level
+    /// together, so that their cache misses overlap. Returns each key's probable entry. A change copies the nodes,
+    /// so `is_for_change` prefetches more of them.
     pub(crate) fn prefetch(
         self,
         keys: &[&[u8]],
@@ -101,8 +100,8 @@ impl<'a> IndexRef<'a> {
     /// Counts the keys of an interval that were live at a revision, for a slice. Returns their number, and
     /// the last key up to which they were counted if the slice ended before the interval.
     ///
-    /// Only leaves with keys that were created or deleted after the revision are looked at. All others are
-    /// counted in O(log n).
+    /// Only leaves with keys that were created or deleted after the revision are scanned. All others are counted
+    /// in O(log n).
     pub(crate) fn count(
         self,
         from: From<'_>,
@@ -117,8 +116,8 @@ impl<'a> IndexRef<'a> {
         (count.keys, is_over.err())
     }
 
-    /// Counts below a node. `from` and `end` are the bounds that lie inside. Returns the last key that was
-    /// counted as an error when the slice is over.
+    /// Counts the keys of a subtree. `from` and `end` are set only if they fall inside it. When the slice is
+    /// spent, returns the last counted key as an error.
     fn count_below(
         self,
         node: Id,
@@ -159,9 +158,8 @@ impl<'a> IndexRef<'a> {
         if count.work.is_spent() { Err(leaf.entry(last - 1).key()) } else { Ok(()) }
     }
 
-    /// The keys from a bound on that may have been live at a revision, in order. Keys that certainly were not
-    /// are left out, mostly without looking at them. At the newest revision, exactly the live keys are
-    /// returned.
+    /// The keys from a bound on that may have been live at a revision, in order. Keys that certainly were not are
+    /// skipped, mostly without reading them. At the newest revision, exactly the live keys are returned.
     pub(crate) fn live_from(self, from: From<'_>, revision: Revision) -> Live<'a> {
         let Root { mut node, height, mut totals } = self.root;
         let mut path = [(0, 0); HEIGHT_MAX];
@@ -183,7 +181,7 @@ impl<'a> IndexRef<'a> {
 pub(in super::super) struct Live<'a> {
     look: IndexRef<'a>,
     revision: Revision,
-    /// For each level above the leaves, beginning with the lowest: a node, and the place of its next subtree.
+    /// For each level above the leaves, lowest first: a node, and the index of its next subtree.
     path: [(Id, u32); HEIGHT_MAX],
     leaf: &'a Leaf,
     /// One bit for each key of the leaf that is still to be returned.
@@ -197,7 +195,7 @@ impl Live<'_> {
         self.left = if totals.changed <= self.revision { self.leaf.live() } else { all };
     }
 
-    /// Goes on to the next leaf that may have live keys. Returns false if there is none.
+    /// Advances to the next leaf that may have live keys. Returns false if there is none.
     fn next_leaf(&mut self) -> bool {
         let mut level = 0;
         while level < self.look.root.height {

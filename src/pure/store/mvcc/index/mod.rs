@@ -1,12 +1,11 @@
-//! Keys in order, with the number of live keys in an interval at every revision.
+//! The ordered key index, which can count the live keys in an interval at any revision.
 //!
-//! Owns: [`Index`], a B+tree of entries whose nodes are copied before they change if a view can reach them,
-//! and [`IndexView`], which never changes.
-//! Always true: each key lies between the keys that separate its leaf from the neighbours (the fences). A
-//! node knows the generation in which it was made, and only nodes of the present one are changed. A subtree
-//! knows the number of its live keys, and the newest revision at which one of its keys was created or
-//! deleted.
-//! Not here: versions (`versions`), and which views are left (`holds`).
+//! Owns: [`Index`], a copy-on-write B+tree of entries, and [`IndexView`], an immutable snapshot of it. A node is
+//! copied before a change only if a view can reach it.
+//! Always true: each key is between the keys that separate its leaf from the neighbours (the fences). A node
+//! records the generation in which it was created, and only nodes of the current one are changed. A subtree
+//! records the number of its live keys, and the newest revision at which one of its keys was created or deleted.
+//! Not here: versions (`versions`), and which views still exist (`holds`).
 //!
 //! A new generation begins with each view. Nodes have no reference counts, so copying one touches none of its
 //! subtrees.
@@ -56,7 +55,7 @@ struct Root {
     totals: Totals,
 }
 
-/// The index at one moment.
+/// An immutable snapshot of the index.
 #[derive(Clone)]
 pub(super) struct IndexView {
     leaves: Blocks<Leaf>,
@@ -97,8 +96,7 @@ impl Index {
         self.keys
     }
 
-    /// A view of the present state. The caller has to note which nodes were replaced before it
-    /// ([`Index::take_old`]).
+    /// A view of the current state. The caller must first collect the replaced nodes ([`Index::take_old`]).
     pub(crate) fn view(&mut self) -> IndexView {
         self.leaves.begin_generation();
         self.inners.begin_generation();
@@ -113,18 +111,18 @@ impl Index {
         assert!(self.leaves.replaced.is_empty() && self.inners.replaced.is_empty(), "the list was empty");
     }
 
-    /// Takes back nodes that no view can reach any more.
+    /// Frees nodes that no view can reach any more.
     pub(crate) fn give_back(&mut self, nodes: &mut OldNodes) {
         nodes.leaves.drain(..).for_each(|id| self.leaves.give_back(id));
         nodes.inners.drain(..).for_each(|id| self.inners.give_back(id));
     }
 
-    /// The present state, for reading between two changes.
+    /// The current state, for reading between two changes.
     pub(crate) fn look(&self) -> IndexRef<'_> {
         IndexRef::new(self.leaves.blocks(), self.inners.blocks(), self.root)
     }
 
-    /// Takes the removed entries that are still used by the index, which must not be used any more.
+    /// Takes the removed entries that still serve as separating keys. The index must not be used afterwards.
     pub(crate) fn take_separating(&mut self) -> impl Iterator<Item = EntryRef> {
         self.separating.drain()
     }

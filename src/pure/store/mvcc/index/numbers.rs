@@ -1,8 +1,8 @@
-//! The numbers in nodes, and the bytes of keys that are compared as numbers.
+//! The integer fields of nodes, and the comparison of key bytes as integers.
 //!
 //! Readers and the writer share the memory of all nodes, but the writer changes only nodes that no view can
-//! reach. So two threads never use the same number at the same time, and relaxed accesses suffice: what
-//! publishes a view also publishes its nodes. The atomics are there so that this needs no `unsafe`.
+//! reach. So no field is written while another thread uses it, and relaxed accesses suffice: publishing a view
+//! also publishes its nodes. The atomics are there so that this needs no `unsafe`.
 
 use std::cmp::Ordering;
 use std::iter;
@@ -10,7 +10,7 @@ use std::iter;
 use crate::mvcc::versions::EntryCell;
 use etchd_stdx::sync::{self, AtomicU32, AtomicU64};
 
-/// A number of 32 bits in a node.
+/// A 32-bit field of a node.
 #[derive(Default)]
 pub(super) struct Half(AtomicU32);
 
@@ -26,7 +26,7 @@ impl Half {
     }
 }
 
-/// A number of 64 bits in a node.
+/// A 64-bit field of a node.
 #[derive(Default)]
 pub(super) struct Word(AtomicU64);
 
@@ -42,7 +42,7 @@ impl Word {
     }
 }
 
-/// A place in a node whose content can be copied to another one.
+/// A slot in a node whose value can be copied from another slot.
 pub(super) trait Place {
     fn copy(&self, from: &Self);
 }
@@ -68,7 +68,7 @@ impl Place for EntryCell {
     }
 }
 
-/// Copies all contents, four at a time, because the compiler does not do that by itself with atomics.
+/// Copies all slots, unrolled by four, because the compiler does not do that for atomics.
 #[inline]
 pub(super) fn copy_all<P: Place>(to: &[P], from: &[P]) {
     let ((to, to_rest), (from, from_rest)) = (to.as_chunks::<4>(), from.as_chunks::<4>());
@@ -78,19 +78,19 @@ pub(super) fn copy_all<P: Place>(to: &[P], from: &[P]) {
     iter::zip(to_rest, from_rest).for_each(|(to, from)| to.copy(from));
 }
 
-/// Copies each content to the next place, so that there is room at the first one.
+/// Shifts all values up by one slot, which frees the first.
 #[inline]
 pub(super) fn move_up<P: Place>(places: &[P]) {
     places.windows(2).rev().for_each(|pair| pair[1].copy(&pair[0]));
 }
 
-/// Copies each content to the place before it, over the first one.
+/// Shifts all values down by one slot, overwriting the first.
 #[inline]
 pub(super) fn move_down<P: Place>(places: &[P]) {
     places.windows(2).for_each(|pair| pair[0].copy(&pair[1]));
 }
 
-/// The first eight bytes as a number. Shorter input is filled up with zeros.
+/// The first eight bytes as a big-endian integer. Shorter input is padded with zeros.
 #[inline]
 fn start_of(rest: &[u8]) -> u64 {
     match rest.first_chunk() {
@@ -113,7 +113,7 @@ pub(in super::super) fn start_at(key: &[u8], skipped: usize) -> u64 {
     }
 }
 
-/// A number made of some bytes of a key.
+/// An integer that holds some bytes of a key.
 pub(super) trait Start {
     fn value(&self) -> u64;
 }
@@ -132,8 +132,8 @@ impl Start for Word {
     }
 }
 
-/// Finds a key among sorted ones, or the place where it would be. `compare` compares the key at a place with
-/// the one that is looked for, and is called only if their starts are equal.
+/// Binary-searches sorted keys, returning the key's index or its insertion point. `compare` compares the key at an
+/// index with the wanted one, and is called only if their starts are equal.
 #[inline]
 pub(super) fn search<S: Start>(
     starts: &[S],
@@ -153,7 +153,7 @@ pub(super) fn search<S: Start>(
     Err(low)
 }
 
-/// The number of bytes that both keys have in common at the front.
+/// The length of the common prefix of two keys.
 #[inline]
 pub(in super::super) fn shared_length(a: &[u8], b: &[u8]) -> usize {
     let mut shared = 0;

@@ -1,15 +1,15 @@
-//! Memory for nodes of one kind.
+//! A slab allocator for nodes of one kind.
 //!
-//! Owns: the blocks that nodes lie in, and the list of free nodes.
-//! Always true: a node that a view can reach is neither changed nor given out again. A block stays in memory
-//! as long as a view was taken while the slab had it.
+//! Owns: the blocks that hold the nodes, and the free list.
+//! Always true: a node that a view can reach is neither changed nor reused. A block stays in memory while any view
+//! exists that was taken when the slab had it.
 //! Not here: which nodes views can reach (`mvcc::holds`), and what a node contains.
 
 use std::sync::Arc;
 
 use etchd_stdx::prefetch;
 
-/// The number of a node: its block (the higher bits), and its place there.
+/// The id of a node: its block in the high bits, and its index there in the low bits.
 pub(super) type Id = u32;
 
 const PLACE_BITS: u32 = 10;
@@ -17,23 +17,23 @@ const PLACE_BITS: u32 = 10;
 const BLOCK_NODES: usize = 1 << PLACE_BITS;
 /// The number of nodes in the first block. The next ones are larger, so that a small store needs little.
 const FIRST_NODES: usize = 16;
-/// An empty block is given back if at least this many nodes are free.
+/// An empty block is released if at least this many nodes are free.
 const FREE_NODES_MIN: usize = 2 * BLOCK_NODES;
 
-/// All blocks. The place of a block that was given back is empty.
+/// All blocks. A released block leaves an empty slice.
 pub(super) type Blocks<N> = Arc<[Arc<[N]>]>;
 
 /// A node that can be copied into another one.
 pub(super) trait Node: Default {
-    /// The generation in which the node was made.
+    /// The generation in which the node was created.
     fn born(&self) -> u64;
-    /// Makes this node a copy of another one that was made in the given generation.
+    /// Makes this node a copy of `from` that belongs to the generation `born`.
     fn copy(&self, from: &Self, born: u64);
     /// Makes this an empty node of the given generation.
     fn clear(&self, born: u64);
 }
 
-/// The memory for nodes of one kind.
+/// A slab of nodes of one kind.
 pub(super) struct Slab<N> {
     blocks: Blocks<N>,
     free: Vec<Id>,
@@ -57,7 +57,7 @@ impl<N> Default for Slab<N> {
     }
 }
 
-/// The node with a number.
+/// The node with this id.
 #[inline]
 pub(super) fn node_at<N>(blocks: &[Arc<[N]>], id: Id) -> &N {
     &blocks[(id >> PLACE_BITS) as usize][id as usize % BLOCK_NODES]
@@ -88,14 +88,14 @@ impl<N: Node> Slab<N> {
         id
     }
 
-    /// Makes an empty node.
+    /// Allocates an empty node.
     pub(crate) fn make(&mut self) -> Id {
         let id = self.take();
         self.get(id).clear(self.generation);
         id
     }
 
-    /// Returns a node that may be changed: the node itself, or its copy if a view may reach it.
+    /// Returns a writable node: the node itself, or a copy if a view may reach it.
     #[inline]
     pub(crate) fn own(&mut self, id: Id) -> Id {
         if self.get(id).born() == self.generation { id } else { self.copy(id) }
@@ -121,7 +121,7 @@ impl<N: Node> Slab<N> {
         }
     }
 
-    /// Takes back a node that no view can reach any more.
+    /// Frees a node that no view can reach any more.
     pub(crate) fn give_back(&mut self, id: Id) {
         self.free.push(id);
         let block = (id >> PLACE_BITS) as usize;

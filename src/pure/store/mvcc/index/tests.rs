@@ -22,7 +22,7 @@ fn is_live(changes: &[Revision], revision: Revision) -> bool {
     changes.iter().filter(|change| **change <= revision).count() % 2 == 1
 }
 
-/// A random key from one of several folders. There are short and long keys, keys that are prefixes of others,
+/// A random key under one of several prefixes. There are short and long keys, keys that are prefixes of others,
 /// and keys with zeros.
 fn key(prng: &mut Prng) -> Vec<u8> {
     const DIRS: [&str; 5] = [
@@ -51,7 +51,7 @@ fn tombstone(revision: Revision) -> Version {
     Version { create: 0, version: 0, ..live(revision) }
 }
 
-/// A view with what it has to show from the revision `low` on.
+/// A view with its expected contents from the revision `low` on.
 struct Held {
     view: IndexView,
     model: Model,
@@ -152,7 +152,7 @@ impl World {
         Held { view, model: self.model.clone(), low: self.cleaned_to, high: self.revision, _hold }
     }
 
-    /// Builds the index anew, as a start does.
+    /// Rebuilds the index, as startup does.
     fn reload(&mut self) {
         let sorted: Vec<EntryRef> = self.model.values().map(|(entry, _)| *entry).collect();
         let (index, picked) =
@@ -162,7 +162,7 @@ impl World {
         let picked = picked.concat();
         assert_eq!(picked, sorted);
         let mut former = std::mem::replace(&mut self.index, index);
-        // Nodes of the former index are not known to the new one.
+        // Nodes of the old index are not known to the new one.
         former.take_separating().for_each(|entry| self.holds.discard(Garbage::Entry { entry }));
         self.holds = GarbageGenerations::new();
     }
@@ -207,7 +207,7 @@ impl Held {
 }
 
 impl Index {
-    /// Checks everything that always has to be true of the nodes below a node. Returns the number of leaves.
+    /// Checks the invariants of a subtree. Returns the number of leaves.
     fn check(&self, node: Id, height: usize, totals: Totals, fences: Fences) -> usize {
         if height == 0 {
             let leaf = self.leaves.get(node);
@@ -301,7 +301,7 @@ fn leaves_are_filled_and_joined() {
     assert!(leaves <= 200 / (leaf::KEYS_MAX / 4), "{leaves} leaves for 200 keys");
 }
 
-/// The nodes that were replaced are used again as soon as no view can reach them.
+/// Replaced nodes are reused as soon as no view can reach them.
 #[test]
 fn nodes_are_used_again() {
     let (mut world, entries) = filled(5_000);

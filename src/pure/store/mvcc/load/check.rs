@@ -11,7 +11,7 @@ use etchd_stdx::types::Revision;
 /// Why a segment cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentCorruption {
-    /// The first page, which holds the header, is damaged.
+    /// The first page, which holds the header, is corrupt.
     Header(HeaderError),
     /// A record is incomplete, or its checksum is wrong.
     Record {
@@ -37,7 +37,7 @@ impl CheckedImage {
     /// Checks every byte of a segment's file. This can run on any thread.
     ///
     /// # Errors
-    /// Returns what is damaged.
+    /// Returns the corruption that was found.
     pub fn new(file: u64, image: Arc<AppendBuf>) -> Result<CheckedImage, SegmentCorruption> {
         Checker::new(file).finish(image, |_, _| ())
     }
@@ -79,9 +79,9 @@ impl Checker {
         Checker { file, offset: HEADER_BYTES, last: None, end: Position::default() }
     }
 
-    /// Calls `each` with the offset and the content of every further record in `front`, which is as much of
-    /// the file as was read so far. Returns why it has stopped before the end of `front`, if it has. That is
-    /// no verdict, because the rest of the record may still come.
+    /// Calls `each` with the offset and the content of every new record in `front`, the part of the file that has
+    /// been read so far. Returns the reason if it stopped before the end of `front`. That does not prove
+    /// corruption, because the rest of the record may not have been read yet.
     pub(crate) fn advance(
         &mut self,
         front: &[u8],

@@ -36,7 +36,7 @@ impl ForeignRecord<'_> {
     }
 }
 
-/// The record does not follow the one before it, or its message is not what etcd would make of its fields.
+/// The record is out of order, or its message differs from etcd's encoding of its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvalidRecord;
 
@@ -58,7 +58,7 @@ impl ForeignLog {
         ForeignLog { log: log.behind(last.last_record().position(), last.file + 1, record_bytes) }
     }
 
-    /// True if the record does not fit into the growing segment. The caller has to end that segment then.
+    /// True if the record does not fit into the active segment. The caller must then seal that segment.
     pub fn is_full(&self, record: &ForeignRecord<'_>) -> bool {
         self.log.is_full(&record.change())
     }
@@ -66,7 +66,7 @@ impl ForeignLog {
     /// Adds the next record.
     ///
     /// # Errors
-    /// Returns an error if the record is [`Unfit`]. The log cannot be used any more then.
+    /// Returns [`InvalidRecord`] if the record is invalid. The log cannot be used after that.
     pub fn add(&mut self, record: &ForeignRecord<'_>) -> Result<(), InvalidRecord> {
         let position = Position { main: record.main, sub: record.sub };
         if position <= self.log.end || i32::try_from(record.sub).is_err() {
@@ -77,7 +77,7 @@ impl ForeignLog {
         if self.log.record(addr).stored_value() == record.message { Ok(()) } else { Err(InvalidRecord) }
     }
 
-    /// Ends the growing segment, if there is one.
+    /// Seals the active segment, if there is one.
     pub fn end_segment(&mut self) -> Option<SealedSegment> {
         let mut segments = self.log.transfer();
         assert!(segments.len() <= 1, "a full segment is ended before another begins");

@@ -1,7 +1,7 @@
 //! Fills the hash map of keys, and gives each key all its versions.
 //!
 //! All records of a key belong to the same hash table. The tables are therefore independent of each other,
-//! and the processor's cache has room for the one that a thread works on.
+//! and the one that a thread works on fits into the CPU cache.
 
 use super::scan::{Note, NotesByTable};
 use crate::mvcc::keys::{KeyTable, Keys};
@@ -13,7 +13,7 @@ use etchd_stdx::pool::Batch;
 use etchd_stdx::prefetch;
 use etchd_stdx::workers::Workers;
 
-/// Records whose memory is waited for together.
+/// The number of records that are prefetched together.
 const TOGETHER: usize = 32;
 /// Bytes at the front of a record that hold its header and a key of the usual length.
 const FRONT_BYTES: usize = 128;
@@ -21,7 +21,7 @@ const FRONT_BYTES: usize = 128;
 /// Adds the records of further segments to the map. They are in revision order, and `images` are the bytes of
 /// all segments, indexed by the number in their addresses.
 pub(super) fn gather(keys: &mut Keys, mut segments: Vec<NotesByTable>, images: &[&[u8]], workers: Workers) {
-    // The tables take the entries over, so the notes must not free them, not even after a panic.
+    // The tables take ownership of the entries, so the notes must not free them, even after a panic.
     struct Disowned<'a>(&'a mut Vec<NotesByTable>);
     impl Drop for Disowned<'_> {
         fn drop(&mut self) {
@@ -44,7 +44,7 @@ fn bytes_at<'a>(images: &[&'a [u8]], addr: Addr) -> &'a [u8] {
     &images[addr.number() as usize][addr.offset()..]
 }
 
-/// Loads both ends of the records that will be read into the processor's cache. The value lies between them.
+/// Prefetches both ends of the records that will be read, but not the value between them.
 fn prefetch_records(notes: &[Note], images: &[&[u8]]) {
     let records = notes.iter().filter_map(|note| match note {
         Note::Made { .. } => None,
@@ -57,7 +57,7 @@ fn prefetch_records(notes: &[Note], images: &[&[u8]]) {
 fn add(table: &mut KeyTable<'_>, note: Note, images: &[&[u8]], batch: &Batch<'_>) {
     let append = |to: EntryRef, version: Version| _ = add_version(to, to.entry().newest(), version, batch);
     match note {
-        // The entry is not in the processor's cache, so it is read only if the hash is already there.
+        // The entry is not in the CPU cache, so it is read only if the table already has its hash.
         Note::Made { hash, entry, .. } => match table.find(hash, |other| other == entry.entry().key()) {
             None => table.insert(hash, entry),
             Some(older) => {
@@ -71,8 +71,8 @@ fn add(table: &mut KeyTable<'_>, note: Note, images: &[&[u8]], batch: &Batch<'_>
             let fields = Fields::of_record(&bytes[..length]);
             let version = fields.version(position.main, addr);
             match table.find(hash, |other| other == fields.key) {
-                // Cleaning has removed this key, and has left its tombstone for watchers. The key took no
-                // memory any more.
+                // Cleaning had removed this key, and kept only its tombstone for watchers. The key used no memory
+                // then, so it gets no entry now.
                 None if !version.is_live() => {}
                 None => table.insert(hash, EntryRef::alloc(fields.key, version, batch)),
                 Some(older) => append(older, version),

@@ -1,4 +1,4 @@
-//! Reads what is left of a segment whose file is damaged.
+//! Recovers the readable records of a corrupt segment file.
 
 use std::sync::Arc;
 
@@ -15,9 +15,9 @@ use super::CheckedImage;
 pub struct SalvagedSegment {
     /// The records that are left, and the marks of the dead ones among them. `None` if no record is left.
     pub segment: Option<(CheckedImage, DeadRecords)>,
-    /// What is lost, in the order of the file.
+    /// The lost records, in file order.
     pub lost: Vec<LostRecords>,
-    /// The number of records in which a single flipped bit was put right.
+    /// The number of records in which a single flipped bit was repaired.
     pub repaired: usize,
 }
 
@@ -33,7 +33,7 @@ pub struct LostRecords {
     /// The revision of the next readable record of the segment; `None` if there is none.
     pub before: Option<Revision>,
     /// The key and the revision of a record, if a single one is lost and both can still be read. They may be
-    /// damaged, too.
+    /// corrupt, too.
     pub change: Option<(Vec<u8>, Revision)>,
 }
 
@@ -94,7 +94,7 @@ pub fn salvage_segment(
         offset = end;
     }
     let Salvage { image, dead, .. } = salvage;
-    // An image without records is none of a segment.
+    // An image without records is not a valid segment.
     let segment = CheckedImage::new(file, Arc::clone(image.buffer())).ok().map(|image| (image, dead));
     SalvagedSegment { segment, lost, repaired }
 }
@@ -103,7 +103,7 @@ pub fn salvage_segment(
 struct Salvage<'a> {
     content: &'a [u8],
     newest: Revision,
-    /// The records that are kept, behind a header.
+    /// A header, followed by the records that are kept.
     image: Appender,
     /// The position of the last one.
     end: Position,
@@ -112,25 +112,24 @@ struct Salvage<'a> {
 }
 
 impl Salvage<'_> {
-    /// Returns the length of the record at an offset if it is whole and can follow the last one that was
-    /// kept.
+    /// Returns the length of the record at an offset if it is intact and can follow the last one that was kept.
     fn fits(&self, offset: usize) -> Option<usize> {
         let bytes = self.content.get(offset..)?;
-        // This comes before the checksum, which costs more.
+        // Checked first, because the checksum costs more.
         let (position, _) = bytes.get(..records::HEADER_BYTES).map(records::peek)?;
         (self.end < position && position.main <= self.newest).then_some(())?;
         records::check(bytes).map(|record| record.length)
     }
 
-    /// The length that the record at an offset claims to have, if there is room for that.
+    /// The length that the record at an offset claims to have, if that fits in the file.
     fn length_at(&self, offset: usize) -> Option<usize> {
         let bytes = self.content.get(offset..)?;
         let (_, length) = bytes.get(..records::HEADER_BYTES).map(records::peek)?;
         (records::HEADER_BYTES < length && length <= bytes.len()).then_some(length)
     }
 
-    /// Finds the next whole record after a damaged one, which claims to have this length. Where only a search
-    /// finds it, it may lie in the value of a lost record: nobody can tell then.
+    /// Finds the next intact record after a corrupt one, which claims to have `length`. A record that only a
+    /// byte-wise search finds may really be part of a lost record's value, and that cannot be detected.
     fn next_after(&self, offset: usize, length: Option<usize>) -> Option<usize> {
         let claimed = length.map(|length| offset + length);
         let claimed = claimed.filter(|end| *end == self.content.len() || self.fits(*end).is_some());
@@ -150,7 +149,7 @@ impl Salvage<'_> {
         }
     }
 
-    /// The key and the revision of a damaged record, if they seem to be whole.
+    /// The key and the revision of a corrupt record, if they look intact.
     fn change_in(&self, record: &[u8]) -> Option<(Vec<u8>, Revision)> {
         let (position, length) = record.get(..records::HEADER_BYTES).map(records::peek)?;
         let is_possible = length == record.len() && self.end < position && position.main <= self.newest;
@@ -219,7 +218,7 @@ mod tests {
             let (repaired, _) = salvaged.segment.expect("all records are there");
             assert!(repaired.image.bytes() == image.bytes(), "bit {bit}");
         }
-        // The first page only says whose file it is.
+        // The first page only identifies the file.
         let mut content = image.bytes().to_vec();
         content[..HEADER_BYTES].fill(0);
         assert_eq!(kept(&salvage(&content, content.len(), None)).len(), 9);
@@ -245,7 +244,7 @@ mod tests {
             change: Some((b"k5".to_vec(), 6)),
         };
         assert_eq!(lost(&value, None), (vec![2, 3, 4, 5, 7, 8, 9, 10], vec![expected.clone()]));
-        // It was not needed any more.
+        // The record was dead.
         let mut dead = DeadRecords::default();
         dead.mark(offsets[4]);
         assert!(lost(&value, Some(&dead)).1.is_empty());
@@ -253,7 +252,7 @@ mod tests {
         let both = |content: &mut Vec<u8>| content[offsets[5] - 20..offsets[5] + 30].fill(0);
         let two = LostRecords { bytes: 2 * length, before: Some(8), change: None, ..expected.clone() };
         assert_eq!(lost(&both, None), (vec![2, 3, 4, 5, 8, 9, 10], vec![two]));
-        // The file was cut, or is empty.
+        // The file is truncated or empty.
         let cut = LostRecords { bytes: image.len() - offsets[4], before: None, change: None, ..expected };
         assert_eq!(lost(&|content| content.truncate(offsets[4] + 10), None), (vec![2, 3, 4, 5], vec![cut]));
         assert!(lost(&Vec::clear, None).0.is_empty());

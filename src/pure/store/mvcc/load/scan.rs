@@ -1,5 +1,4 @@
-//! Takes from each record of a segment what the hash map of keys needs, while the record is in the
-//! processor's cache.
+//! Extracts what the hash map of keys needs from each record of a segment, while the record is in the CPU cache.
 
 use std::sync::Arc;
 
@@ -50,7 +49,7 @@ pub(super) struct NotesByTable {
     notes: Notes,
     /// Where the notes of each table end.
     ends: Vec<u32>,
-    /// The number of entries that were made for each table.
+    /// The number of entries that were allocated for each table.
     made: Vec<u32>,
 }
 
@@ -61,7 +60,8 @@ impl NotesByTable {
             ends[note.table()] += 1;
             made[note.table()] += u32::from(matches!(note, Note::Made { .. }));
         }
-        // Each number says where the table's next note goes, and so in the end where its notes end.
+        // A counting sort: each element is the position of its table's next note, and finally the end of its
+        // notes.
         let mut before = 0;
         ends.iter_mut().for_each(|end| before += std::mem::replace(end, before));
         let mut sorted = notes.0.clone();
@@ -84,7 +84,7 @@ impl NotesByTable {
         self.made[table] as usize
     }
 
-    /// Drops the notes without their entries, for which the caller is responsible.
+    /// Drops the notes without freeing their entries, which the caller now owns.
     pub(crate) fn disown(mut self) {
         self.notes.0.clear();
     }
@@ -149,8 +149,8 @@ impl<'a> SegmentScan<'a> {
         SegmentScan { checker: Checker::new(file), noter }
     }
 
-    /// Goes on as far as the file was read. Calling this is optional, and saves time if the new bytes are
-    /// still in the processor's cache. Only [`SegmentScan::finish`] reports damage.
+    /// Scans the part of the file that has been read so far. This is optional, and saves time if the new bytes are
+    /// still in the CPU cache. Only [`SegmentScan::finish`] reports corruption.
     pub fn advance(&mut self, front: &[u8]) {
         self.checker.advance(front, |offset, record| self.noter.note(offset, record));
     }
@@ -158,7 +158,7 @@ impl<'a> SegmentScan<'a> {
     /// Scans the rest. `image` is the whole file.
     ///
     /// # Errors
-    /// Returns what is damaged.
+    /// Returns the corruption that was found.
     pub fn finish(self, image: Arc<AppendBuf>) -> Result<ScannedSegment, SegmentCorruption> {
         let SegmentScan { checker, mut noter } = self;
         let checked = checker.finish(image, |offset, record| noter.note(offset, record))?;

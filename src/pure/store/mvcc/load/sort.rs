@@ -1,9 +1,9 @@
 //! Sorts entries by their keys.
 //!
-//! Reading a key costs a cache miss, so each key is read once in a round and turned into a number. Only keys
-//! with equal numbers need another round. The number describes a key relative to a pivot, which is one of the
-//! keys: how far the two agree, and the seven bytes that follow. A round therefore gets past what most keys
-//! have in common, even if a few keys are quite different.
+//! Reading a key costs a cache miss, so each key is read once per round and turned into an integer code. Only keys
+//! with equal codes need another round. The code describes a key relative to a pivot, which is one of the keys:
+//! the length of their common prefix, and the seven bytes that follow. A round therefore gets past the prefix that
+//! most keys share, even if a few keys are quite different.
 
 use std::cmp::Ordering;
 
@@ -11,17 +11,18 @@ use crate::mvcc::index::{shared_length, start_at};
 use crate::mvcc::versions::EntryRef;
 use etchd_stdx::workers::Workers;
 
-/// An entry with the number that it is sorted by in the present round.
+/// An entry with its sort code for the current round.
 #[derive(Clone, Copy)]
 struct Coded {
     code: u64,
     entry: EntryRef,
 }
 
-/// Bytes of a key in a code. The code's highest byte is the key's rank beside the pivot.
+/// The number of key bytes in a code. The code's highest byte is the key's rank relative to the pivot.
 const CODE_BYTES: usize = 7;
-/// The rank of keys that begin with the whole pivot, and the most bytes of a pivot. Smaller keys have the
-/// number of bytes that agree with the pivot as their rank, and greater keys count down from twice this rank.
+/// The rank of keys that begin with the whole pivot, and the maximum length of a pivot. The rank of a smaller key
+/// is the length of the prefix that it shares with the pivot, and that of a greater key is `2 * MIDDLE` minus that
+/// length.
 const MIDDLE: usize = 127;
 /// Fewer entries than this are sorted by their whole keys.
 const CODED_MIN: usize = 8;
@@ -48,9 +49,9 @@ pub(super) fn by_key(
 
 #[derive(Clone, Copy)]
 struct Round {
-    /// The number of bytes that all keys have in common at the front, if short keys are filled up with zeros.
+    /// The length of the prefix that all keys share, if short keys are padded with zeros.
     skipped: usize,
-    /// The number of rounds that may still be made.
+    /// The number of rounds left.
     left: u32,
 }
 

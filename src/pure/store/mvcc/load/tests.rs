@@ -1,4 +1,4 @@
-//! Tests that load what a store has cut, with any number of threads and with files that arrive in any parts.
+//! Tests that load a store's `Cut`, with any number of threads and with files that are read in arbitrary chunks.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +12,7 @@ use etchd_stdx::pool::counted;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::work::{Step, Work};
 
-/// Keys with long and short parts in common, with zeros and the highest byte, and of which many begin with
-/// others.
+/// A random key. Keys share long and short prefixes, contain 0x00 and 0xff, and are often prefixes of others.
 fn key(prng: &mut Prng) -> Vec<u8> {
     const PARTS: [&[u8]; 9] = [
         b"/registry/",
@@ -51,7 +50,7 @@ fn keys_are_sorted_whatever_they_have_in_common() {
         let keys = (0..count).map(|_| key(&mut prng)).collect();
         assert_sorts(&keys, &mut prng);
     }
-    // No round tells these apart, or only a few of them.
+    // Each round separates none of these keys, or only a few.
     assert_sorts(&(0..300).map(|length| vec![0; length]).collect(), &mut prng);
     assert_sorts(&(0..300).map(|length| vec![b'x'; 40 * length]).collect(), &mut prng);
 }
@@ -113,8 +112,8 @@ fn a_store_is_loaded_as_it_was() {
         for threads in 1..=4 {
             churn(&mut store, &keys, &mut prng);
             let mut cut = store.cut();
-            // The loader guesses by this which records are the oldest of their keys. It must not rely on
-            // that.
+            // The loader uses this to guess which records are the oldest of their keys. It must not rely on the
+            // guess.
             cut.marks.cleaned_revision =
                 [cut.marks.cleaned_revision, 0, cut.marks.revision][prng.below(3) as usize];
             let (mut loaded, leased) = load(&cut, PageSource::HEAP, Workers::spawned(threads), &mut prng);

@@ -1,4 +1,4 @@
-//! Runs version lists under their writer and one reader, in every order in which the two can take turns.
+//! Model-checks version lists with their writer and one reader, in every interleaving.
 
 use ::loom::thread;
 
@@ -22,8 +22,8 @@ fn heap() -> Pool {
     Pool::new(PageSource::HEAP)
 }
 
-/// An entry as the store owns it, with the epochs that guard what is cut off. The published value is the
-/// newest revision that readers may ask for.
+/// An entry as the store owns it, with the epochs that guard unlinked chunks. The published value is the newest
+/// revision that readers may request.
 struct Stage {
     entry: EntryRef,
     publisher: Publisher<Revision, Garbage>,
@@ -60,8 +60,8 @@ fn assert_at(entry: Entry<'_>, revision: Revision, expected: Option<Version>) {
     assert_eq!(got, expected.filter(Version::is_live), "at {revision}");
 }
 
-/// Appends while a reader looks: the reader finds the complete version of its revision while newer ones are
-/// added, to the same chunk and to new ones. With a new view it also finds the new one.
+/// Appends during a read: the reader finds the complete version of its revision while newer ones are added, to the
+/// same chunk and to new ones. With a new view it also finds the new one.
 #[test]
 fn a_reader_sees_its_revision_while_newer_come() {
     check(3, || {
@@ -84,7 +84,7 @@ fn a_reader_sees_its_revision_while_newer_come() {
     });
 }
 
-/// Appends while a reader looks, where the list needs its first chunk.
+/// Appends during a read, where the list needs its first chunk.
 #[test]
 fn a_reader_sees_its_revision_while_the_list_grows_a_chunk() {
     check(3, || {
@@ -104,11 +104,11 @@ fn a_reader_sees_its_revision_while_the_list_grows_a_chunk() {
     });
 }
 
-/// Cuts while a reader looks: whatever a reader at or above `up_to` may ask for stays the same during a
-/// cut, for every shape of the list and of the cut, and no chunk is freed while the reader uses it.
+/// Cuts during a read: every revision at or above `up_to` reads the same during a cut, for every shape of the list
+/// and of the cut, and no chunk is freed while the reader uses it.
 #[test]
 fn a_cut_takes_nothing_from_readers_above_its_bound() {
-    // The first version lies in the entry. The chunks are [2, 3, 4, 5] and [6].
+    // The first version is stored inline in the entry. The chunks are [2, 3, 4, 5] and [6].
     const LISTS: [&[Version]; 5] = [
         &[live(1), live(2), live(3), live(4), live(5), live(6)],
         // The tombstone is the newest version at `up_to`, so older versions must not become visible.
