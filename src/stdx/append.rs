@@ -1,9 +1,9 @@
 //! Memory to which one writer appends while any number of readers use the part that is already written.
 //!
-//! Owns: [`AppendBuf`], a buffer whose written part never changes, and [`Directory`], a table of shared
-//! things that are found by their numbers.
+//! Owns: [`AppendBuf`], a buffer whose written part never changes, and [`Directory`], a table of shared values
+//! indexed by number.
 //! Always true: the bytes below `len` were written before `len` was increased, and are never written again.
-//! Not here: the meaning of the bytes, and the decision that no reader uses a thing any more.
+//! Not here: the meaning of the bytes, and deciding when no reader uses a value any more.
 //!
 //! This is one of the few files with `unsafe`. The argument for each block relies on two facts: only
 //! [`Appender`] gives access to the unwritten part, and it is neither cloned nor shared.
@@ -17,12 +17,12 @@ use super::orphans::{Orphan, Orphans};
 use super::prefetch;
 use super::sync::{AtomicPtr, AtomicUsize, Lives, Ordering, owned};
 
-/// Bytes by which the prefetch of a buffer is ahead of its writer.
+/// How many bytes ahead of its writer a buffer is prefetched.
 const PREFETCH_DISTANCE: usize = 1_024;
-/// Bytes of a buffer that its source is asked to prepare at a time. At least as many are asked for ahead of
-/// the writer. They are whole pages on all processors that we know.
+/// Bytes of a buffer that its source prepares at a time. At least this many are requested ahead of the writer. It
+/// is a multiple of the page size on all CPUs that we know.
 const PREPARED_BYTES: usize = 256 * 1024;
-/// An append of this many bytes populates its own pages instead. They are whole pages, too.
+/// An append of this many bytes populates its own pages instead. Also a multiple of the page size.
 const POPULATED_BYTES_MIN: usize = 64 * 1024;
 
 /// Allocates and frees memory in whole pages, for buffers that are laid out like files.
@@ -42,16 +42,16 @@ impl PageSource {
     /// Bytes of a page. The capacity of a buffer is a multiple of it.
     pub const PAGE_BYTES: usize = 4_096;
 
-    /// Memory of the allocator, for short-lived buffers and for tests.
-    // SAFETY: the functions allocate zeros that are aligned to pages, and free them with the same layout.
+    /// Heap memory, for short-lived buffers and for tests.
+    // SAFETY: the functions allocate zeroed, page-aligned memory, and free it with the same layout.
     pub const HEAP: PageSource =
         PageSource { is_heap: true, ..unsafe { PageSource::new(heap_pages, free_heap_pages) } };
 
-    /// Memory from other functions.
+    /// A source with custom `map` and `unmap` functions.
     ///
     /// # Safety
-    /// `map(bytes)` returns `None`, or `bytes` bytes of zeros that are aligned to pages and belong to nobody
-    /// else. They stay valid until `unmap` is called with their address and their number, from any thread.
+    /// `map(bytes)` returns `None`, or `bytes` zeroed, page-aligned bytes for the caller's exclusive use. They
+    /// stay valid until `unmap` is called with their address and length, from any thread.
     pub const unsafe fn new(
         map: fn(usize) -> Option<NonNull<u8>>,
         unmap: unsafe fn(NonNull<u8>, usize),
@@ -68,11 +68,11 @@ impl PageSource {
         }
     }
 
-    /// Lets a buffer give back the memory that it has not used when its writer ends.
+    /// Lets a buffer release its unused memory when its writer is dropped.
     ///
     /// # Safety
-    /// `shorten(start, bytes, used)` keeps at least the first `used` of the `bytes` bytes valid. It returns
-    /// the number with which `unmap` has to be called.
+    /// `shorten(start, bytes, used)` keeps at least the first `used` of the `bytes` bytes valid. It returns the
+    /// length to pass to `unmap`.
     pub const unsafe fn with_shorten(
         self,
         shorten: unsafe fn(NonNull<u8>, usize, usize) -> usize,
@@ -80,7 +80,7 @@ impl PageSource {
         PageSource { shorten, ..self }
     }
 
-    /// Gives the buffers of [`Appender::short_lived`] other memory.
+    /// Uses another `map` function for the buffers of [`Appender::short_lived`].
     ///
     /// # Safety
     /// `map` keeps the promises of [`PageSource::new`] together with the other functions.
@@ -88,8 +88,8 @@ impl PageSource {
         PageSource { map_short_lived: map, ..self }
     }
 
-    /// Has `prepare(start, bytes)` told which part of a buffer will be written soon, and `populate` which
-    /// long part is written now.
+    /// Sets two hooks: `prepare(start, bytes)` gets the part of a buffer that will be written soon, and `populate`
+    /// gets a long part that is being written now.
     ///
     /// # Safety
     /// Neither function changes a byte.
@@ -101,10 +101,10 @@ impl PageSource {
         PageSource { prepare, populate, ..self }
     }
 
-    /// Has `unmap_file` called in the place of `unmap` for a buffer that lies in a file.
+    /// Uses `unmap_file` instead of `unmap` for a file-backed buffer.
     ///
     /// # Safety
-    /// `unmap_file` gives up no other memory than `unmap` would.
+    /// `unmap_file` releases no other memory than `unmap` would.
     pub const unsafe fn with_files(self, unmap_file: unsafe fn(NonNull<u8>, usize)) -> PageSource {
         PageSource { unmap_file, ..self }
     }
@@ -114,12 +114,12 @@ impl PageSource {
         self.is_heap
     }
 
-    /// So many bytes of zeros, or `None` if there is no memory.
+    /// Allocates zeroed memory. `None` if out of memory.
     pub(super) fn map(self, bytes: usize) -> Option<NonNull<u8>> {
         (self.map)(bytes)
     }
 
-    /// Takes back what [`PageSource::map`] gave for as many bytes.
+    /// Frees memory that [`PageSource::map`] returned.
     ///
     /// # Safety
     /// The memory came from this source with this size, and is never used again.
@@ -156,21 +156,21 @@ pub trait Backing: Debug + Send + Sync {
     /// True if the bytes can be read without waiting for the disk.
     fn is_resident(&self, bytes: &[u8]) -> bool;
 
-    /// Has the disk begin to read the bytes.
+    /// Starts reading the bytes from disk, without waiting.
     fn announce(&self, bytes: &[u8]);
 
     /// Waits until the bytes are in memory.
     fn load(&self, bytes: &[u8]);
 
-    /// Ends the process, because the record at this offset of the buffer is not what was written.
+    /// Aborts the process, because the record at this offset of the buffer is corrupt.
     fn abort_on_corruption(&self, buffer: &[u8], offset: usize) -> !;
 
-    /// Tells the simulator that the bytes are read now.
+    /// Notifies the simulator that the bytes are being read.
     #[cfg(any(test, feature = "testing"))]
     fn touched(&self, _bytes: &[u8]) {}
 }
 
-/// The numbers by which the records in a buffer are ordered among those of all buffers.
+/// The range of positions of a buffer's records, in the order across all buffers.
 pub type Span = std::ops::Range<(i64, i64)>;
 
 /// A buffer of fixed capacity, whose written part never changes. [`Appender::new`] creates it.
@@ -178,7 +178,7 @@ pub type Span = std::ops::Range<(i64, i64)>;
 pub struct AppendBuf {
     start: NonNull<u8>,
     capacity: usize,
-    /// The bytes that are left of the capacity after the writer has ended.
+    /// The capacity that remains mapped. Set when the writer is dropped.
     kept: OnceLock<usize>,
     len: AtomicUsize,
     backing: OnceLock<Box<dyn Backing>>,
@@ -228,26 +228,26 @@ impl AppendBuf {
         self.backing.get().is_some()
     }
 
-    /// Notes that a file with the same bytes is about to be mapped at the buffer's address.
+    /// Records that a file with the same bytes is about to be mapped at the buffer's address.
     ///
     /// # Panics
-    /// Panics if the buffer still has its writer, or already lies in a file.
+    /// Panics if the buffer still has its writer, or is already file-backed.
     pub fn set_backing(&self, backing: Box<dyn Backing>) {
         assert!(self.kept.get().is_some(), "a buffer that grows stays in memory");
         self.backing.set(backing).expect("a buffer moves to a file once");
     }
 
-    /// What the buffer holds, if its owner has noted that. It is in memory, whatever happens to a file.
+    /// The buffer's span, if its owner has set it. It is kept in memory, so it is independent of any file.
     pub fn span(&self) -> Option<&Span> {
         self.span.get()
     }
 
-    /// Notes what a complete buffer holds, unless that was done before.
+    /// Sets the span of a complete buffer, unless it is already set.
     pub fn note_span(&self, span: Span) {
         self.span.get_or_init(|| span);
     }
 
-    /// Counts the buffer as `bytes` of `orphans` until it is freed.
+    /// Charges `bytes` to `orphans` until the buffer is freed.
     pub fn disown(&self, orphans: &Arc<Orphans>, bytes: usize) {
         self.orphan.get_or_init(|| orphans.add(bytes as u64, self.is_in_file()));
     }
@@ -258,10 +258,10 @@ impl AppendBuf {
         self.orphan.get()
     }
 
-    /// Makes a complete buffer of memory that is already filled.
+    /// Creates a complete buffer from memory that is already filled.
     ///
     /// # Safety
-    /// The `len` bytes at `start` never change, and stay valid until `source` is asked to unmap them.
+    /// The `len` bytes at `start` never change, and stay valid until `source` unmaps them.
     pub unsafe fn adopt(start: NonNull<u8>, len: usize, source: PageSource) -> AppendBuf {
         let (kept, lives, backing) = (OnceLock::from(len), Lives::new(len), OnceLock::new());
         AppendBuf {
@@ -277,7 +277,7 @@ impl AppendBuf {
         }
     }
 
-    /// The number of bytes for which the buffer has room in all.
+    /// The total capacity in bytes.
     pub fn capacity(&self) -> usize {
         self.capacity
     }
@@ -301,7 +301,7 @@ impl Drop for AppendBuf {
 pub struct Appender {
     buffer: Arc<AppendBuf>,
     len: usize,
-    /// The bytes at the front that the source was asked to prepare. They may exceed the capacity.
+    /// The length of the prefix that the source was asked to prepare. It may exceed the capacity.
     prepared: usize,
 }
 
@@ -332,7 +332,7 @@ impl Appender {
         Appender { buffer: Arc::new(buffer), len: 0, prepared: 0 }
     }
 
-    /// Creates such a buffer for content that is rarely read before it is freed.
+    /// Like [`Appender::new`], for content that is rarely read before it is freed.
     pub fn short_lived(capacity: usize, source: PageSource) -> Appender {
         Appender::new(capacity, PageSource { map: source.map_short_lived, ..source })
     }
@@ -348,8 +348,8 @@ impl Appender {
         }
     }
 
-    /// Gets the pages up to `end` with one call. Long appends would overtake another thread that prepares
-    /// them, and a page that this processor has just cleared is still in its cache.
+    /// Faults in the pages up to `end` with one call. Long appends would overtake another thread that prepares
+    /// them, and a page that this CPU has just zeroed is still in its cache.
     #[cold]
     fn populate(&self, end: usize) {
         let from = self.len - self.len % POPULATED_BYTES_MIN;
@@ -368,8 +368,8 @@ impl Appender {
         self.buffer.capacity - self.len
     }
 
-    /// Appends the parts one after the other, and makes them visible to readers all at once. Returns the
-    /// position of the first byte. The parts must not exceed the room.
+    /// Appends the parts in order, and makes them visible to readers atomically. Returns the offset of the first
+    /// byte. The parts must fit in the spare capacity.
     pub fn append(&mut self, parts: &[&[u8]]) -> usize {
         let total: usize = parts.iter().map(|part| part.len()).sum();
         assert!(total <= self.spare_capacity(), "the caller has looked at the room");
@@ -384,14 +384,14 @@ impl Appender {
             // SAFETY: `self.len <= capacity`, so the result is inside of the allocation or one past
             // its end.
             let target = unsafe { self.buffer.start.as_ptr().add(self.len) };
-            // SAFETY: `part.len()` bytes from `target` on are inside of the allocation (see the assertion
-            // above). They are above the published `len`, so no reader sees them, and nobody else writes
-            // them because `self` is the only writer. `part` cannot overlap them because it is borrowed.
+            // SAFETY: `part.len()` bytes from `target` on are inside of the allocation (see the assertion above).
+            // They are above the published `len`, so no reader sees them, and `self` is the only writer. `part`
+            // cannot overlap them because it is borrowed.
             unsafe { std::ptr::copy_nonoverlapping(part.as_ptr(), target, part.len()) };
             self.len += part.len();
         }
         self.buffer.len.store(self.len, Ordering::Release);
-        // The next atomic operation of this thread would wait until writes to cold memory have ended.
+        // Otherwise this thread's next atomic operation would stall until its stores to cold memory complete.
         prefetch::lines(
             self.buffer.start.as_ptr().wrapping_add(offset + PREFETCH_DISTANCE),
             total.min(PREFETCH_DISTANCE),
@@ -408,8 +408,8 @@ impl Appender {
         self.buffer.lives.change(self.len, self.spare_capacity());
         // SAFETY: `self.len <= capacity`, so the result is inside of the allocation or one past its end.
         let target = unsafe { self.buffer.start.as_ptr().add(self.len) };
-        // SAFETY: the rest of the allocation has been initialized with zeros from the beginning. No reader
-        // sees it, and nobody else writes it because `self` is the only writer.
+        // SAFETY: the rest of the allocation was zero-initialized. No reader sees it, and `self` is the only
+        // writer.
         let rest = unsafe { std::slice::from_raw_parts_mut(target, self.spare_capacity()) };
         let filled = fill(rest)?;
         assert!(filled <= self.spare_capacity(), "no more is filled than there was room");
@@ -419,11 +419,11 @@ impl Appender {
     }
 }
 
-/// A table of shared things that are found by their numbers. The places are allocated in blocks that never
-/// move, so that a reader finds a thing in two steps while the writer adds others.
+/// A table of shared values, indexed by number. The slots are allocated in blocks that never move, so that a
+/// reader finds a value in two steps while the writer adds others.
 #[derive(Debug)]
 pub struct Directory<T> {
-    /// Block `b` has `64 << b` places.
+    /// Block `b` has `64 << b` slots.
     blocks: [OnceLock<Box<[AtomicPtr<T>]>>; BLOCKS],
 }
 
@@ -448,12 +448,12 @@ impl<T> Directory<T> {
         self.blocks.get(block)?.get()?.get(index)
     }
 
-    /// True if there is a thing with this number.
+    /// True if there is a value with this number.
     pub fn is_taken(&self, number: u32) -> bool {
         self.place(number).is_some_and(|place| !place.load(Ordering::Acquire).is_null())
     }
 
-    /// Adds a thing under a number that is free.
+    /// Adds a value under a number that is free.
     pub fn set(&self, number: u32, thing: Arc<T>) {
         let (block, index) = Directory::<T>::locate(number);
         let places = self.blocks[block].get_or_init(|| {
@@ -465,36 +465,36 @@ impl<T> Directory<T> {
         assert!(set.is_ok(), "a place is free before it is taken");
     }
 
-    /// The thing with this number.
+    /// The value with this number.
     pub fn get(&self, number: u32) -> Option<Arc<T>> {
         let thing = self.place(number)?.load(Ordering::Acquire);
         if thing.is_null() {
             return None;
         }
-        // SAFETY: the pointer came from `Arc::into_raw`, and the place still holds that reference: the caller
-        // of `take` has promised that no `get` of this number runs at the same time or afterwards.
+        // SAFETY: the pointer came from `Arc::into_raw`, and the slot still holds that reference: the caller of
+        // `take` has promised that no `get` of this number runs at the same time or afterwards.
         unsafe { Arc::increment_strong_count(thing) };
         // SAFETY: the pointer is valid as shown above, and the reference that was just counted belongs to
         // the result.
         Some(unsafe { Arc::from_raw(thing) })
     }
 
-    /// Calls `look` with the thing that has this number, if there is one. Unlike [`Directory::get`], it
-    /// counts no reference.
+    /// Calls `look` with the value that has this number, if there is one. Unlike [`Directory::get`], it does not
+    /// touch the reference count.
     pub fn look(&self, number: u32, look: impl FnOnce(&T)) {
         let Some(place) = self.place(number) else { return };
-        // SAFETY: the pointer is null or came from `Arc::into_raw`, and the place holds that reference until
-        // this call is over, as the caller of `take` has promised.
+        // SAFETY: the pointer is null or came from `Arc::into_raw`, and the slot holds that reference until this
+        // call returns, as the caller of `take` has promised.
         if let Some(thing) = unsafe { place.load(Ordering::Acquire).as_ref() } {
             look(thing);
         }
     }
 
-    /// Frees the number and returns the thing that it had.
+    /// Frees the number and returns its value.
     ///
     /// # Safety
-    /// No other thread may be inside of `get(number)` or `look(number)`. None may call them before it has
-    /// learned that the number was given to another thing.
+    /// No other thread may be inside of `get(number)` or `look(number)`. None may call them until it has observed
+    /// that the number was reassigned.
     pub unsafe fn take(&self, number: u32) -> Option<Arc<T>> {
         let thing = self.place(number)?.swap(std::ptr::null_mut(), Ordering::AcqRel);
         if thing.is_null() {
@@ -511,7 +511,8 @@ impl<T> Drop for Directory<T> {
         for place in self.blocks.iter_mut().filter_map(|block| block.get_mut()).flatten() {
             let thing = owned(place);
             if !thing.is_null() {
-                // SAFETY: the pointer came from `Arc::into_raw` in `set`, and nobody else can reach it now.
+                // SAFETY: the pointer came from `Arc::into_raw` in `set`, and `&mut self` makes this access
+                // exclusive.
                 drop(unsafe { Arc::from_raw(thing) });
             }
         }
@@ -545,8 +546,8 @@ mod loom {
         });
     }
 
-    /// Moves a record: its address changes to a copy under another number. The old number is freed and given
-    /// to another thing when no reader can have the old address any more.
+    /// Moves a record: its address changes to a copy under another number. The old number is freed and reused once
+    /// no reader can have the old address any more.
     #[test]
     fn an_address_leads_to_what_was_placed_there() {
         struct Place {
@@ -575,7 +576,7 @@ mod loom {
                     let thing = directory.get(number).expect("an address leads to something");
                     thing.1.look();
                     assert_eq!(thing.0, 7, "the very thing that was addressed");
-                    // The thing stays alive while a reader holds it, but its number may be free.
+                    // The value stays alive while a reader holds it, but its number may be free.
                     drop((thing, guard));
                     reader
                 })
@@ -631,7 +632,7 @@ mod tests {
             assert_eq!(directory.get(number).as_deref(), Some(&number));
         }
         assert!(directory.get(500).is_none() && directory.get(u32::MAX).is_none());
-        // SAFETY: no other thread knows the directory.
+        // SAFETY: the directory is not shared with another thread.
         assert_eq!(unsafe { directory.take(77) }.as_deref(), Some(&77));
         assert!(!directory.is_taken(77) && directory.is_taken(78));
         directory.set(77, Arc::new(1_000));

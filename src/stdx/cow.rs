@@ -50,8 +50,8 @@ impl Totals {
     }
 }
 
-/// The change of the totals above an insertion. Calculating the totals again would read all neighbouring
-/// nodes, most of which are not in the cache.
+/// The change in the ancestors' totals after an insertion. Recomputing the totals would read all sibling nodes,
+/// most of which are not in the cache.
 #[derive(Clone, Copy)]
 struct Change {
     entries: u64,
@@ -328,7 +328,7 @@ fn split_off<T>(items: &mut Vec<T>, at: usize) -> Vec<T> {
     right
 }
 
-/// Gives mutable access to a node. A node that is shared is copied first, with room for growth.
+/// Gives mutable access to a node. A shared node is copied first, with spare capacity for growth.
 fn own<K: Clone, V: Clone + Weigh>(node: &mut Arc<Node<K, V>>) -> &mut Node<K, V> {
     fn copy<T: Clone>(items: &[T]) -> Vec<T> {
         let mut copied = Vec::with_capacity(FANOUT + 1);
@@ -337,8 +337,8 @@ fn own<K: Clone, V: Clone + Weigh>(node: &mut Arc<Node<K, V>>) -> &mut Node<K, V
     }
     if Arc::get_mut(node).is_none() {
         *node = Arc::new(match &**node {
-            // Copying a value often changes its reference count, and each of these changes would wait for
-            // memory. Reading all values first lets the processor load many cache lines at the same time.
+            // Copying a value often changes its reference count, and each such change would stall on a cache miss.
+            // Reading all values first lets the CPU overlap the misses.
             Node::Leaf(items) => {
                 std::hint::black_box(sum_items(items));
                 Node::Leaf(copy(items))

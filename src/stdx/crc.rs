@@ -1,4 +1,4 @@
-//! CRC-32C of inputs in several parts, such as a record or an entry of the log.
+//! CRC-32C of inputs in several parts, such as a record or a WAL entry.
 //!
 //! The crate `crc32c` needs some 150 instructions before its first fast step. Unless the whole program is
 //! built for SSE 4.2, it also calls a function for every three words.
@@ -9,7 +9,7 @@
 pub fn append(crc: u32, parts: &[&[u8]]) -> u32 {
     #[cfg(target_arch = "x86_64")]
     if std::arch::is_x86_feature_detected!("sse4.2") && std::arch::is_x86_feature_detected!("pclmulqdq") {
-        // SAFETY: the processor has the instructions.
+        // SAFETY: the CPU supports both features.
         return unsafe { x86_64::append(crc, parts) };
     }
     parts.iter().fold(crc, |crc, part| crc32c::crc32c_append(crc, part))
@@ -22,15 +22,15 @@ mod x86_64 {
         _mm_cvtsi128_si64,
     };
 
-    /// A long part is summed in blocks of this many bytes. Each third is a page, within which the processor
-    /// reads ahead.
+    /// A long part is summed in blocks of this many bytes. Each third is a page, within which the hardware
+    /// prefetcher works.
     const BLOCK_BYTES: usize = 3 * 4_096;
-    /// Words of a part from which on three sums are worth the cost of joining them.
+    /// The minimum length of a part, in words, at which three parallel sums repay the cost of combining them.
     const THIRDS_WORDS_MIN: usize = 15;
     /// The polynomial of CRC-32C, with the highest power in the lowest bit.
     const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-    /// The factor at the place `n - 1` moves a sum past `n` words. It is x^(64 n - 33) modulo the polynomial.
+    /// The factor at index `n - 1` shifts a sum past `n` words. It is x^(64 n - 33) modulo the polynomial.
     const FACTORS: [u32; BLOCK_BYTES / 8] = {
         let (mut factors, mut power, mut step) = ([0; BLOCK_BYTES / 8], 1, 0);
         while step < 64 * factors.len() {
@@ -54,7 +54,8 @@ mod x86_64 {
             }
             let ((mut words, mut rest), mut sum) = (part.as_chunks(), u64::from(state));
             if words.len() >= THIRDS_WORDS_MIN {
-                // A step has to wait three cycles for the one before it, so three sums take as long as one.
+                // The CRC instruction has a latency of three cycles, so three independent sums take as long as
+                // one.
                 let third = words.len() / 3;
                 let (first, second, last) = (&words[..third], &words[third..2 * third], &words[2 * third..]);
                 let steps = first.iter().zip(second).zip(last);
@@ -79,7 +80,7 @@ mod x86_64 {
         !state
     }
 
-    /// The word whose checksum is what `sum` becomes after so many words of zeros.
+    /// The word whose checksum equals `sum` extended by `words` zero words.
     #[target_feature(enable = "pclmulqdq")]
     fn moved(sum: u64, words: usize) -> u64 {
         let [sum, factor] = [sum.cast_signed(), i64::from(FACTORS[words - 1])];

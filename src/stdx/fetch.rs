@@ -1,20 +1,18 @@
-//! Bytes of a buffer that lie in a mapped file, and have to be fetched from the disk before a loop may touch
-//! them.
+//! Fetches the bytes of a file-backed buffer from disk, so that an event loop can touch them without blocking.
 //!
-//! An operation names what it is about to read with [`Work::require`](crate::work::Work::require). If some of
-//! it is not in memory, the slice ends. Its caller passes the [`Fetch`] to other threads, and gives the
-//! operation no slice until the [`Wait`] is over.
+//! An operation declares what it is about to read with [`Work::require`](crate::work::Work::require). If some of
+//! it is not resident, the slice ends. The caller passes the [`Fetch`] to other threads, and doesn't schedule the
+//! operation until the [`Wait`] is over.
 //!
-//! Always true: no result depends on a fetch. The kernel may take a page back at any time, and the thread
-//! that touches it then waits for the disk. An operation therefore requires its bytes only once, so that it
-//! can't starve.
+//! Always true: no result depends on a fetch. The kernel may evict a page at any time, and the thread that touches
+//! it then blocks on the disk. An operation therefore requires its bytes only once, so that it can't starve.
 
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use crate::append::{AppendBuf, Backing};
 
-/// A part of a buffer that lies in a file. It keeps the buffer alive.
+/// A range of a file-backed buffer. It keeps the buffer alive.
 #[derive(Debug)]
 pub(crate) struct Extent {
     pub buffer: Arc<AppendBuf>,
@@ -52,19 +50,18 @@ impl Fetch {
         Wait(Arc::downgrade(&self.is_in_flight))
     }
 
-    /// Reads the bytes from the disk on the calling thread. The loop that has asked has to be woken
-    /// afterwards.
+    /// Reads the bytes from disk on the calling thread. The requesting loop has to be woken afterwards.
     pub fn carry_out(self) {
         load(&self.extents);
     }
 }
 
-/// The wait for a [`Fetch`]. The default is over.
+/// The wait for a [`Fetch`]. The default value is already over.
 #[derive(Debug, Default)]
 pub struct Wait(Weak<()>);
 
 impl Wait {
-    /// True unless the fetch is under way.
+    /// True unless the fetch is in flight.
     #[inline]
     pub fn is_over(&self) -> bool {
         self.0.strong_count() == 0
@@ -79,7 +76,7 @@ pub mod cold {
 
     use super::{AppendBuf, Arc, Backing};
 
-    /// Bytes of a page. They are few, so that small records lie in different pages.
+    /// The page size. It is tiny, so that small records fall into different pages.
     const PAGE_BYTES: usize = 64;
 
     /// The page cache of any number of such files. Its time is the number of evictions so far.
@@ -102,13 +99,12 @@ pub mod cold {
     }
 
     impl Cache {
-        /// Declares that a buffer lies in a file of which nothing was read yet.
+        /// Declares a buffer file-backed, with none of its pages resident.
         pub fn map(self: &Arc<Cache>, buffer: &AppendBuf) {
             self.map_until(buffer, 0);
         }
 
-        /// Declares that a buffer lies in a file from now on. An operation may have found its bytes in memory
-        /// a moment ago.
+        /// Declares a buffer file-backed from now on. An operation may just have found its bytes in memory.
         pub fn map_in_use(self: &Arc<Cache>, buffer: &AppendBuf) {
             self.map_until(buffer, self.now.load(Relaxed) + 1);
         }
@@ -122,18 +118,18 @@ pub mod cold {
             }));
         }
 
-        /// Takes all pages back. An operation that has required one before may still touch it.
+        /// Evicts all pages. An operation that has already required one may still touch it.
         pub fn evict(&self) {
             self.now.fetch_add(1, Relaxed);
         }
 
-        /// Takes all pages back at a moment when no operation is under way.
+        /// Evicts all pages, at a moment when no operation is in progress.
         pub fn clear(&self) {
             self.cleared.store(self.now.fetch_add(1, Relaxed) + 1, Relaxed);
             self.loads.store(0, Relaxed);
         }
 
-        /// Lets all pages count as resident, for an observer that must leave no trace.
+        /// Treats all pages as resident, for an observer that must have no side effects.
         pub fn bypass(&self, is_bypassed: bool) {
             self.is_bypassed.store(is_bypassed, Relaxed);
         }
@@ -143,7 +139,7 @@ pub mod cold {
             self.loads.load(Relaxed) > 0
         }
 
-        /// Takes the number of times that a page was touched which nobody had fetched.
+        /// Returns and resets the number of accesses to pages that had not been fetched.
         pub fn take_faults(&self) -> usize {
             self.faults.swap(0, Relaxed)
         }

@@ -1,10 +1,10 @@
 //! Finds the flipped bit in bytes whose CRC-32C is wrong.
 //!
-//! A checksum differs in its own way for each single bit that can be flipped, as long as there are fewer than
-//! 2^31 bits. So the difference says which one it was. Greater damage looks like a single flipped bit with a
-//! probability of the number of bits in 2^32.
+//! Each single-bit flip changes the checksum by a distinct difference, as long as there are fewer than 2^31 bits.
+//! So the difference identifies the bit. Wider corruption is mistaken for a single flipped bit with a probability
+//! of (number of bits) / 2^32.
 
-/// The place of a single flipped bit.
+/// The location of a single flipped bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flipped {
     /// It is in the stored checksum, and the bytes are right.
@@ -27,13 +27,13 @@ pub fn find(bytes: usize, stored: u32, computed: u32) -> Option<Flipped> {
         1 => return Some(Flipped::Checksum),
         _ => {}
     }
-    // What each byte adds to a checksum that was 0. The highest byte of these numbers is different for each.
+    // The CRC table: each byte's contribution to a zero checksum. The entries' high bytes are all distinct.
     let table: [u32; 256] = std::array::from_fn(|byte| !crc32c::crc32c_append(!0, &[byte as u8]));
     let mut by_highest = [0; 256];
     for (byte, number) in table.iter().enumerate() {
         by_highest[(number >> 24) as usize] = byte as u32;
     }
-    // Goes back from the last byte to the one in which the difference began.
+    // Run the CRC backwards, from the last byte to the one in which the difference began.
     for byte in (0..bytes).rev() {
         if let Some(bit) = (0..8).find(|bit| table[1 << bit] == difference) {
             return Some(Flipped::Content { byte, mask: 1 << bit });
@@ -44,8 +44,8 @@ pub fn find(bytes: usize, stored: u32, computed: u32) -> Option<Flipped> {
     None
 }
 
-/// Puts the single flipped bit of `content` right, whose checksum was `stored`. Returns false and changes
-/// nothing if the damage is greater. `checksum` computes the checksum of such bytes.
+/// Corrects a single flipped bit in `content`, whose checksum was `stored`. Returns false and changes nothing if
+/// the corruption is wider. `checksum` computes the checksum of such bytes.
 pub fn repair(content: &mut [u8], stored: u32, checksum: impl Fn(&[u8]) -> u32) -> bool {
     match find(content.len(), stored, checksum(content)) {
         None => return false,
@@ -65,7 +65,7 @@ mod tests {
         let mut random = Prng::new(1);
         for length in [1, 2, 33, 400] {
             let whole: Vec<u8> = (0..length).map(|_| random.below(256) as u8).collect();
-            // What comes before the bytes changes the checksum, but not the difference.
+            // A prefix changes the checksum, but not the difference.
             let checksum = |bytes: &[u8]| crc32c::crc32c_append(crc32c::crc32c(b"seed"), bytes);
             let stored = checksum(&whole);
             for bit in 0..8 * length {

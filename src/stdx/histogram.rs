@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-/// Counts values in buckets, for histograms of Prometheus.
+/// Counts values in buckets, for Prometheus histograms.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Histogram {
     /// The upper bounds of the buckets, ascending. Values above the last bound are counted
     /// in `counts[bounds.len()]`.
     bounds: Box<[f64]>,
-    /// The number of values in each bucket alone.
+    /// The number of values in each bucket, not cumulative.
     counts: Box<[u64]>,
     sum: f64,
 }
 
 impl Histogram {
-    /// Makes `buckets` buckets with the upper bounds `first`, `2 * first`, `4 * first` and so on.
+    /// Creates `buckets` buckets with the upper bounds `first`, `2 * first`, `4 * first` and so on.
     ///
     /// # Panics
     ///
@@ -25,7 +25,7 @@ impl Histogram {
         Histogram::with_bounds(&bounds.collect::<Vec<f64>>())
     }
 
-    /// Makes buckets with these upper bounds.
+    /// Creates buckets with these upper bounds.
     ///
     /// # Panics
     ///
@@ -42,7 +42,7 @@ impl Histogram {
         self.observe_many(value, 1);
     }
 
-    /// Counts a value so many times.
+    /// Counts a value `times` times.
     #[inline]
     pub fn observe_many(&mut self, value: f64, times: u64) {
         // Most values are in the first few buckets.

@@ -34,7 +34,7 @@ pub mod flipped;
 #[cfg(any(test, feature = "internals"))]
 pub mod generated_docs;
 pub mod histogram;
-// `tests/unused` lets the containers have what nobody uses, but not the modules that are marked like this.
+// `tests/unused` allows unused items in the containers, but not in the modules with this attribute.
 #[warn(dead_code)]
 pub mod limits;
 #[warn(dead_code)]

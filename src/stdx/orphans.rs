@@ -37,7 +37,7 @@ impl Orphans {
         self.bytes(false) | self.bytes(true) == 0
     }
 
-    /// The number of orphans that there have been.
+    /// The total number of orphans created so far.
     #[inline]
     pub fn created(&self) -> u64 {
         self.next_id.load(Relaxed)

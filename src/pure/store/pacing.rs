@@ -23,7 +23,7 @@ const SCRUB_BUSY_FACTOR: u32 = 500;
 /// The longest such pause, with which a pass still reads about 40 GB a day.
 const SCRUB_PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// What is known about recent WAL writes.
+/// Statistics on recent WAL writes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pacing {
     baseline: Option<Duration>,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::prefetch;
 use crate::sync::{AtomicUsize, Cell, Ordering, owned_number};
 
-/// Slots by which the prefetch of each end is ahead.
+/// How many slots ahead each end prefetches.
 const PREFETCH_DISTANCE: usize = 8;
 
 /// The shared part of a mailbox. Positions count up for ever, and the slot of a position is
@@ -35,7 +35,7 @@ unsafe impl<T: Send> Send for Ring<T> {}
 /// The sending end of a mailbox.
 pub struct Sender<T> {
     ring: Arc<Ring<T>>,
-    /// The slot of the ring's `tail`. A division would cost more than all else that a value needs.
+    /// The slot of the ring's `tail`, cached because a division would cost more than the rest of a send.
     slot: usize,
 }
 
@@ -56,10 +56,10 @@ pub fn mailbox<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
 }
 
 impl<T> Ring<T> {
-    /// Returns the slot with this number, and sets the number to that of the next position.
+    /// Returns the slot with this number, and advances the number to the next slot.
     fn advance(&self, number: &mut usize) -> &Cell<MaybeUninit<T>> {
         let slot = &self.slots[*number];
-        // A large ring has left the processor's cache when its turn comes again.
+        // In a large ring, a slot is evicted from the CPU cache before it is used again.
         prefetch::lines(std::ptr::from_ref(slot).wrapping_add(PREFETCH_DISTANCE), size_of::<T>());
         *number = if *number + 1 == self.slots.len() { 0 } else { *number + 1 };
         slot
@@ -84,9 +84,9 @@ impl<T> Sender<T> {
         }
         let tail = self.ring.tail.0.load(Ordering::Relaxed);
         let slot = self.ring.advance(&mut self.slot);
-        // SAFETY: because `room() > 0`, our own position `tail` is outside of `head..tail`, so the slot
-        // belongs to the sender. The receiver reads it only after the store below. `&mut self` makes this the
-        // only sender.
+        // SAFETY: because `spare_capacity() > 0`, our own position `tail` is outside of `head..tail`, so the slot
+        // belongs to the sender. The receiver reads it only after the store below. `&mut self` makes this the only
+        // sender.
         slot.with_mut(|slot| unsafe { (*slot).write(value) });
         self.ring.tail.0.store(tail + 1, Ordering::Release);
         Ok(())
@@ -109,7 +109,7 @@ impl<T> Receiver<T> {
         Some(value)
     }
 
-    /// True if no value waits.
+    /// True if no value is queued.
     pub fn is_empty(&self) -> bool {
         self.ring.head.0.load(Ordering::Relaxed) == self.ring.tail.0.load(Ordering::Acquire)
     }

@@ -2,8 +2,8 @@
 //!
 //! Owns: the ring buffers, the published value, the epoch slots, and the sleep states. Takes and gives: owned
 //! values.
-//! Always true: a mailbox has one sender and one receiver. A published value never changes. Memory that was
-//! taken out of publication is dropped only when every reader has left the epoch in which that happened.
+//! Always true: a mailbox has one sender and one receiver. A published value never changes. Retired memory is
+//! dropped only when every reader has left the epoch in which it was retired.
 //! Not here: what is sent, and how a thread sleeps.
 
 mod mailbox;

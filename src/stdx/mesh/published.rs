@@ -5,8 +5,8 @@
 //! The publisher replaces the pointer, advances the epoch, and drops the old value when every slot is either
 //! offline or past that epoch.
 //!
-//! Without the fence, a processor could load the pointer before others see the announced epoch. The publisher
-//! would then find the reader offline, and free the value that it is about to use.
+//! Without the fence, a CPU could load the pointer before others see the announced epoch. The publisher would then
+//! find the reader offline, and free the value that the reader is about to use.
 
 use std::collections::VecDeque;
 use std::ops::Deref;
@@ -38,7 +38,7 @@ enum Garbage<T, G> {
     Other(G),
 }
 
-/// The access of one core to the value.
+/// One core's handle for reading the value.
 pub struct Reader<T> {
     shared: Arc<Shared<T>>,
     slot: usize,
@@ -68,7 +68,7 @@ impl<T, G> Publisher<T, G> {
         self.retire_at_new_epoch(Garbage::Value(old));
     }
 
-    /// Keeps `garbage` until every reader has left the present epoch.
+    /// Keeps `garbage` until every reader has left the current epoch.
     pub fn retire(&mut self, garbage: G) {
         self.retire_at_new_epoch(Garbage::Other(garbage));
     }
@@ -97,7 +97,7 @@ impl<T, G> Publisher<T, G> {
         }
     }
 
-    /// The present epoch. A reader that enters after this announces at least this epoch.
+    /// The current epoch. A reader that enters after this announces at least this epoch.
     pub fn epoch(&self) -> u64 {
         self.shared.epoch.load(Ordering::Acquire)
     }
@@ -161,8 +161,8 @@ impl<T> Reader<T> {
 }
 
 impl<T> Guard<'_, T> {
-    /// The present value. Load it after the bytes of a request were received, because an older value may be
-    /// stale for that request.
+    /// The current value. Load it after the bytes of a request were received, because an older value may be stale
+    /// for that request.
     pub fn load(&self) -> &T {
         // SAFETY: the slot announces an epoch that is not later than the one in which this pointer is
         // replaced, so the publisher keeps the value until the guard is dropped.

@@ -8,7 +8,7 @@ const SLEEPING: u8 = 1;
 
 /// The notices that a loop can get, one bit each.
 pub mod notice {
-    /// Another thread has left something for the loop.
+    /// Another thread has sent something to the loop.
     pub const CALLED: u8 = 2;
     /// A helper thread of the loop's own I/O has results.
     pub const NUDGED: u8 = 4;
@@ -16,10 +16,10 @@ pub mod notice {
 
 /// The sleep state of one loop.
 ///
-/// Always true: a notice is never lost. If it comes before the loop's change from awake to sleeping, this
-/// change fails. If it comes after, the sender sees that the loop sleeps, and has to wake it. Both are
-/// read-modify-write operations on one atomic number, so there is no third order. Acquire and release also
-/// make the content of the mailboxes visible.
+/// Always true: a notice is never lost. If it arrives before the loop's transition from awake to sleeping, the
+/// transition fails. If it arrives after, the sender sees that the loop sleeps, and has to wake it. Both are
+/// read-modify-write operations on one atomic, so there is no third order. Acquire and release also make the
+/// content of the mailboxes visible.
 #[derive(Debug)]
 pub struct Sleep(AtomicU8);
 
@@ -36,8 +36,8 @@ impl Sleep {
         self.0.compare_exchange(0, SLEEPING, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
-    /// Marks the loop as awake, and returns the notices since the last call. Everything that was left for the
-    /// loop before these notices is visible from now on.
+    /// Marks the loop as awake, and returns the notices since the last call. Everything that was sent to the loop
+    /// before these notices is visible from now on.
     pub fn awake(&self) -> u8 {
         self.0.swap(0, Ordering::AcqRel) & !SLEEPING
     }

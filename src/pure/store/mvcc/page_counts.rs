@@ -1,9 +1,9 @@
-//! Remembers how many keys follow the pages that were read recently.
+//! Caches the number of keys that follow each recently read page of a list.
 //!
-//! Clients list a large interval page by page, all at the revision of the first page. Each answer states the
-//! number of keys from its page on. The index counts them quickly, unless many keys were created or deleted
-//! after the revision. Then it would have to look at many keys again for each page. But what a revision shows
-//! never changes, so the count of the next page is that of the last page, less the keys on it.
+//! Clients list a large interval page by page, all at the revision of the first page. Each response reports the
+//! number of keys from its page to the end of the interval. The index counts them quickly, unless many keys were
+//! created or deleted after the revision, in which case it would rescan many keys for every page. But a revision
+//! is immutable, so the next page's count is the previous count minus the keys on the previous page.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -11,14 +11,13 @@ use std::sync::{Mutex, PoisonError};
 use super::KeyRange;
 use etchd_stdx::types::Revision;
 
-/// Pages of lists, of all clients, after which the number of keys that follow is remembered. When there are
-/// more, the oldest are forgotten, and the next pages of those lists at a revision that is not the newest
-/// cost as much as the whole rest of the list.
+/// Cached page counts, across all clients. Beyond this the oldest are evicted, and the next page of such a list,
+/// if it is not at the newest revision, costs as much as the whole rest of the list.
 const PAGES_REMEMBERED_MAX: usize = 256;
-/// Bytes of a key at which such a page may end. For a longer key nothing is remembered.
+/// A page whose last key is longer than this is not cached.
 const PAGE_KEY_BYTES_MAX: usize = 4 << 10;
 
-/// The pages that were read last. Readers on all threads share them.
+/// The counts for the most recently read pages, shared by readers on all threads.
 #[derive(Debug, Default)]
 pub(super) struct Pages(Mutex<VecDeque<Page>>);
 
@@ -37,7 +36,7 @@ impl Pages {
         pages.iter().find(|page| page.revision == revision && page.keys == *keys).map(|page| page.count)
     }
 
-    /// Notes that a page of the interval `keys` ended with the key `last`, and that `count` keys follow it.
+    /// Records that a page of the interval `keys` ended with the key `last`, and that `count` keys follow it.
     pub(crate) fn remember(&self, revision: Revision, keys: &KeyRange, last: &[u8], count: i64) {
         let next = [last, &[0]].concat().into();
         let keys = match keys {

@@ -1,12 +1,12 @@
 //! Evaluates ranges as etcd does, a slice at a time.
 //!
-//! Owns: the place of a walk, and what it has found.
-//! Always true: the answer is that of one moment, the query's revision, however many views the walk has used.
-//! Not here: leaving values out of an answer (`keys_only`), and whether the revision may be read.
+//! Owns: a walk's position and the records found so far.
+//! Always true: the result is consistent as of the query's revision, however many views the walk has used.
+//! Not here: omitting values from a response (`keys_only`), and whether the revision may be read.
 //!
-//! The answer to a page contains the number of all keys in the interval. The index counts them first, and
-//! then the walk stops at its limit. At an older revision, the index looks at all keys near those that were
-//! created or deleted since. But the keys of successive pages are counted only once (`page_counts`).
+//! The response for a page contains the number of all keys in the interval. The index counts them first, so the
+//! walk can stop at its limit. At an older revision, the index has to scan all keys near those that were created
+//! or deleted since, but successive pages share one count (`page_counts`).
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -35,22 +35,22 @@ pub struct RangeWalk {
     count: i64,
     /// True if the index counts the keys before the walk, which then does not visit all of them.
     counts_first: bool,
-    /// The last key that the index has counted, if its slice has ended before the interval.
+    /// The last key that the index has counted, if the slice ended before the end of the interval.
     counted: Option<Bytes>,
     /// True if all keys are counted.
     count_known: bool,
-    /// How many versions are fetched before they are sorted and filtered, if etcd bounds that.
+    /// How many versions are fetched before they are sorted and filtered, if etcd limits that.
     fetch_max: Option<usize>,
-    /// True if the limit cuts off the keys that follow in key order, and nothing else is left out.
+    /// True if the limit only truncates the keys in key order, and nothing else is filtered out.
     is_page: bool,
     /// The last key of such a page, once it is full.
     page_end: Option<Vec<u8>>,
     fetched: usize,
-    /// The number of further keys whose records were required.
+    /// The number of upcoming keys whose records have already been required (`Work::require`).
     required: usize,
     stubs: RecordArena,
     found: Found,
-    /// True if the walk is over, and sorted records are being moved to the answer.
+    /// True if the walk is over, and sorted records are being moved to the response.
     walked: bool,
     response: Vec<RecordRef>,
 }
@@ -61,12 +61,12 @@ enum Found {
     Sorted(BTreeSet<Ranked>),
 }
 
-/// A record that is ordered as the query asks. Equal records stay in key order.
+/// A record with the query's sort order. Equal records stay in key order.
 struct Ranked {
     record: RecordRef,
-    /// The number by which the records are ordered first. For values, it is their first eight bytes.
+    /// The primary sort key. For values, it is their first eight bytes.
     rank: i64,
-    /// The bytes of the message that order equal ranks: the value, or none.
+    /// The byte range of the message that breaks ties in `rank`: the value, or empty.
     value: Range<u32>,
     descend: bool,
     ordinal: u32,
@@ -90,8 +90,8 @@ impl RangeWalk {
         .iter()
         .any(|bound| *bound != 0);
         let in_key_order = query.sort_target == SortTarget::Key && query.sort_order != SortOrder::Descend;
-        // Without an order, etcd limits what it fetches before it sorts, even if it then sorts by another
-        // target than the key. Clients can see that, so etchd does it, too.
+        // Without a sort order, etcd applies the limit before it sorts, even if the sort target is not the key.
+        // Clients can observe that, so etchd does the same.
         let bounded = query.limit > 0 && !filtered && (in_key_order || query.sort_order == SortOrder::None);
         let limit = usize::try_from(query.limit).unwrap_or(usize::MAX);
         let found = if in_key_order || query.count_only {
@@ -120,7 +120,7 @@ impl RangeWalk {
         }
     }
 
-    /// Walks for a slice. Returns the answer when the walk is complete.
+    /// Runs one slice of the walk. Returns the result when the walk is complete.
     pub fn step(&mut self, view: &KvView, work: &mut Work) -> Step<RangeResult> {
         assert!(self.query.revision <= view.revision(), "a walk goes on with newer views only");
         if let KeyRange::Point(key) = &self.query.keys {
@@ -136,8 +136,7 @@ impl RangeWalk {
         self.finish(view, work)
     }
 
-    /// Takes the records that a walk in key order and without a limit has found so far. Its answer then lacks
-    /// them.
+    /// Takes the records found so far by an unlimited walk in key order. The final result will not include them.
     pub fn take_found(&mut self) -> Vec<RecordRef> {
         let Found::InKeyOrder(records) = &mut self.found else {
             unreachable!("sorted records are not in their places yet")
@@ -234,7 +233,7 @@ impl RangeWalk {
     fn record(&mut self, view: &KvView, key: &[u8], version: Version, work: &mut Work) -> RecordRef {
         let record = view.record(version.addr);
         if self.query.reads == Reads::Keys && record.is_unread() {
-            // The copies of long keys bound a slice, too.
+            // Copying a long key counts against the slice's budget, too.
             work.charge((key.len() / BYTES_PER_UNIT) as u32);
             self.stubs.stub(key, version)
         } else {
@@ -242,7 +241,7 @@ impl RangeWalk {
         }
     }
 
-    /// Lets the index count the keys of the interval, for a slice.
+    /// Spends one slice on counting the interval's keys in the index.
     fn count_first(&mut self, view: &KvView, work: &mut Work) {
         let RangeQuery { keys, revision, .. } = &self.query;
         let is_new = self.counted.is_none() && *revision < view.revision();
@@ -258,7 +257,7 @@ impl RangeWalk {
         self.count_known = last.is_none();
     }
 
-    /// True if no further record is wanted, and no further key has to be counted.
+    /// True if no more records are needed, and no more keys have to be counted.
     fn is_enough(&self) -> bool {
         let full = self.query.count_only || self.fetch_max.is_some_and(|max| self.fetched >= max);
         self.count_known && full
@@ -313,7 +312,7 @@ impl RangeWalk {
         }
     }
 
-    /// Moves the found records to the answer, and cuts it at the limit.
+    /// Moves the found records to the result, and truncates it at the limit.
     fn finish(&mut self, view: &KvView, work: &mut Work) -> Step<RangeResult> {
         match &mut self.found {
             Found::InKeyOrder(records) => self.response = std::mem::take(records),
@@ -375,12 +374,12 @@ pub(super) fn end(keys: &KeyRange) -> Option<&[u8]> {
     }
 }
 
-/// The place where a walk over an interval goes on after its last key, or begins.
+/// The position at which a walk over an interval starts, or resumes after its last key.
 fn bound<'a>(keys: &'a KeyRange, last: Option<&'a Bytes>) -> From<'a> {
     From { key: last.map_or(start(keys), |last| last), is_after: last.is_some() }
 }
 
-/// A number that is ordered as the first eight bytes of values are.
+/// Maps a value to an integer that sorts like its first eight bytes.
 fn rank_of(value: &[u8]) -> i64 {
     let mut first = [0; 8];
     first.iter_mut().zip(value).for_each(|(place, byte)| *place = *byte);
@@ -405,7 +404,7 @@ impl Ranked {
         Ranked { record, rank, value: value.start as u32..value.end as u32, descend, ordinal }
     }
 
-    /// `None` if it is empty, so that other orders read no record and compare no bytes.
+    /// `None` if the range is empty, so that other sort targets read no record and compare no bytes.
     fn value(&self) -> Option<&[u8]> {
         let Range { start, end } = self.value;
         (start < end).then(|| &self.record.kv_bytes()[start as usize..end as usize])

@@ -1,8 +1,8 @@
-//! A record: one change of one key, as it lies in a segment.
+//! A record: one change of one key, as it is stored in a segment.
 //!
 //! Owns: the layout of records.
 //! Always true: a record never changes, and its `KeyValue` message is the one that etcd would store and send.
-//! Not here: where records lie (`segments`).
+//! Not here: where records are stored (`segments`).
 //!
 //! The layout, in little-endian order: the length of the whole record (u32), the CRC-32C of all that follows
 //! (u32), the sub-revision with the highest bit set for a delete (u32), the main revision (i64), and the
@@ -35,7 +35,7 @@ pub(super) const CRC_AT: usize = 4;
 pub(super) const SUB_AT: usize = 8;
 const MAIN_AT: usize = 12;
 
-/// How far a walk through a segment loads ahead.
+/// How many bytes ahead a walk through a segment prefetches.
 const PREFETCH_DISTANCE: usize = 2_048;
 
 /// The parts that a record is made of.
@@ -48,21 +48,21 @@ pub(super) struct Change<'a> {
     pub value: &'a [u8],
 }
 
-/// A few bytes on the stack, for what comes before, between and after key and value.
+/// A small stack buffer for the bytes before, between and after the key and the value.
 struct Small {
     bytes: [u8; Small::MAX],
     len: usize,
 }
 
 impl Small {
-    /// Room for four tags and four numbers, or for the header and one of each.
+    /// Enough for four tags and four varints, or for the header and one of each.
     const MAX: usize = 4 * 11;
 
     fn new() -> Small {
         Small { bytes: [0; Small::MAX], len: 0 }
     }
 
-    /// Adds the tag of a field and a number.
+    /// Appends a field's tag and a varint.
     #[inline]
     fn field(&mut self, tag: u8, mut value: u64) {
         let [first, number @ ..] = self.bytes[self.len..].first_chunk_mut::<11>().expect("a field has room");
@@ -132,20 +132,20 @@ impl Change<'_> {
 /// A reference to a record, which keeps the record's segment in memory. It holds the `KeyValue` message
 /// exactly as it is sent. Cloning it only increments a reference count, and it may be sent to any thread.
 ///
-/// Making a reference reads nothing. If the segment lies in a file, the first read compares the checksum and
-/// the position, and ends the process if one of them is wrong.
+/// Creating a reference reads nothing. If the segment is backed by a file, the first read verifies the checksum
+/// and the position, and aborts the process if either is wrong.
 pub struct RecordRef {
     segment: Arc<AppendBuf>,
     /// The offset in the segment, and the bit [`CHECKED`].
     start: AtomicU32,
     length: u32,
-    /// True if the segment was in memory when the reference was made. Its holder then had no reason to
-    /// require the record.
+    /// True if the segment was in memory when the reference was created, so that its holder had no reason to call
+    /// `require`.
     #[cfg(any(test, feature = "testing"))]
     was_in_memory: bool,
 }
 
-/// Set once the record was read from its file and found to be whole.
+/// Set once the record has been read from its file and verified.
 const CHECKED: u32 = 1 << 31;
 
 impl Clone for RecordRef {
@@ -168,7 +168,7 @@ impl RecordRef {
         record
     }
 
-    /// Refers to the record at `offset`, and reads only its length. If that is damaged, so is the record.
+    /// Refers to the record at `offset`, and reads only its length. A corrupt length yields a corrupt record.
     pub(super) fn unmeasured(segment: Arc<AppendBuf>, offset: usize) -> RecordRef {
         let rest = &segment.bytes()[offset..];
         let length = (u32_at(rest, 0) as usize).clamp(HEADER_BYTES, rest.len());
@@ -202,7 +202,7 @@ impl RecordRef {
         &self.segment.bytes()[self.offset()..][..self.length as usize]
     }
 
-    /// Reads the record from its file, unless that was done before.
+    /// Reads the record from its file and verifies it, unless that was done before.
     #[cold]
     pub fn check(&self) {
         let Some(file) = self.segment.backing() else { return };
@@ -215,7 +215,7 @@ impl RecordRef {
         if !self.was_in_memory {
             file.touched(record);
         }
-        // The checksum covers no position, so it is right for a block of another file, too.
+        // The checksum doesn't cover the file or offset, so a misdirected block of another file passes it.
         let belongs =
             |Position { main, sub }| self.segment.span().is_none_or(|span| span.contains(&(main, sub)));
         if check(record).is_none_or(|checked| checked.length != record.len() || !belongs(checked.position)) {
@@ -224,7 +224,7 @@ impl RecordRef {
         self.start.fetch_or(CHECKED, Ordering::Relaxed);
     }
 
-    /// Does the same if that needs no wait for the disk.
+    /// Like [`RecordRef::check`], but only if that would not block on the disk.
     #[cold]
     pub fn check_if_resident(&self, work: &mut Work) {
         if self.is_resident(work) {
@@ -240,7 +240,7 @@ impl RecordRef {
         !trial.must_fetch()
     }
 
-    /// True if the record lies in a file, and was not read through this reference yet.
+    /// True if the record is in a file, and has not been read through this reference yet.
     #[inline]
     pub fn is_unread(&self) -> bool {
         self.segment.is_in_file() && self.start.load(Ordering::Relaxed) & CHECKED == 0
@@ -252,7 +252,7 @@ impl RecordRef {
         work.require(&self.segment, self.offset()..self.offset() + self.length as usize);
     }
 
-    /// Begins to load the record into the processor's cache, at most so many bytes of it.
+    /// Prefetches at most `bytes_max` bytes of the record into the CPU cache.
     #[inline]
     pub fn prefetch(&self, bytes_max: usize) {
         let start = self.segment.bytes().as_ptr().wrapping_add(self.offset());
@@ -265,7 +265,7 @@ impl RecordRef {
         self.segment.orphan()
     }
 
-    /// The records behind this one, as far as they are in memory.
+    /// The bytes of the following records in the segment. Empty if the segment is in a file.
     #[inline]
     fn successors(&self) -> &[u8] {
         if self.segment.is_in_file() {
@@ -281,7 +281,7 @@ impl RecordRef {
     pub(super) fn advance(&mut self, last: Revision) -> Option<Position> {
         let successors = self.successors();
         let (position, length) = peek_up_to(successors, last)?;
-        // The processor's own prefetching stops at each page.
+        // The hardware prefetcher stops at page boundaries.
         prefetch::far_lines(
             successors.as_ptr().wrapping_add(PREFETCH_DISTANCE),
             length.min(PREFETCH_DISTANCE),
@@ -305,7 +305,7 @@ impl RecordRef {
         [(self.position(), addr, self.key())].into_iter().chain(successors)
     }
 
-    /// The length of [`RecordRef::kv_bytes`], for which nothing is read.
+    /// The length of [`RecordRef::kv_bytes`], without reading the record.
     #[inline]
     pub fn kv_len(&self) -> usize {
         self.length as usize - HEADER_BYTES
@@ -322,8 +322,8 @@ impl RecordRef {
         Position { main: self.main(), sub: self.sub() }
     }
 
-    /// The message as etcd stores and hashes it. For a tombstone that is only the key. With
-    /// `--bump-revision`, etcdutl makes a record without a message, whose key is empty here.
+    /// The message as etcd stores and hashes it. For a tombstone that is only the key. With `--bump-revision`,
+    /// etcdutl writes a record without a message, which has an empty key here.
     #[inline]
     pub fn stored_value(&self) -> &[u8] {
         let message = self.kv_bytes();
@@ -374,7 +374,7 @@ impl RecordRef {
         self.fields().value
     }
 
-    /// The place of the value in [`RecordRef::kv_bytes`].
+    /// The byte range of the value in [`RecordRef::kv_bytes`].
     pub(super) fn value_range(&self) -> std::ops::Range<usize> {
         let [head, tail] = self.without_value();
         let field = &self.kv_bytes()[head.len()..self.kv_len() - tail.len()];
@@ -413,7 +413,7 @@ impl RecordRef {
     }
 }
 
-/// Requires as many of the records as are fetched at a time, and returns their number.
+/// Requires as many of the records as fit in one fetch, and returns their number.
 pub fn require_some(records: impl Iterator<Item = impl Borrow<RecordRef>>, work: &mut Work) -> usize {
     let (mut count, mut bytes) = (0, 0);
     for record in records.take(RECORDS_MAX) {
@@ -427,7 +427,7 @@ pub fn require_some(records: impl Iterator<Item = impl Borrow<RecordRef>>, work:
     count
 }
 
-/// Memory for records outside of the store, in blocks that grow with their number.
+/// An arena for records outside the store. Each new block is larger than the last, up to a limit.
 #[derive(Default)]
 pub struct RecordArena {
     block: Option<Appender>,
@@ -438,8 +438,7 @@ pub struct RecordArena {
 impl RecordArena {
     pub(crate) const BLOCK_BYTES_MAX: usize = 64 * 1024;
 
-    /// Makes a record without a value, with all that the index knows of a version. It stands in for a record
-    /// in a file.
+    /// Builds a record without a value from the index's data on a version. It stands in for a record in a file.
     pub(crate) fn stub(&mut self, key: &[u8], version: Version) -> RecordRef {
         let change = Change { sub: 0, version, key, value: &[] };
         let block = self.block_for(change.bytes_max());
@@ -447,7 +446,7 @@ impl RecordArena {
         RecordRef::at(Arc::clone(block.buffer()), offset, length)
     }
 
-    /// Copies a record, which must have been required. The copy counts among `orphans`.
+    /// Copies a record, which must have been required. The copy's memory is charged to `orphans`.
     pub fn copy(&mut self, record: &RecordRef, orphans: &Arc<Orphans>) -> RecordRef {
         let block = self.block_for(record.stored_bytes());
         let offset = block.append(&[record.bytes()]);
@@ -518,7 +517,7 @@ fn key_of(message: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(usize::try_from(length).ok()?)
 }
 
-/// Returns the number at the front of `bytes`, and what follows it.
+/// Returns the varint at the front of `bytes`, and what follows it.
 #[inline]
 fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     if let Some(found) = varint::short(bytes) {
@@ -541,7 +540,7 @@ pub(super) fn peek(bytes: &[u8]) -> (Position, usize) {
     (Position { main: i64_at(bytes, MAIN_AT), sub }, u32_at(bytes, 0) as usize)
 }
 
-/// Like [`peek`], if there is a record up to this revision.
+/// Like [`peek`], but `None` if `bytes` is empty or the record is newer than `revision`.
 #[inline]
 fn peek_up_to(bytes: &[u8], revision: Revision) -> Option<(Position, usize)> {
     (!bytes.is_empty()).then(|| peek(bytes)).filter(|(at, _)| at.main <= revision)
@@ -560,12 +559,12 @@ pub(super) fn records_up_to(
     })
 }
 
-/// The key of the record at the front of `bytes`, which may be damaged. `None` if its length is impossible.
+/// The key of the possibly corrupt record at the front of `bytes`. `None` if its length is impossible.
 pub(super) fn unchecked_key_at(bytes: &[u8]) -> Option<&[u8]> {
     key_of(bytes.get(HEADER_BYTES..)?).map(|(key, _)| key)
 }
 
-/// A record that was read from disk and found to be whole.
+/// A record that was read from disk and verified.
 pub(super) struct Checked<'a> {
     pub position: Position,
     /// Bytes of the whole record.

@@ -1,9 +1,9 @@
-//! The log of revisions: segments of records in revision order. Each lies in memory, or in its file that is
-//! mapped at the same address.
+//! The revision log: segments of records in revision order. Each segment is either in memory, or backed by its
+//! file, which is mapped at the same address.
 //!
 //! Owns: the segments, their table, and the number of dead bytes in each.
-//! Always true: the positions of segments are disjoint and ascend, and only the last segment may grow. An
-//! address leads to the same record until its segment becomes garbage.
+//! Always true: the segments' position ranges are disjoint and ascending, and only the last segment may grow. An
+//! address resolves to the same record until its segment becomes garbage.
 //! Not here: which records are dead (`clean`).
 
 use std::collections::VecDeque;
@@ -20,20 +20,20 @@ use super::records::{Change, RecordRef};
 use super::versions::Garbage;
 use super::{Addr, Bytes};
 
-/// The place of a record in the history.
+/// The position of a record in the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
     pub main: Revision,
     pub sub: i64,
 }
 
-/// A segment as tables hold it, under the position of its first record.
+/// A segment's entry in a `Table`, keyed by the position of its first record.
 #[derive(Clone)]
 pub(super) struct Segment {
     pub buffer: Arc<AppendBuf>,
-    /// The number in the addresses of its records. Numbers are used again.
+    /// The segment number in the addresses of its records. Numbers are reused.
     pub number: u32,
-    /// The number of its file, which is never used again.
+    /// The number of its file, which is never reused.
     pub file: u64,
 }
 
@@ -49,9 +49,9 @@ impl Weigh for Segment {}
 /// The segments by the position of their first record.
 pub(super) type Table = Map<Position, Segment>;
 
-/// Marks an address that has the record's length, so that a record in a file can be measured and fetched
-/// without being read. Its other bits are the number, the offset and the length. Any other address has 32
-/// bits for the offset.
+/// Marks an address that includes the record's length, so that a record in a file can be sized and fetched without
+/// reading it. The other bits hold the segment number, the offset and the length. An address without this bit has
+/// 32 bits for the offset.
 const WITH_LENGTH: u64 = 1 << 63;
 const NUMBER_BITS: u32 = 18;
 const OFFSET_BITS: u32 = 24;
@@ -97,12 +97,12 @@ pub(super) fn record_at(directory: &Directory<AppendBuf>, addr: Addr) -> RecordR
     }
 }
 
-/// The number of segments that a store aims at until they reach their largest size.
+/// The target number of segments, until they reach their maximum size.
 const SEGMENTS_WANTED: u64 = 64;
 /// The largest size of a segment, as a multiple of the smallest.
 const SEGMENT_GROWTH_MAX: usize = 8;
-/// Bytes of a record from which on it begins a segment of the largest size. Each file has a cost that few
-/// records would have to share.
+/// A segment that starts with a record this large gets the maximum size. Otherwise the fixed cost of its file
+/// would be spread over too few records.
 const LARGE_RECORD_BYTES: usize = 64 << 10;
 
 /// The segment that is growing.
@@ -117,14 +117,14 @@ struct Dead {
     bytes: u64,
     /// A checkpoint that is being written may share this.
     records: Option<Arc<DeadRecords>>,
-    /// The number of records in the segment that a put wrote over a live key, less the number of its other
-    /// records. Cleaning and loading leave it at 0.
+    /// The number of records in the segment that update a live key, minus the number of its other records.
+    /// Cleaning and loading leave it at 0.
     update_surplus: i64,
-    /// The files in which its records have to die, too.
+    /// The original files, in which its records have to be marked dead, too.
     origin: Origin,
 }
 
-/// A segment as a checkpoint names it. It does not grow any more.
+/// An immutable segment, as a checkpoint refers to it.
 #[derive(Clone, Debug)]
 pub struct SealedSegment {
     /// The number of its file.
@@ -133,10 +133,10 @@ pub struct SealedSegment {
     pub image: Arc<AppendBuf>,
     /// Marks the records in it that are dead.
     pub dead: Option<Arc<DeadRecords>>,
-    /// True if most of its records are updates. A key that was changed once is usually changed again, and
-    /// cleaning moves the records that stay to another segment.
+    /// True if most of its records are updates. A key that was changed once is usually changed again, and cleaning
+    /// moves the surviving records to another segment.
     pub is_short_lived: bool,
-    /// The segments that cleaning has made it of, if any. Their files can stand in for its own.
+    /// The segments that cleaning built it from, if any. Their files can stand in for its own.
     pub originals: Vec<Original>,
 }
 
@@ -194,7 +194,7 @@ impl Log {
         assert!(position > self.end, "positions ascend along the log");
         let is_update = change.version.version > 1;
         if self.active.is_none() || self.is_full(&change) {
-            // The first record stands for those that will follow.
+            // Assume that the following records will be like the first.
             let is_large = change.bytes_max() >= LARGE_RECORD_BYTES;
             let size = if is_large { self.segment_bytes * SEGMENT_GROWTH_MAX } else { self.segment_size() };
             let (appender, file) = self.begin_segment(change.bytes_max().max(size), is_update);
@@ -215,8 +215,8 @@ impl Log {
         self.active.as_ref().is_some_and(|active| active.appender.spare_capacity() < change.bytes_max())
     }
 
-    /// The size of the next segment in bytes. Segments become larger with the store, so that there are at
-    /// most some hundred until they reach their largest size, and none takes long to free.
+    /// The size of the next segment in bytes. Segments grow with the store, so that there are at most a few
+    /// hundred until they reach their maximum size, and none takes long to free.
     pub(crate) fn segment_size(&self) -> usize {
         let part = usize::try_from(self.bytes_total / SEGMENTS_WANTED).expect("records are in memory");
         part.next_power_of_two().clamp(self.segment_bytes, self.segment_bytes * SEGMENT_GROWTH_MAX)
@@ -232,7 +232,7 @@ impl Log {
         (appender, file)
     }
 
-    /// Gives a buffer the number under which addresses find it.
+    /// Assigns a segment number to a buffer, and registers it in the directory.
     pub(crate) fn place(&mut self, buffer: &Arc<AppendBuf>) -> u32 {
         let number = match self.retiring.front() {
             Some(number) if !self.directory.is_taken(*number) => {
@@ -273,12 +273,12 @@ impl Log {
         self.active.as_ref().is_some_and(|active| active.number == segment.number)
     }
 
-    /// Ends the growing segment if it contains dead bytes.
+    /// Seals the active segment if it contains dead bytes.
     pub(crate) fn seal_if_dead(&mut self) {
         self.active.take_if(|active| self.dead[active.number as usize].bytes > 0);
     }
 
-    /// Ends the growing segment, so that the next record begins a new one. Returns all segments in order.
+    /// Seals the active segment, so that the next record starts a new one. Returns all segments in order.
     pub(crate) fn seal(&mut self) -> Vec<SealedSegment> {
         self.active = None;
         let ends = self.table.iter().skip(1).map(|(next, _)| (next.main, next.sub)).chain([self.after_end()]);
@@ -299,8 +299,8 @@ impl Log {
         (self.end.main, self.end.sub + 1)
     }
 
-    /// Adds a segment of a checkpoint, under the number that [`Log::place`] gave it. The log has to end with
-    /// it.
+    /// Adds a segment of a checkpoint, under the number that [`Log::place`] assigned. It must be the last segment
+    /// of the log.
     pub(crate) fn add_sealed(
         &mut self,
         first: Position,
@@ -327,8 +327,8 @@ impl Log {
         self.next_file = next_file;
     }
 
-    /// Ends the growing segment, and hands all segments over to the caller. The log is empty then, and
-    /// continues at its former end.
+    /// Seals the active segment, and moves all segments to the caller. The log is then empty, and continues from
+    /// its previous end.
     pub(crate) fn transfer(&mut self) -> Vec<SealedSegment> {
         let segments = self.seal();
         let next =
@@ -342,7 +342,7 @@ impl Log {
         Log { end, next_file, bytes_total, ..self }
     }
 
-    /// Notes in `origin` that the record at `offset` of a segment was copied to `in_copy`.
+    /// Records in `origin` that the record at `offset` of a segment was copied to `in_copy`.
     pub(crate) fn note_copy(&self, segment: &Segment, offset: usize, in_copy: usize, origin: &mut Origin) {
         let dead = &self.dead[segment.number as usize];
         match dead.origin.find(offset) {
@@ -354,7 +354,7 @@ impl Log {
         }
     }
 
-    /// Forgets the originals of each segment for which the file of one of them can't be used.
+    /// Forgets a segment's originals if the file of any of them is unusable.
     pub(crate) fn keep_originals(&mut self, is_usable: impl Fn(u64) -> bool) {
         let is_lost =
             |dead: &&mut Dead| !dead.origin.originals.iter().all(|original| is_usable(original.file));
@@ -425,7 +425,7 @@ impl Log {
         garbage
     }
 
-    /// How many different numbers segments have had.
+    /// The number of distinct segment numbers used so far.
     #[cfg(test)]
     pub(crate) fn numbers(&self) -> usize {
         self.dead.len()

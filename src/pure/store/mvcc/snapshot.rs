@@ -1,6 +1,6 @@
 //! The records that etcd would have on disk at one moment, in revision order.
 //!
-//! Owns: a place in the log.
+//! Owns: a position in the revision log.
 //! Always true: the records are those of the revision and the compact revision at the start, however far both
 //! have moved since, and a second walk from the same start returns the same records.
 //! Not here: the file format, and that the compact revision stays pinned in the meantime.
@@ -51,7 +51,7 @@ impl SnapshotWalk {
         self.advance(&mut slot, view, work).map(|has_next| slot.filter(|_| has_next))
     }
 
-    /// Shows the next records to `visit`, for a slice. This is faster than taking each of them.
+    /// Passes records to `visit` for one slice. This is faster than calling `next` for each.
     pub fn visit(&mut self, view: &KvView, work: &mut Work, mut visit: impl FnMut(&RecordRef)) -> Step<()> {
         let mut slot = None;
         loop {
@@ -71,8 +71,8 @@ impl SnapshotWalk {
             work.charge(1);
             let Step::Done(next) = self.cursor.next_in(slot, view.log(), self.revision, work) else { break };
             let Some((addr, record)) = next else { return Step::Done(false) };
-            // etcd's compaction leaves what a read at the compact revision sees. It also leaves a tombstone of
-            // exactly that revision, because a watcher that begins there gets its event.
+            // etcd's compaction keeps the records that are visible at the compact revision. It also keeps a
+            // tombstone of exactly that revision, because a watcher that starts there receives its event.
             let is_kept = record.main() > compacted
                 || match self.visibility.of(view, (addr, record), compacted, compacted) {
                     Visible::ThisRecord => true,

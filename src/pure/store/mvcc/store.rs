@@ -1,6 +1,6 @@
 //! The writer of the key space, and its private index.
 //!
-//! Owns: the index, the hash map of keys, the open transaction, the log, and the holds.
+//! Owns: the index, the hash map of keys, the open transaction, the revision log, and the garbage generations.
 //! Always true: the hash map and the index contain the same entries. A key of the index is live exactly if
 //! its newest version is not a tombstone.
 //! Not here: reading (`view`, `range`) and reclaiming memory (`clean`).
@@ -45,7 +45,7 @@ pub struct Store {
 
 /// How many keys or records are looked up together.
 pub const LOOK_AHEAD: usize = 32;
-/// With fewer keys than this, the index is in the processor's cache anyway.
+/// With fewer keys than this, the index is in the CPU cache anyway.
 pub(super) const PREFETCH_KEYS_MIN: usize = 16 * 1024;
 
 impl Store {
@@ -56,7 +56,7 @@ impl Store {
         Store::in_pages(hash_seed, PageSource::HEAP)
     }
 
-    /// An empty key space whose records lie in memory from `pages`.
+    /// An empty key space whose records are allocated from `pages`.
     pub fn in_pages(hash_seed: u64, pages: PageSource) -> Store {
         Store::with_segments(hash_seed, limits::mvcc::SEGMENT_BYTES, pages)
     }
@@ -114,23 +114,21 @@ impl Store {
         self.log.record(addr)
     }
 
-    /// Looks up the keys that will be changed next, and changes nothing. A change waits for memory several
-    /// times, each time for one cache line. If many keys are looked up together, the processor waits for all
-    /// of them at once.
+    /// Prefetches the keys that will be changed next. A change takes several dependent cache misses. Looking up
+    /// many keys together lets the CPU overlap them.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
         if self.index.len() >= PREFETCH_KEYS_MIN {
             self.look_up(keys, true);
         }
     }
 
-    /// Loads the entries of keys into the processor's cache, whatever the size of the index. `adds` is true
-    /// if keys without an entry will be added, so that their places in the index are needed, too.
+    /// Loads the entries of keys into the CPU cache, whatever the size of the index. `adds` is true if missing
+    /// keys will be inserted, so that their positions in the index are needed, too.
     pub(super) fn look_up<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>, adds: bool) {
         let (mut found, mut new) = ([None; LOOK_AHEAD], [&[][..]; LOOK_AHEAD]);
         let mut hashes = [KeyHash::default(); LOOK_AHEAD];
         loop {
-            // Each step is a short loop of its own, in which the processor waits for the memory of many keys
-            // at once.
+            // Each step is its own short loop, so that the cache misses of many keys overlap.
             let group = new.iter_mut().zip(keys.by_ref());
             let count = group.map(|(place, key)| *place = key).count();
             new[..count].iter().for_each(|key| prefetch::lines(key.as_ptr(), 1));
@@ -160,8 +158,8 @@ impl Store {
         }
     }
 
-    /// Looks up the keys of the next records of a walk, up to a revision. Returns the number of these
-    /// records. It stays within one segment, and leaves out those that lie in files.
+    /// Prefetches the keys of a walk's next records, up to a revision, and returns the number of these records. It
+    /// stays within one segment, and skips segments that are in files.
     pub(super) fn look_up_records(&self, cursor: &LogCursor, revision: Revision) -> usize {
         let Some((buffer, offset)) = cursor.clone().place_in_memory(&self.log.table) else { return 0 };
         let keys: Vec<&[u8]> = records_up_to(&buffer.bytes()[offset..], revision)
@@ -223,8 +221,8 @@ impl Store {
     /// in key order. Calls `each` with every key and its deleted version. Returns the last key, or `None` if
     /// no key was left.
     ///
-    /// This costs less for each key than [`Store::delete`], because keys are not looked up one by one, and
-    /// the processor waits for the memory of many keys at once.
+    /// This is cheaper per key than [`Store::delete`], because keys are not looked up one by one, and their cache
+    /// misses overlap.
     pub fn delete_some(
         &mut self,
         keys: &KeyRange,
@@ -290,7 +288,7 @@ impl Store {
             directory: Arc::clone(&self.log.directory),
             orphans: Arc::clone(&self.log.orphans),
             // Later changes of the open transaction may change what its revision shows, so its reads must not
-            // leave counts for others.
+            // populate the shared cache of page counts.
             pages: if self.changes == 0 { Arc::clone(&self.pages) } else { Arc::default() },
             _hold: hold,
         }
@@ -315,7 +313,7 @@ impl Store {
         self.compact(revision);
     }
 
-    /// The current key space for a checkpoint, taken between two transactions. Ends the growing segment.
+    /// The current key space for a checkpoint, taken between two transactions. Seals the active segment.
     pub fn cut(&mut self) -> Cut {
         assert_eq!(self.changes, 0, "a checkpoint lies between two transactions");
         let segments = self.log.seal();
@@ -336,7 +334,7 @@ impl Store {
         self.log.resume(next);
     }
 
-    /// Assigns a new file to the segment whose file is damaged. The next checkpoint writes it.
+    /// Assigns a new file to the segment whose file is corrupt. The next checkpoint writes it.
     pub fn replace_file(&mut self, file: u64) {
         self.log.replace_file(file);
         self.cleaner.distrust_originals();
@@ -347,7 +345,7 @@ impl Store {
         self.log.keep_originals(has_file);
     }
 
-    /// The bytes of records that a checkpoint has to write at least.
+    /// The minimum number of record bytes that a checkpoint has to write.
     pub fn unwritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
         self.log.unwritten_bytes(has_file)
     }
@@ -400,7 +398,7 @@ impl Store {
         empty
     }
 
-    /// Counts the orphans of the store that this one replaces, including future ones, as its own.
+    /// Takes over the orphan accounting of the store that this one replaces, including its future orphans.
     pub fn adopt_orphans(&mut self, replaced: &Store) {
         self.log.orphans = Arc::clone(&replaced.log.orphans);
     }
@@ -419,9 +417,8 @@ impl Store {
         segments.into_iter().for_each(|segment| disown_if_shared(segment, &orphans));
     }
 
-    /// Takes the memory that was cut off and that no view can reach any more. Dropping it frees it. Readers
-    /// that borrow a view under an epoch are not counted, so the owner of that view has to keep it as long as
-    /// they use it.
+    /// Takes the unlinked memory that no view can reach any more. Dropping it frees it. Readers that borrow a view
+    /// under an epoch are not counted, so that view's owner has to keep it alive while they use it.
     pub fn take_retired(&mut self) -> Vec<Retired> {
         self.holds.take_unreachable().into_iter().map(|garbage| Retired { _garbage: garbage }).collect()
     }
@@ -454,7 +451,7 @@ impl Drop for Store {
     }
 }
 
-/// Memory that was cut off. Dropping it frees it.
+/// Unlinked memory. Dropping it frees it.
 pub struct Retired {
     _garbage: Garbage,
 }

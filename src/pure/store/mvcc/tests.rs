@@ -1,4 +1,4 @@
-//! Compares the key space with the numbers of a real etcd and with a plain model, also with several threads.
+//! Compares the key space with values from a real etcd and with a simple model, also with several threads.
 
 mod files;
 
@@ -31,8 +31,8 @@ fn put(store: &mut Store, key: &str, value: &str) {
     store.end_txn();
 }
 
-/// These numbers are from etcd 3.5.1, before and after a compaction. They do not depend on how far cleaning
-/// has come.
+/// These hashes are from etcd 3.5.1, before and after a compaction. They do not depend on the progress of
+/// cleaning.
 #[test]
 fn hashes_equal_those_of_etcd() {
     let mut store = Store::new(1);
@@ -76,7 +76,7 @@ fn the_hash_of_a_compaction_does_not_depend_on_how_far_cleaning_has_come() {
     assert!(hash_after(199).1);
 }
 
-/// These numbers are from etcd 3.5.30, where a tombstone lies at exactly the compact revision.
+/// These hashes are from etcd 3.5.30, with a tombstone at exactly the compact revision.
 #[test]
 fn hashes_skip_a_tombstone_at_the_compact_revision() {
     let mut store = Store::new(1);
@@ -104,7 +104,7 @@ fn hashes_skip_a_tombstone_at_the_compact_revision() {
     }
 }
 
-/// If nothing is live at the revision, etcd has no set of what to keep, and hashes what is on disk. After a
+/// If nothing is live at the revision, etcd's keep set is empty, and it hashes everything on disk. After a
 /// finished compaction, that is the newest version of each key up to the compact revision.
 #[test]
 fn hashes_of_a_deleted_key_space_skip_nothing_that_is_left() {
@@ -133,7 +133,7 @@ fn hashes_of_a_deleted_key_space_skip_nothing_that_is_left() {
     }
 }
 
-/// The stored message has the bytes of the examples.
+/// The stored message matches the expected encoding byte for byte.
 #[test]
 fn records_hold_the_bytes_of_etcd() {
     let mut store = Store::new(1);
@@ -206,7 +206,7 @@ impl Model {
         list.push(known);
     }
 
-    /// Evaluates a range exactly as the rules of etcd say.
+    /// Evaluates a range by etcd's rules.
     fn range(&self, q: &RangeQuery) -> (Vec<Known>, i64, bool) {
         let inside = |key: &[u8]| match &q.keys {
             KeyRange::Point(k) => key == k,
@@ -484,7 +484,7 @@ impl World {
         self.held.push(held);
     }
 
-    /// Lets one reader continue for a slice. Returns true when it is done.
+    /// Runs one slice of a reader. Returns true when it is done.
     fn resume(&mut self, at: usize) -> bool {
         let slice = 1 + self.prng.below(5) as u32;
         let now = self.store.view();
@@ -618,8 +618,8 @@ fn a_hot_key_shrinks_to_its_last_version() {
     assert!(store.bytes().total < 2 << 20);
 }
 
-/// A list that is read page by page at the revision of its first page costs only as much work as its own
-/// keys, though every page states how many keys follow, and writes go on in the meantime.
+/// Paging through a list at the revision of its first page costs work proportional to its keys, although every
+/// page reports how many keys follow, and writes continue in the meantime.
 #[test]
 fn pages_at_an_old_revision_cost_what_they_show() {
     let units_for = |keys: usize, page: i64| {
@@ -730,8 +730,7 @@ fn memory_comes_back_when_keys_are_gone() {
     assert!(full > 8 << 20 && left < 4 << 20, "{full} bytes, then {left}");
 }
 
-/// After many changes and compactions, memory is proportional to the live data, and numbers of segments are
-/// used again.
+/// After many changes and compactions, memory is proportional to the live data, and segment numbers are reused.
 #[test]
 fn churn_with_compactions_stays_small() {
     let mut store = Store::with_segments(1, 4_000, PageSource::HEAP);
@@ -753,7 +752,7 @@ fn churn_with_compactions_stays_small() {
     assert!(store.log.numbers() < 20, "{} numbers", store.log.numbers());
 }
 
-/// What a view can reach stays in memory after it was cut off, even if the store is dropped first.
+/// Memory that a view can reach stays allocated after it is unlinked, even if the store is dropped first.
 #[test]
 fn views_outlive_cleaning_and_the_store() {
     let mut store = Store::with_segments(1, 500, PageSource::HEAP);
@@ -784,7 +783,7 @@ fn views_outlive_cleaning_and_the_store() {
     read(&other);
 }
 
-/// A view keeps nothing in memory that was cut off before it was taken.
+/// A view retains no memory that was unlinked before the view was taken.
 #[test]
 fn later_views_keep_no_earlier_garbage() {
     let mut store = Store::new(1);

@@ -1,18 +1,18 @@
 //! Version lists. Each key has a slot for its first version, and a list of chunks for later ones, which grows
 //! only at its head.
 //!
-//! Owns: [`Entry`] (a key and its list), the pointers between chunks, and what was cut off ([`Garbage`]).
+//! Owns: [`Entry`] (a key and its list), the pointers between chunks, and unlinked memory ([`Garbage`]).
 //! Always true: the main revisions of a list strictly ascend towards the head. A slot below `len` never
 //! changes, except for its address. While its revision is not published yet, everything but its main revision
 //! may change.
-//! Not here: which keys exist, where records lie, and when the last reader of garbage is gone (`holds`).
+//! Not here: which keys exist, where records are stored, and when the last reader of garbage is gone (`holds`).
 //!
 //! Besides generated code, only this file of `pure` has `unsafe` code. All of its blocks rely on three facts:
-//! 1. There is one writer. `append`, `replace_newest`, `cut`, `swing` and the functions that make and free
-//!    entries are called only by the one `Store` that owns the entries (`&mut Store`), never by readers.
-//!    While a store is loaded it has no readers, and each entry belongs to one thread at a time.
-//! 2. Readers come through a `KvView`. Whatever is cut off becomes [`Garbage`]. The store frees garbage only
-//!    after every view is gone that existed when it was cut off (`holds.rs`), or leaves it to the last view.
+//! 1. There is one writer. `append`, `replace_newest`, `cut`, `swing` and the functions that allocate and free
+//!    entries are called only by the one `Store` that owns the entries (`&mut Store`), never by readers. While a
+//!    store is being loaded it has no readers, and each entry belongs to one thread at a time.
+//! 2. All reads go through a `KvView`. Whatever is unlinked becomes [`Garbage`]. The store frees garbage only
+//!    after all views that existed at the unlink are gone (`holds.rs`), or leaves it to the last view.
 //! 3. Slots consist of atomics, and are published by `len` or by the head pointer (Release, Acquire).
 #![expect(unsafe_code, reason = "readers follow pointers that the one writer appends and cuts")]
 
@@ -30,13 +30,13 @@ use etchd_stdx::prefetch;
 use etchd_stdx::sync::{AtomicI64, AtomicPtr, AtomicU16, AtomicU64, Life, Ordering, owned};
 use etchd_stdx::types::Revision;
 
-/// The number of slots in a chunk is 1 or a multiple of this, so that the pool has few sizes.
+/// The number of slots in a chunk is 1 or a multiple of this, so that the pool has few size classes.
 const CAPACITY_STEP: u16 = 4;
-/// Each chunk of a growing list is larger than the last one by this part. Keys that are written in turn all
-/// get their next chunks at the same moment, which takes at most this part of their memory again. Less would
-/// mean more chunks, and a read at an old revision looks at one after the other.
+/// Each chunk of a growing list is larger than the last by 1/`GROWTH_PART`. Keys that are written round-robin all
+/// allocate their next chunks at the same moment, which adds at most this fraction of their memory. Slower growth
+/// would mean more chunks, which a read at an old revision scans one by one.
 const GROWTH_PART: u16 = 8;
-/// The most slots in a chunk.
+/// The maximum number of slots in a chunk.
 const CAPACITY_MAX: u16 = 4_096;
 /// The most chunks that one piece of garbage frees, so that freeing a long list can be spread over time.
 const CHUNKS_PER_PIECE: usize = 4;
@@ -121,20 +121,20 @@ impl Chunk {
             life: Life::new(),
             slots: [],
         };
-        // SAFETY: the allocation has room for a header, is aligned for it, and is used by nobody else yet.
-        // The slots behind it are valid as zeros, because they consist of atomic integers.
+        // SAFETY: the allocation is large enough and aligned for a header, and is not shared yet. The slots after
+        // it are valid when zeroed, because they consist of atomic integers.
         unsafe { chunk.write(header) };
         #[cfg(etchd_loom)]
         (0..usize::from(capacity)).for_each(|at| {
-            // SAFETY: the allocation has room for the slots. They are written because the checker's atomics
-            // are not valid as zeros.
+            // SAFETY: the allocation is large enough for the slots. They are written because loom's atomics are
+            // not valid when zeroed.
             unsafe { (&raw mut (*chunk).slots).cast::<Slot>().add(at).write(Slot::default()) };
         });
         chunk
     }
 
     /// # Safety
-    /// `chunk` came from `alloc`, nobody else can reach it, and it is not used again.
+    /// `chunk` came from `alloc`, is unreachable for all other code, and is not used again.
     unsafe fn free(chunk: *mut Chunk) {
         // SAFETY: the caller promises that the header is alive.
         let header = unsafe { &*chunk };
@@ -143,8 +143,8 @@ impl Chunk {
             return;
         }
         let (memory, place) = (NonNull::new(chunk.cast()).expect("promised by the caller"), header.place);
-        // SAFETY: the caller promises that nobody uses the chunk; place and layout are those of `alloc`.
-        // Atomics need no drop.
+        // SAFETY: the caller promises that the chunk is unused; `place` and `layout` are those of `alloc`. Atomics
+        // need no drop.
         unsafe { Pool::free(memory, place, layout) };
     }
 }
@@ -167,8 +167,8 @@ impl<'a> ChunkRef<'a> {
     }
 
     fn older(self) -> Option<ChunkRef<'a>> {
-        // SAFETY: the chunk that a living chunk links to stays alive at least as long as a reader may follow
-        // the link (fact 2), because it is cut off together with this chunk or later, never before.
+        // SAFETY: the chunk that a live chunk links to stays alive as long as a reader may follow the link (fact
+        // 2), because it is unlinked together with this chunk or later, never before.
         unsafe { ChunkRef::new(self.header.older.load(Ordering::Acquire)) }
     }
 
@@ -193,7 +193,7 @@ impl<'a> ChunkRef<'a> {
     fn slot(self, at: usize) -> &'a Slot {
         self.header.life.look();
         assert!(at < usize::from(self.header.capacity), "slots are asked for below the capacity");
-        // SAFETY: `slots` lies in the allocation that `self.chunk` points to.
+        // SAFETY: `slots` is within the allocation that `self.chunk` points to.
         let slots = unsafe { &raw const (*self.chunk).slots }.cast::<Slot>();
         // SAFETY: the assertion checks the bounds. `chunk` has the provenance of the whole allocation, which
         // lives as long as the header.
@@ -226,8 +226,8 @@ impl<'a> ChunkRef<'a> {
     }
 }
 
-/// The number of slots in the chunk that follows `head`. The chunk of a single tombstone does not set the
-/// growth back.
+/// The number of slots in the chunk that follows `head`. The one-slot chunk of a tombstone does not reset the
+/// growth.
 fn next_capacity(head: Option<ChunkRef<'_>>) -> u16 {
     let last_two = std::iter::successors(head, |chunk| chunk.older()).take(2);
     capacity_after(last_two.map(|chunk| chunk.header.capacity).max().unwrap_or(0))
@@ -237,7 +237,7 @@ fn capacity_after(last: u16) -> u16 {
     (last + last / GROWTH_PART + 1).next_multiple_of(CAPACITY_STEP).min(CAPACITY_MAX)
 }
 
-/// Counts the bytes of the chunks that a key would get, without making them.
+/// Counts the bytes of the chunks that a key would get, without allocating them.
 #[derive(Clone, Copy, Default)]
 pub struct ChunkCount {
     free_slots: u16,
@@ -283,9 +283,9 @@ impl Front {
     }
 }
 
-/// About the bytes of memory that a key of this length takes with its first version.
+/// The approximate memory in bytes of a key of this length with its first version.
 pub fn bytes_of_key(length: usize) -> u64 {
-    /// Its places in the hash map and in the index, both of which are about two thirds full.
+    /// Its slots in the hash map and in the index, both of which are about two thirds full.
     const PLACES_BYTES: usize = 48;
     (offset_of!(Front, key) + length + PLACES_BYTES) as u64
 }
@@ -299,12 +299,11 @@ pub(super) struct Entry<'a> {
 
 /// The result of a cut.
 pub(super) struct Cut {
-    /// A version that earlier cuts had kept and that is dead now, if it is older than the bound of the former
-    /// cut.
+    /// A version that earlier cuts had kept and that is now dead, if it is older than the previous cut's `up_to`.
     pub dead: Option<Version>,
     /// False if the whole list is dead. The entry has to be removed then.
     pub kept: bool,
-    /// The number of chunks that were looked through, as a measure of the work.
+    /// The number of chunks scanned, as a measure of the work.
     pub chunks: u32,
     /// The bytes of a smaller chunk to which versions have moved, or 0.
     pub allocated: u64,
@@ -318,22 +317,20 @@ impl<'a> Entry<'a> {
     pub(crate) fn key(self) -> &'a [u8] {
         let length = self.front.key_length as usize;
         // SAFETY: `whole` has the provenance of the whole allocation. This many bytes of the key were written
-        // behind the front before anybody else could see them. They never change, and live as long as the
-        // front.
+        // after the front before the entry was shared. They never change, and live as long as the front.
         unsafe { slice::from_raw_parts((&raw const (*self.whole.as_ptr()).key).cast(), length) }
     }
 
     fn head(self) -> Option<ChunkRef<'a>> {
         self.front.life.look();
-        // SAFETY: like every chunk of the list, the head lives at least as long as a reader may look at it
-        // (fact 2).
+        // SAFETY: like every chunk of the list, the head lives as long as a reader may access it (fact 2).
         unsafe { ChunkRef::new(self.front.head.load(Ordering::Acquire)) }
     }
 
     fn tail(self) -> Option<ChunkRef<'a>> {
         let tail = self.head()?.header.tail.load(Ordering::Relaxed);
-        // SAFETY: the tail is as alive as the head. Only the writer asks for it, and it moves the tail before
-        // it cuts.
+        // SAFETY: the tail lives as long as the head. Only the writer reads this pointer, and it moves the tail
+        // before it cuts.
         unsafe { ChunkRef::new(tail) }
     }
 
@@ -374,7 +371,7 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// About the bytes of memory that the key takes with all its versions. Only for the writer.
+    /// The approximate memory in bytes of the key with all its versions. Only for the writer.
     pub(crate) fn bytes(self) -> u64 {
         bytes_of_key(self.front.key_length as usize) + self.head().map_or(0, ChunkRef::bytes_with_older)
     }
@@ -400,8 +397,7 @@ impl<'a> Entry<'a> {
             head.header.len.store(len as u16 + 1, Ordering::Release);
             return 0;
         }
-        // A key that was deleted rarely gets another version, and deletes have to work when the memory is
-        // short.
+        // A deleted key rarely gets another version, and deletes have to work when memory is low.
         let capacity = if version.is_live() { next_capacity(head) } else { 1 };
         let older = head.map_or(ptr::null_mut(), |head| head.chunk);
         let fresh = Chunk::alloc(capacity, older, pool);
@@ -423,15 +419,14 @@ impl<'a> Entry<'a> {
         let former = slot.read();
         assert_eq!(former.main, version.main, "only the open transaction's slot is replaced");
         // The main revision stays untouched, because it is the only field of this slot that readers of older
-        // revisions look at.
+        // revisions load.
         slot.fill_rest(version);
         former
     }
 
-    /// Cuts off everything that no read at or above `up_to` needs. These are the versions older than the
-    /// newest one at that revision, and that one, too, if it is a tombstone (its record may stay). A second
-    /// cut at the same revision changes nothing. `former` is the bound of the store's previous cut. Only for
-    /// the writer.
+    /// Cuts off everything that no read at or above `up_to` needs: the versions older than the newest one at that
+    /// revision, and that one, too, if it is a tombstone (its record may stay). A second cut at the same revision
+    /// changes nothing. `former` is the `up_to` of the store's previous cut. Only for the writer.
     pub(crate) fn cut(self, up_to: Revision, former: Revision, garbage: &mut Vec<Chain>, pool: &Pool) -> Cut {
         let (mut newer, mut next, mut chunks) = (None, self.head(), 1);
         let (here, at) = loop {
@@ -502,7 +497,7 @@ impl<'a> Entry<'a> {
             self.set_tail(here.chunk);
             return 0;
         }
-        // Most of the slots are dead, so the others move to a chunk of a fitting size.
+        // Most of the slots are dead, so the rest move to a smaller chunk.
         let capacity = if live == 1 { 1 } else { (live as u16).next_multiple_of(CAPACITY_STEP) };
         let fresh = Chunk::alloc(capacity, ptr::null_mut(), pool);
         // SAFETY: the chunk was just allocated, and belongs to this list from now on.
@@ -516,8 +511,8 @@ impl<'a> Entry<'a> {
         Chunk::bytes(capacity)
     }
 
-    /// Changes the address of the version of `main` to `to` if it is `from`. Returns true if it was, and the
-    /// number of chunks that were looked through. Only for the writer.
+    /// Changes the address of the version of `main` to `to` if it is `from`. Returns whether it was, and the
+    /// number of chunks scanned. Only for the writer.
     pub(crate) fn swing(self, main: Revision, from: Addr, to: Addr) -> (bool, u32) {
         let swing = |slot: &Slot| {
             let found = slot.main() == main && slot.addr.load(Ordering::Relaxed) == from.0;
@@ -545,7 +540,7 @@ impl<'a> Entry<'a> {
 
 #[cfg(test)]
 impl Entry<'_> {
-    /// The number of chunks that a read at the oldest revision looks at.
+    /// The number of chunks that a read at the oldest revision scans.
     pub(crate) fn chunks(self) -> usize {
         std::iter::successors(self.head(), |chunk| chunk.older()).count()
     }
@@ -572,7 +567,7 @@ impl Chain {
         unsafe { ChunkRef::new(self.0) }.map_or(0, ChunkRef::bytes_with_older)
     }
 
-    /// Takes off a piece at the front that is small enough to be freed at once.
+    /// Splits off a piece at the front that is small enough to be freed at once.
     pub(crate) fn peel(&mut self) -> Option<Chain> {
         let piece = self.0;
         // SAFETY: the chain owns its chunks.
@@ -590,7 +585,7 @@ impl Drop for Chain {
     fn drop(&mut self) {
         let mut chunk = self.0;
         while !chunk.is_null() {
-            // SAFETY: the chain owns its chunks, and nobody looks at them any more (fact 2).
+            // SAFETY: the chain owns its chunks, and no reader accesses them any more (fact 2).
             let older = unsafe { (*chunk).older.load(Ordering::Relaxed) };
             // SAFETY: the chain owns the chunk, and its link was read before.
             unsafe { Chunk::free(chunk) };
@@ -610,7 +605,7 @@ unsafe impl Send for EntryRef {}
 unsafe impl Sync for EntryRef {}
 
 impl EntryRef {
-    /// Makes an entry with its first version. The store owns it until it becomes garbage.
+    /// Allocates an entry with its first version. The store owns it until it becomes garbage.
     pub(crate) fn alloc(key: &[u8], version: Version, pool: &impl Allocate) -> EntryRef {
         let (whole, place) = pool.alloc(Front::layout(key.len()));
         let whole = whole.cast::<Front>();
@@ -624,29 +619,28 @@ impl EntryRef {
             key: [],
         };
         front.first.fill(version);
-        // SAFETY: the allocation is used by nobody else yet, has room for a front and is aligned for it.
+        // SAFETY: the allocation is not shared yet, and is large enough and aligned for a `Front`.
         unsafe { memory.write(front) };
-        // SAFETY: the layout has room for the key behind the front, in memory that nobody else uses yet.
+        // SAFETY: the layout includes the key after the front, and the memory is not shared yet.
         unsafe { (&raw mut (*memory).key).cast::<u8>().copy_from_nonoverlapping(key.as_ptr(), key.len()) };
         EntryRef(whole)
     }
 
-    /// Begins to load the key into the processor's cache. Its length is not known yet, so the end of a long
-    /// one is left out.
+    /// Prefetches the key. Its length is not known yet, so the end of a long key is missed.
     #[inline]
     pub(crate) fn prefetch_key(self) {
         prefetch::lines(self.0.as_ptr().wrapping_byte_add(offset_of!(Front, key_length)), 128);
     }
 
-    /// Begins to load the key and the first version into the processor's cache.
+    /// Prefetches the key and the first version.
     #[inline]
     pub(crate) fn prefetch_whole(self) {
         prefetch::lines(self.0.as_ptr(), 1);
         self.prefetch_key();
     }
 
-    /// Begins to load the bytes of a usual key, with `is_whole` also the first version, for a pass over very
-    /// many entries. It is limited by the number of lines that the processor can wait for.
+    /// Prefetches a key of typical length, with `is_whole` also the first version, for a pass over very many
+    /// entries. The pass is limited by how many cache misses the CPU can have in flight.
     #[inline]
     pub(crate) fn prefetch_for_pass(self, is_whole: bool) {
         const KEY_BYTES_USUAL: usize = 40;
@@ -666,22 +660,22 @@ impl EntryRef {
     }
 
     /// # Safety
-    /// The entry was removed from the index and the map, exactly once, and nobody can reach it any more.
+    /// The entry was removed from the index and the map, exactly once, and is now unreachable.
     unsafe fn free(mut self) {
-        // SAFETY: the caller promises that the entry is alive and that nobody else uses it.
+        // SAFETY: the caller promises that the entry is alive and that this access is exclusive.
         let front = unsafe { self.0.as_mut() };
         drop(Chain(owned(&mut front.head)));
         let (place, layout) = (front.place, Front::layout(front.key_length as usize));
         if front.life.end() {
             return;
         }
-        // SAFETY: the caller promises that nobody uses the entry; place and layout are those of `alloc`.
-        // Atomics need no drop.
+        // SAFETY: the caller promises that the entry is unused; `place` and `layout` are those of `alloc`. Atomics
+        // need no drop.
         unsafe { Pool::free(self.0.cast(), place, layout) };
     }
 }
 
-/// A place for a reference to an entry in memory that readers and the writer share. It is empty at first.
+/// A cell for an entry reference, shared by readers and the writer. It is initially empty.
 #[derive(Default)]
 pub(super) struct EntryCell(AtomicPtr<Front>);
 
@@ -696,19 +690,19 @@ impl EntryCell {
         self.0.store(entry.map_or(ptr::null_mut(), |entry| entry.0.as_ptr()), Ordering::Relaxed);
     }
 
-    /// The entry itself. Its lifetime is that of the view in which the place was found.
+    /// The entry itself. Its lifetime is that of the view in which the cell was found.
     #[inline]
     pub(crate) fn entry(&self) -> Option<Entry<'_>> {
         let whole = NonNull::new(self.0.load(Ordering::Relaxed))?;
-        // SAFETY: an entry is freed only as garbage (fact 2), after all views are gone that can reach it.
-        // What publishes a view also publishes the entries that it can reach.
+        // SAFETY: an entry is freed only as garbage (fact 2), after all views that can reach it are gone.
+        // Publishing a view also publishes the entries that it can reach.
         let front = unsafe { whole.as_ref() };
         front.life.look();
         Some(Entry { whole, front })
     }
 }
 
-/// Memory that was cut off, but may still be used by views that existed then. Dropping it frees it.
+/// Memory that was unlinked, but may still be used by views that existed then. Dropping it frees it.
 pub(super) enum Garbage {
     Chunks { _chain: Chain },
     Entry { entry: EntryRef },
@@ -725,9 +719,9 @@ impl Drop for Garbage {
                 unsafe { entry.free() };
             }
             Garbage::Segment { directory, number, orphans } => {
-                // SAFETY: all slots got other addresses before the segment became garbage, and no view is
-                // left that existed before (fact 2). So no address of this segment is looked up any more. The
-                // store uses the number again only after it finds the place free.
+                // SAFETY: all slots were repointed before the segment became garbage, and no view from before that
+                // is left (fact 2). So no address in this segment is looked up any more. The store reuses the
+                // number only after it finds the directory slot free.
                 let segment = unsafe { directory.take(*number) };
                 segment.into_iter().for_each(|segment| disown_if_shared(segment, orphans));
             }

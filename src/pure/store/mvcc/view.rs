@@ -22,7 +22,7 @@ use super::store::{LOOK_AHEAD, PREFETCH_KEYS_MIN};
 use super::versions::Entry;
 use super::{Addr, Version};
 
-/// Bytes of a record that are prefetched for a get. Its length is not known before it has arrived.
+/// Bytes of a record that are prefetched for a get. Its length is unknown until it has been loaded.
 const RECORD_BYTES_USUAL: usize = 384;
 
 /// Why a revision cannot be read.
@@ -34,9 +34,9 @@ pub enum OutOfReach {
     Future,
 }
 
-/// The key space at one moment. A view never changes, is `Send + Sync`, and is cheap to clone. While it is
-/// held, everything that was cut off since it was taken stays in memory. It should therefore be held for one
-/// turn only; a long walk continues with a newer view in each turn.
+/// The key space at one moment. A view never changes, is `Send + Sync`, and is cheap to clone. While it is held,
+/// everything that was unlinked since it was taken stays in memory. It should therefore be held for only one turn
+/// of the event loop; a long walk continues with a newer view in each turn.
 #[derive(Clone)]
 pub struct KvView {
     pub(super) revision: Revision,
@@ -86,10 +86,9 @@ impl KvView {
         self.entry(key)?.at(revision).filter(Version::is_live)
     }
 
-    /// Looks up at most [`LOOK_AHEAD`] keys together, so that the processor waits for the memory of all of
-    /// them at once, and begins to load their records. Calls `found` with the tag of a key and with what
-    /// [`KvView::get`] returns for it at the newest revision. Any key may be left out, and all are while the
-    /// index is small.
+    /// Looks up at most [`LOOK_AHEAD`] keys together, so that their cache misses overlap, and prefetches their
+    /// records. Calls `found` with a key's tag and with what [`KvView::get`] returns for it at the newest
+    /// revision. Any key may be skipped, and all are while the index is small.
     pub fn get_ahead<'a, T: Copy>(
         &self,
         keys: impl Iterator<Item = (T, &'a [u8])>,
@@ -116,7 +115,7 @@ impl KvView {
         }
     }
 
-    /// The entries that probably belong to at most [`LOOK_AHEAD`] keys, on their way into the processor's cache.
+    /// Finds and prefetches the entries that probably belong to at most [`LOOK_AHEAD`] keys.
     #[inline]
     pub(super) fn guess_entries(&self, keys: &[&[u8]]) -> [Option<Entry<'_>>; LOOK_AHEAD] {
         let mut entries = [None; LOOK_AHEAD];
@@ -126,8 +125,8 @@ impl KvView {
         entries
     }
 
-    /// Moves entries to `places` until these are full, and returns their number. Begins to load the entries
-    /// into the processor's cache, and then the headers of the records that they have at a revision.
+    /// Fills `places` with entries, and returns their number. Prefetches the entries, and then the headers of
+    /// their records at `revision`.
     pub(super) fn prefetch_entries<'a>(
         &self,
         entries: impl Iterator<Item = Entry<'a>>,
@@ -145,8 +144,7 @@ impl KvView {
         count
     }
 
-    /// Returns the live version that an entry has at a revision, and begins to load the first bytes of its
-    /// record.
+    /// Returns an entry's live version at a revision, and prefetches the first `bytes` of its record.
     #[inline]
     fn prefetch_record(&self, entry: Entry<'_>, revision: Revision, bytes: usize) -> Option<Version> {
         let version = entry.at(revision).filter(Version::is_live)?;
@@ -162,9 +160,9 @@ impl KvView {
         segments::record_at(&self.directory, addr)
     }
 
-    /// The next record after the cursor, in revision order, up to `self.revision()`. The cursor holds a
-    /// position in the order of revisions, not an address, so cleaning may go on in the meantime. It also
-    /// remembers where the record lies, so that the next call takes O(1).
+    /// The next record after the cursor, in revision order, up to `self.revision()`. The cursor holds a position
+    /// in revision order, not an address, so cleaning may continue in the meantime. It also caches the record's
+    /// location, so that the next call takes O(1).
     #[inline]
     pub fn step_record(&self, cursor: &mut LogCursor, work: &mut Work) -> Step<Option<RecordRef>> {
         cursor.next(&self.table, self.end, self.revision, work).map(|next| next.map(|(_, record)| record))
@@ -190,8 +188,8 @@ impl KvView {
         Step::More
     }
 
-    /// Does what [`KvView::step_record`] does, in one piece. The calling thread waits for a record that lies
-    /// in a file.
+    /// Like [`KvView::step_record`], but without a work budget. The calling thread blocks on a record that is in a
+    /// file.
     pub fn next_record(&self, cursor: &mut LogCursor) -> Option<RecordRef> {
         loop {
             if let Step::Done(record) = self.step_record(cursor, &mut Work::new(u32::MAX)) {
@@ -206,7 +204,7 @@ impl KvView {
         (&self.table, self.end)
     }
 
-    /// True if some records lie in files. The time grows with the number of segments.
+    /// True if some records are in files. Takes time linear in the number of segments.
     pub fn has_files(&self) -> bool {
         self.table.iter().any(|(_, segment)| segment.buffer.is_in_file())
     }

@@ -1,7 +1,7 @@
-//! Tells a walk through compacted records which of them a read at some revision still sees.
+//! Determines, for a walk through compacted records, which of them are still visible at a revision.
 //!
 //! Always true: a result depends only on the record and the revision, so it stays valid in later views.
-//! Not here: which revision a hash or a snapshot asks about.
+//! Not here: which revision a hash or a snapshot uses.
 
 use std::collections::VecDeque;
 
@@ -25,8 +25,8 @@ pub(super) enum Visible {
 pub(super) struct Visibility(VecDeque<(Position, Visible)>);
 
 impl Visibility {
-    /// What a read at `revision` finds for the key of `record`, which is at `addr`. Records have to come in
-    /// their order, with the same revision, and not beyond `last`.
+    /// What a read at `revision` finds for the key of `record`, which is at `addr`. Records must be passed in
+    /// order, with the same `revision`, and not beyond `last`.
     #[inline]
     pub(super) fn of(
         &mut self,

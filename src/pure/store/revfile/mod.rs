@@ -3,7 +3,7 @@
 //!
 //! Owns: the first page of a segment, and the marks of the dead records in it.
 //! Takes: file numbers, and bytes that were read.
-//! Gives: pages and verdicts.
+//! Gives: pages and validation results.
 //! Always true: each byte of a segment has the same offset in memory and in its file. A file never changes
 //! once a checkpoint names it, so dead records are marked outside of it.
 //! Not here: the records themselves (`store::mvcc`), and which files belong together (`state::checkpoint`).
@@ -28,7 +28,7 @@ const MAGIC: [u8; 8] = *b"etchdREV";
 /// Why the first page of a file is not the header of the expected segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderError {
-    /// There is no header, or it is damaged.
+    /// There is no header, or it is corrupt.
     Corrupt,
     /// The file was written in another version of the format.
     OtherVersion(u32),
@@ -110,8 +110,8 @@ impl DeadRecords {
         list
     }
 
-    /// Reads such a list. Returns `None` if it is cut, or marks something beyond a segment of
-    /// `segment_bytes`.
+    /// Parses a list from [`DeadRecords::to_list`]. Returns `None` if it is truncated, or marks something beyond a
+    /// segment of `segment_bytes`.
     pub fn from_list(list: &[u8], segment_bytes: u32) -> Option<DeadRecords> {
         let (mut dead, mut offset, mut shift) = (DeadRecords::default(), HEADER_BYTES, 0);
         for byte in list {

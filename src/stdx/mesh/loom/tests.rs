@@ -1,4 +1,4 @@
-//! Tests mailboxes, epochs and sleep states in all orders in which two or three threads can take turns.
+//! Tests mailboxes, epochs and sleep states under all interleavings of two or three threads.
 
 use std::sync::Arc;
 
@@ -59,9 +59,8 @@ fn a_mailbox_delivers_values() {
     });
 }
 
-/// A value that a reader has loaded stays valid until the reader leaves, although the publisher replaces it
-/// and frees everything that it may. A reader that sleeps, or that is just waking, keeps nothing from being
-/// freed and sees the newest value.
+/// A value that a reader has loaded stays valid until the reader leaves, although the publisher replaces it and
+/// frees all it can. A reader that is asleep, or just waking, doesn't delay reclamation and sees the newest value.
 #[test]
 fn a_view_outlives_those_who_look_at_it() {
     check(3, || {
@@ -90,8 +89,8 @@ fn a_view_outlives_those_who_look_at_it() {
     });
 }
 
-/// The values are in two places, each of which is used again as soon as the publisher may do so. This checks
-/// the same promise for memory that is reused instead of freed.
+/// The values alternate between two slots, each of which is reused as early as the publisher may. This checks the
+/// same guarantee for memory that is reused instead of freed.
 #[test]
 fn two_places_for_views_are_enough_for_a_safe_reuse() {
     struct Pool([(Life, AtomicUsize); 2]);
@@ -134,8 +133,7 @@ fn two_places_for_views_are_enough_for_a_safe_reuse() {
     });
 }
 
-/// A loop that sleeps is woken by the thread that leaves something for it. Everything that was left before a
-/// notice is visible after it.
+/// A sleeping loop is woken by the thread that sends to it. Everything sent before a notice is visible after it.
 #[test]
 fn no_wake_is_lost() {
     check(3, || {
@@ -201,7 +199,7 @@ fn a_notice_carries_what_was_left() {
     });
 }
 
-/// Tests the tests: the model checker knows sequentially consistent fences, and this pattern fails without
+/// Tests the tests: the model checker understands sequentially consistent fences, and this pattern fails without
 /// them.
 #[test]
 #[should_panic(expected = "neither")]

@@ -1,4 +1,4 @@
-//! Tests of a key space whose segments lie in mapped files.
+//! Tests of a key space whose segments are in mapped files.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use super::*;
 use etchd_stdx::append::Appender;
 use etchd_stdx::fetch::cold::Cache;
 
-/// Lets all segments lie in files of which nothing was read.
+/// Moves all segments to files, with a cold page cache.
 fn move_to_files(store: &mut Store, cache: &Arc<Cache>) {
     let segments = store.cut().segments;
     segments
@@ -16,7 +16,7 @@ fn move_to_files(store: &mut Store, cache: &Arc<Cache>) {
     cache.clear();
 }
 
-/// Runs an operation as a loop does. Returns its result, and the number of its fetches.
+/// Runs an operation as an event loop does. Returns its result, and the number of its fetches.
 fn fetching<T>(mut step: impl FnMut(&mut Work) -> Step<T>) -> (T, usize) {
     for fetches in 0.. {
         let mut work = Work::fetching(5);
@@ -42,7 +42,7 @@ fn walks_give_the_same_results_and_touch_only_what_they_have_fetched() {
             // A slice of cleaning that has found its records in memory may still touch them.
             clean_all(&mut world.store, world.cleaned_to, false, 100);
             move_to_files(&mut world.store, &cache);
-            // Only the test itself has read without asking.
+            // Discard the faults of the test's own reads, which don't call `require`.
             cache.take_faults();
             let view = world.store.view();
             let (compact, high) = (view.compact_revision(), view.revision());
