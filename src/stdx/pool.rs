@@ -1,14 +1,13 @@
-//! Memory for very many small objects, which is given back when they are gone.
+//! A pool allocator for very many small objects, which releases memory when they are freed.
 //!
 //! Owns: blocks of memory, each for objects of one size.
-//! Always true: the memory of an object belongs to it until it is freed. A block without objects is given
-//! back, except for one of each size.
+//! Always true: an object owns its memory until it is freed. Empty blocks are released, except for one per size
+//! class.
 //! Not here: what the objects are.
 //!
-//! General allocators keep freed memory for later: a heap that held millions of keys stays as large when all
-//! of them are deleted. Making an allocator give the memory back costs a walk through everything that is
-//! free, while all threads that allocate have to wait. Here, each block is given back on its own as soon as
-//! its last object is freed.
+//! General-purpose allocators cache freed memory: a heap that held millions of keys stays as large after all of
+//! them are deleted. Trimming such a heap walks all free memory, and blocks every allocating thread. Here, each
+//! block is released individually as soon as its last object is freed.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::cell::RefCell;
@@ -18,18 +17,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::append::PageSource;
 use super::prefetch;
 
-/// Bytes of a block. Each block may need a memory mapping of its own, and a process may have only some ten
-/// thousand.
+/// The block size. Each block may need its own memory mapping, and a process may have only a few tens of thousands
+/// of mappings.
 const BLOCK_BYTES: usize = 512 * 1024;
-/// Objects lie at multiples of this many bytes.
+/// Objects are aligned to this many bytes.
 const STEP: usize = 8;
 /// Bytes between a new object and the memory that is prefetched for a later one.
 const PREFETCH_DISTANCE: usize = 512;
-/// Objects with more bytes than this get their memory from the allocator.
+/// Objects larger than this come from the global allocator.
 const SIZE_MAX: usize = 1_024;
 
-/// The offset of an object in its block, in units of `STEP`. It is 0 if the object has its memory from the
-/// allocator.
+/// The offset of an object in its block, in units of `STEP`. It is 0 if the object came from the global allocator.
 pub type Place = u16;
 
 const _: () = assert!(BLOCK_BYTES / STEP <= 1 << Place::BITS);
@@ -40,7 +38,7 @@ pub struct Pool(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    /// `None` if all objects get their memory from the allocator, so that sanitizers see each of them.
+    /// `None` if all objects come from the global allocator, so that sanitizers see each of them.
     pages: Option<PageSource>,
     sizes: [Mutex<Size>; SIZE_MAX / STEP],
 }
@@ -48,16 +46,16 @@ struct Shared {
 /// The blocks for objects of one size.
 #[derive(Debug)]
 struct Size {
-    /// The first block with room for an object. The others with room are linked to it.
+    /// The head of the list of blocks that have a free slot.
     first: *mut Block,
     /// True if the pool was dropped, and only its last objects remain.
     is_over: bool,
 }
 
-// SAFETY: only the thread that holds the lock around it touches the blocks that it leads to.
+// SAFETY: only the thread that holds the enclosing lock touches the blocks that it points to.
 unsafe impl Send for Size {}
 
-/// The header of a block. The places for objects follow it.
+/// The header of a block. The slots for objects follow it.
 #[repr(C)]
 struct Block {
     /// One reference of the `Arc`, so that the lock lives as long as the block.
@@ -65,17 +63,16 @@ struct Block {
     size: u32,
     /// The number of objects in the block.
     live: u32,
-    /// The offset of the first place that was freed; each freed place holds that of the next one. 0 if there
-    /// is none.
+    /// The head of the free list, as an offset. Each freed slot holds the offset of the next. 0 if it is empty.
     freed: u32,
-    /// The offset of the first place that was never used.
+    /// The offset of the first slot that was never used.
     unused: u32,
     previous: *mut Block,
     next: *mut Block,
 }
 
 impl Pool {
-    /// Takes blocks from `pages`. With [`PageSource::HEAP`], each object gets its memory from the allocator.
+    /// Takes blocks from `pages`. With [`PageSource::HEAP`], every object comes from the global allocator.
     pub fn new(pages: PageSource) -> Pool {
         let size = || Mutex::new(Size { first: ptr::null_mut(), is_over: false });
         let pages = Some(pages).filter(|pages| !pages.is_heap() && cfg!(not(etchd_loom)));
@@ -87,8 +84,8 @@ impl Pool {
         Batch { pool: self, taken: RefCell::new(std::array::from_fn(|_| Vec::new())) }
     }
 
-    /// Allocates zeroed memory. If it has to come from a block, `take` finds a place of a size that is a
-    /// multiple of [`STEP`].
+    /// Allocates zeroed memory. If it has to come from a block, `take` finds a slot of a size that is a multiple
+    /// of [`STEP`].
     #[inline]
     fn alloc_with(
         &self,
@@ -102,10 +99,10 @@ impl Pool {
             return (NonNull::new(memory).unwrap_or_else(|| handle_alloc_error(layout)), 0);
         };
         let (memory, place) = take(pages, layout.size().next_multiple_of(STEP));
-        // Most places follow each other, and the next lock would wait until the writes to a cold one have
-        // ended.
+        // Most slots are allocated consecutively, and taking the next lock would stall until the stores to a cold
+        // slot complete.
         prefetch::lines(memory.as_ptr().wrapping_add(PREFETCH_DISTANCE), layout.size());
-        // SAFETY: the place belongs to this object alone, and has at least this many bytes.
+        // SAFETY: the slot belongs to this object alone, and has at least this many bytes.
         unsafe { memory.write_bytes(0, layout.size()) };
         (memory, place)
     }
@@ -126,7 +123,7 @@ impl Pool {
             offset
         } else {
             let offset = head.freed;
-            // SAFETY: a freed place lies in the block, and begins with the offset of the next one.
+            // SAFETY: a freed slot is within the block, and begins with the offset of the next one.
             head.freed = unsafe { block.byte_add(offset as usize).cast::<u32>().read() };
             offset
         };
@@ -134,7 +131,7 @@ impl Pool {
         if !head.has_space() {
             blocks.unlink(head);
         }
-        // SAFETY: the place lies in the block.
+        // SAFETY: the slot is within the block.
         let memory = unsafe { block.byte_add(offset as usize) }.cast::<u8>();
         (NonNull::new(memory).expect("a block is not at zero"), (offset as usize / STEP) as Place)
     }
@@ -156,7 +153,7 @@ impl Pool {
             previous: ptr::null_mut(),
             next: ptr::null_mut(),
         };
-        // SAFETY: nobody else uses the memory yet. It has room for a header, and begins at a page.
+        // SAFETY: the memory is not shared yet. It is large enough for a header, and page-aligned.
         unsafe { block.write(head) };
         block
     }
@@ -164,17 +161,17 @@ impl Pool {
     /// Frees the memory of an object.
     ///
     /// # Safety
-    /// `memory` and `place` came from [`Allocate::alloc`] of any pool or batch for this layout, and nobody
-    /// uses the memory any more.
+    /// `memory` and `place` came from [`Allocate::alloc`] of any pool or batch for this layout, and the memory is
+    /// no longer in use.
     #[inline]
     pub unsafe fn free(memory: NonNull<u8>, place: Place, layout: Layout) {
         if place == 0 {
-            // SAFETY: an object at place 0 has its memory from the allocator.
+            // SAFETY: `place` 0 means that the object came from the global allocator.
             unsafe { dealloc(memory.as_ptr(), layout) };
             return;
         }
         let offset = usize::from(place) * STEP;
-        // SAFETY: the object lies this many bytes after the beginning of its block.
+        // SAFETY: the object is this many bytes after the start of its block.
         let block = unsafe { memory.as_ptr().byte_sub(offset) }.cast::<Block>();
         // SAFETY: these fields never change, and the block lives as long as an object in it.
         let (shared, size) = unsafe { (&*(*block).shared, (*block).size as usize) };
@@ -182,7 +179,7 @@ impl Pool {
         // SAFETY: the lock of the block is held.
         let head = unsafe { &mut *block };
         let had_space = head.has_space();
-        // SAFETY: nobody uses the object any more. Its memory has room for a number, and is aligned for it.
+        // SAFETY: the object is no longer in use. Its memory is large enough and aligned for a `u32`.
         unsafe { memory.cast::<u32>().write(head.freed) };
         head.freed = offset as u32;
         head.live -= 1;
@@ -193,7 +190,7 @@ impl Pool {
         if head.live == 0 && (!is_alone || blocks.is_over) {
             blocks.unlink(head);
             drop(blocks);
-            // SAFETY: the block contains no object, and nobody can find it any more.
+            // SAFETY: the block is empty and unreachable.
             unsafe { Block::end(block) };
         }
     }
@@ -202,14 +199,13 @@ impl Pool {
 /// A source of memory for objects.
 ///
 /// # Safety
-/// The memory consists of zeros, fits the layout, and belongs to the caller until it is passed to
-/// [`Pool::free`].
+/// The memory is zeroed, fits the layout, and belongs to the caller until it is passed to [`Pool::free`].
 pub unsafe trait Allocate {
     /// Allocates memory for an object of this layout, whose alignment is at most 8.
     fn alloc(&self, layout: Layout) -> (NonNull<u8>, Place);
 }
 
-// SAFETY: `take_place` gives each place once until it is freed, and `alloc_with` fills it with zeros.
+// SAFETY: `take_place` returns each slot only once until it is freed, and `alloc_with` zeroes it.
 unsafe impl Allocate for Pool {
     #[inline]
     fn alloc(&self, layout: Layout) -> (NonNull<u8>, Place) {
@@ -217,20 +213,20 @@ unsafe impl Allocate for Pool {
     }
 }
 
-/// Takes the places of a pool many at a time, so that threads that allocate a lot do not wait for each other.
-/// Dropping it frees those that were not used.
+/// Reserves a pool's slots in bulk, so that threads that allocate a lot do not contend for its locks. Dropping it
+/// frees the unused slots.
 pub struct Batch<'a> {
     pool: &'a Pool,
-    /// The places for each size. The next one is the last.
+    /// The reserved slots of each size class, used from the back.
     taken: RefCell<[Places; SIZE_MAX / STEP]>,
 }
 
 type Places = Vec<(NonNull<u8>, Place)>;
 
-/// Bytes of the places that a batch takes at a time.
+/// The total size of the slots that a batch reserves at a time.
 const BATCH_BYTES: usize = 16 * 1024;
 
-// SAFETY: the places come from `take_place` of the pool, and each is given out once.
+// SAFETY: the slots come from the pool's `take_place`, and each is returned once.
 unsafe impl Allocate for Batch<'_> {
     #[inline]
     fn alloc(&self, layout: Layout) -> (NonNull<u8>, Place) {
@@ -251,7 +247,7 @@ impl Drop for Batch<'_> {
         for (taken, steps) in self.taken.get_mut().iter().zip(1..) {
             let layout = Layout::from_size_align(steps * STEP, STEP).expect("places are small");
             for (memory, place) in taken {
-                // SAFETY: the place was taken from the pool for this size, and was not given out.
+                // SAFETY: the slot was taken from the pool for this size, and was never returned by `alloc`.
                 unsafe { Pool::free(*memory, *place, layout) };
             }
         }
@@ -259,8 +255,7 @@ impl Drop for Batch<'_> {
 }
 
 impl Drop for Pool {
-    /// Gives back the blocks that were kept. A block that still contains objects is given back with the last
-    /// of them.
+    /// Releases the cached empty blocks. A block that still contains objects is released with the last of them.
     fn drop(&mut self) {
         for size in &self.0.sizes {
             let mut blocks = size.lock().unwrap_or_else(PoisonError::into_inner);
@@ -270,7 +265,7 @@ impl Drop for Pool {
             if let Some(head) = unsafe { first.as_mut() }.filter(|head| head.live == 0) {
                 blocks.unlink(head);
                 drop(blocks);
-                // SAFETY: the block contains no object, and nobody can find it any more.
+                // SAFETY: the block is empty and unreachable.
                 unsafe { Block::end(first) };
             }
         }
@@ -315,12 +310,12 @@ impl Block {
         self.freed != 0 || self.unused as usize + self.size as usize <= BLOCK_BYTES
     }
 
-    /// Gives a block back to where its pages came from.
+    /// Returns a block to its page source.
     ///
     /// # Safety
-    /// Nobody uses the block or can find it, and its lock is not held.
+    /// The block is unused and unreachable, and its lock is not held.
     unsafe fn end(block: *mut Block) {
-        // SAFETY: the block holds one reference of the `Arc`, and gives it up once.
+        // SAFETY: the block holds one reference of the `Arc`, and releases it once.
         let shared = unsafe { Arc::from_raw((*block).shared) };
         let pages = shared.pages.expect("blocks have come from there");
         // SAFETY: the block was mapped there with this size, and the caller guarantees that it is unused.
@@ -328,7 +323,7 @@ impl Block {
     }
 }
 
-/// Pages from the allocator whose bytes are counted, for tests.
+/// Heap pages with a byte counter, for tests.
 #[cfg(any(test, feature = "testing"))]
 pub mod counted {
     use std::cell::Cell;
@@ -346,7 +341,7 @@ pub mod counted {
 
     unsafe fn unmap(start: NonNull<u8>, bytes: usize) {
         MAPPED.set(MAPPED.get() - bytes);
-        // SAFETY: the caller gives up memory that `map` took from the heap.
+        // SAFETY: the caller passes memory that `map` took from the heap, and doesn't use it again.
         unsafe { PageSource::HEAP.unmap(start, bytes) };
     }
 
@@ -354,7 +349,7 @@ pub mod counted {
     // SAFETY: the memory is that of `PageSource::HEAP`.
     pub const PAGES: PageSource = unsafe { PageSource::new(map, unmap) };
 
-    /// The bytes that the calling thread has taken and not given back yet.
+    /// The bytes that the calling thread has mapped and not yet unmapped.
     pub fn mapped() -> usize {
         MAPPED.get()
     }

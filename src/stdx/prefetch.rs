@@ -1,24 +1,23 @@
-//! Asks the processor to load memory that will be read soon, without waiting for it.
+//! CPU prefetch hints for memory that will be read soon.
 //!
-//! No address has to be valid. The functions do nothing on other processors than x86-64 and aarch64.
+//! No address has to be valid. The functions do nothing on architectures other than x86-64 and aarch64.
 
 /// Bytes of a cache line.
 const LINE_BYTES: usize = 64;
 
-/// Prefetches a value that begins with a line.
+/// Prefetches a value that is aligned to a cache line.
 #[inline]
 pub fn whole<T>(value: &T) {
     lines(value, size_of::<T>());
 }
 
-/// Prefetches the lines at every 64th byte of `bytes` from `start` on.
+/// Prefetches the cache line at every 64th byte of the `bytes` bytes at `start`.
 #[inline]
 pub fn lines<T>(start: *const T, bytes: usize) {
     (0..bytes).step_by(LINE_BYTES).for_each(|offset| line::<false>(start.wrapping_byte_add(offset).cast()));
 }
 
-/// Prefetches such lines only as far as the second level of the cache, which can wait for more of them at
-/// once.
+/// Like [`lines`], but only into the L2 cache, which can have more misses in flight.
 #[inline]
 pub fn far_lines<T>(start: *const T, bytes: usize) {
     (0..bytes).step_by(LINE_BYTES).for_each(|offset| line::<true>(start.wrapping_byte_add(offset).cast()));
@@ -30,7 +29,7 @@ fn line<const IS_FAR: bool>(_address: *const i8) {
     {
         use std::arch::x86_64::{_MM_HINT_T0, _MM_HINT_T1, _mm_prefetch};
         match IS_FAR {
-            // SAFETY: every x86-64 processor has the instruction, which changes nothing and never faults.
+            // SAFETY: every x86-64 CPU has the instruction, which changes nothing and never faults.
             false => unsafe { _mm_prefetch::<_MM_HINT_T0>(_address) },
             // SAFETY: the same holds for this level.
             true => unsafe { _mm_prefetch::<_MM_HINT_T1>(_address) },

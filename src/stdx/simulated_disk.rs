@@ -1,12 +1,12 @@
 //! A simulated disk. Its files consist of sectors that are durable only after a sync.
 //!
-//! Owns: one directory of files in two versions: what programs see, and what the medium holds.
+//! Owns: one directory of files in two versions: the one that programs see, and the one on the medium.
 //! Takes: creations, writes, syncs, renames and removals; faults for later operations; a power cut with a
 //! choice for every sector.
 //! Gives: contents, errors and a trace.
-//! Always true: a synced sector changes only by a write to it. A power cut decides about each unsynced sector
-//! separately (new, old or garbage), and keeps a prefix of the unsynced changes of names. A later sync never
-//! repairs what a failed sync has lost.
+//! Always true: a synced sector changes only by a write to it. A power cut picks the outcome of each unsynced
+//! sector separately (new, old or garbage), and keeps a prefix of the unsynced directory changes. A later sync
+//! never repairs what a failed sync has lost.
 //! Not here: the meaning of the files.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ pub struct SimDisk {
     files: BTreeMap<u64, File>,
     names: BTreeMap<String, u64>,
     names_durable: BTreeMap<String, u64>,
-    /// Changes of names since the last sync of the directory, in order.
+    /// Directory changes since the last sync of the directory, in order.
     names_volatile: Vec<NameChange>,
     next_file: u64,
     writes: u64,
@@ -31,7 +31,7 @@ pub struct SimDisk {
     trace: Vec<Op>,
 }
 
-/// Faults that later operations will meet. Operations are counted from 1, over all files.
+/// Faults to inject into later operations. Operations are counted from 1, across all files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
     /// The write with this number fails after half of it is done.
@@ -41,7 +41,7 @@ pub struct Faults {
     /// The sync with this number fails; a write with a sync counts as one. The cache then forgets that its
     /// sectors are dirty, as real file systems do.
     pub fail_sync: Option<u64>,
-    /// The largest sum of the sizes of all files. A creation beyond it gets [`DiskError::NoSpace`].
+    /// The maximum total size of all files. A creation beyond it gets [`DiskError::NoSpace`].
     pub capacity_bytes: Option<u64>,
 }
 
@@ -88,7 +88,7 @@ pub enum Op {
     },
     /// The directory was synced.
     SyncDirectory,
-    /// A file or a folder was renamed.
+    /// A file or a directory was renamed.
     Rename {
         /// The old name.
         source: String,
@@ -167,7 +167,7 @@ impl NameChange {
 }
 
 impl SimDisk {
-    /// Replaces the faults that later operations will meet.
+    /// Replaces the faults to inject into later operations.
     pub fn set_faults(&mut self, faults: Faults) {
         self.faults = faults;
     }
@@ -314,14 +314,14 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Moves all files of a folder to another one at once. The name of a folder is a prefix of the names
-    /// of its files and ends with a slash. Files without such a prefix are in the folder with the empty name.
+    /// Moves all files of a directory to another one atomically. A directory's name is a prefix of its files'
+    /// names, and ends with a slash. Files without such a prefix are in the directory with the empty name.
     pub fn rename_dir(&mut self, source: &str, target: &str) {
         self.change_names(NameChange::RenameDir(source.to_owned(), target.to_owned()));
         self.trace.push(Op::Rename { source: source.to_owned(), target: target.to_owned() });
     }
 
-    /// The names of all files in a folder, without the prefix of the folder.
+    /// The names of all files in a directory, without the directory's prefix.
     pub fn names_in(&self, directory: &str) -> impl Iterator<Item = &str> {
         names_in(self.names.keys(), directory)
     }
@@ -347,7 +347,7 @@ impl SimDisk {
         Ok(&self.files[id].current)
     }
 
-    /// The sectors that a power cut decides about, in order.
+    /// The sectors whose content a power cut could change, in order.
     pub fn volatile_sectors(&self) -> Vec<VolatileSector> {
         let mut all = Vec::new();
         for (name, id) in &self.names {
@@ -363,13 +363,13 @@ impl SimDisk {
         all
     }
 
-    /// The number of changes of names that are not durable.
+    /// The number of directory changes that are not durable.
     pub fn volatile_names(&self) -> usize {
         self.names_volatile.len()
     }
 
-    /// Cuts the power. The first `names_kept` unsynced changes of names survive, and `choose` decides about
-    /// each volatile sector. Afterwards programs see what the medium holds.
+    /// Cuts the power. The first `names_kept` unsynced directory changes survive, and `choose` picks the outcome
+    /// of each volatile sector. Afterwards programs see the content of the medium.
     pub fn power_cut(&mut self, names_kept: usize, mut choose: impl FnMut(&VolatileSector) -> Survival) {
         for place in self.volatile_sectors() {
             let file = self.files.get_mut(&self.names[&place.name]).expect("names lead to files");
@@ -409,7 +409,7 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Truncates a file to `bytes_left` or removes it, at once and durably, as a damaged file system does.
+    /// Truncates a file to `bytes_left` or removes it, at once and durably, as a corrupt file system does.
     pub fn lose(&mut self, name: &str, bytes_left: Option<usize>) {
         let Some(&id) = self.names.get(name) else { return };
         self.names_durable = self.names.clone();

@@ -1,4 +1,4 @@
-//! Lets a test leave out what this machine can't run, and what a busy one can't judge.
+//! Lets a test skip what this machine can't run, and timing assertions that a busy machine can't check.
 
 use std::fs::File;
 use std::io::Write;

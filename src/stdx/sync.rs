@@ -55,8 +55,8 @@ impl<T> Cell<T> {
     }
 }
 
-/// Tells the model checker when a piece of shared memory is read, written and freed. In other builds it
-/// does nothing.
+/// Reports to the model checker when a piece of shared memory is read, written and freed. In other builds it does
+/// nothing.
 ///
 /// A checked run fails unless every access happens before the memory is freed, and the memory is freed once.
 #[derive(Debug)]
@@ -84,7 +84,7 @@ impl Life {
         }
     }
 
-    /// Notes that the memory is read.
+    /// Records a read of the memory.
     #[inline]
     pub fn look(&self) {
         #[cfg(etchd_loom)]
@@ -94,7 +94,7 @@ impl Life {
         }
     }
 
-    /// Notes that the memory is written, while no other thread may access it.
+    /// Records a write to the memory, during which no other thread may access it.
     #[inline]
     pub fn change(&self) {
         #[cfg(etchd_loom)]
@@ -104,8 +104,8 @@ impl Life {
         }
     }
 
-    /// Notes that the memory is freed. If the result is true, the caller must not free it: the checker keeps
-    /// the memory in order to detect late accesses.
+    /// Records that the memory is freed. If the result is true, the caller must not free it: the checker keeps the
+    /// memory in order to detect late accesses.
     #[inline]
     pub fn end(&self) -> bool {
         #[cfg(etchd_loom)]
@@ -135,7 +135,7 @@ impl Lives {
         }
     }
 
-    /// Notes that the bytes before `end` are read.
+    /// Records a read of the bytes before `end`.
     #[inline]
     #[cfg_attr(not(etchd_loom), expect(unused_variables, reason = "nothing to do"))]
     pub fn look(&self, end: usize) {
@@ -143,7 +143,7 @@ impl Lives {
         self.of.iter().take(end).for_each(Life::look);
     }
 
-    /// Notes that `count` bytes from `start` on are written.
+    /// Records a write of `count` bytes at `start`.
     #[inline]
     #[cfg_attr(not(etchd_loom), expect(unused_variables, reason = "nothing to do"))]
     pub fn change(&self, start: usize, count: usize) {

@@ -1,4 +1,4 @@
-//! Text for people at a terminal: lines that fit, and bytes that can't act as commands to the terminal.
+//! Terminal output: line wrapping, and escaping of bytes that could act as terminal commands.
 
 /// The columns of the narrowest usual terminal.
 pub const COLUMNS: usize = 80;

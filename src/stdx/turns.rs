@@ -1,8 +1,8 @@
-//! Queues whose owners take turns.
+//! Round-robin queues, which are fair between the owners of the values.
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// A queue that decides itself in which order its values are taken. It can consist of other queues.
+/// A queue with its own dequeue order. It can consist of other queues.
 pub trait Queue: Default {
     /// The type of its values.
     type Item;

@@ -1,4 +1,4 @@
-//! Reads the short varints that most lengths and revisions are, without a loop.
+//! A loop-free fast path for short varints, which covers most lengths and revisions.
 
 /// The number at the front of `bytes` and what follows it, if the number has at most three bytes.
 #[cfg_attr(not(debug_assertions), inline(always))]

@@ -7,7 +7,7 @@ use crate::append::AppendBuf;
 use crate::fetch::{self, Extent, Fetch};
 use crate::limits::fetch::BYTES_PER_UNIT;
 
-/// Units for asking the kernel whether pages are in memory.
+/// The cost of a page residency query to the kernel, in units.
 const RESIDENCY_UNITS: u32 = 4;
 
 /// A budget of work units. One unit is about the work of visiting one key in memory, which takes some 100 ns.
@@ -16,13 +16,12 @@ const RESIDENCY_UNITS: u32 = 4;
 pub struct Work {
     left: u32,
     granted: u32,
-    /// What has to be fetched before the next slice. It is `None` if the caller can't put the operation
-    /// aside.
+    /// The extents to fetch before the next slice. `None` if the caller can't suspend the operation.
     missing: Option<Vec<Extent>>,
 }
 
 impl Work {
-    /// A budget of this many units. The calling thread waits for what the operation needs from a file.
+    /// A budget of this many units. The calling thread blocks on data that the operation needs from a file.
     #[inline]
     pub fn new(units: u32) -> Work {
         Work { left: units, granted: units, missing: None }

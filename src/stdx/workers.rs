@@ -6,7 +6,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-/// Calls a function once on each of so many threads, and returns when all calls have returned.
+/// Calls a function once on each of the given number of threads, and returns when all calls have returned.
 pub type Run = fn(usize, &(dyn Fn() + Sync));
 
 /// The threads for a computation.
@@ -20,7 +20,7 @@ impl Workers {
     /// Only the calling thread.
     pub const ALONE: Workers = Workers { threads: 1, run: |_, work| work() };
 
-    /// So many threads, which must be at least one. `run` may use fewer, but not none.
+    /// A pool of `threads` threads, which must be at least one. `run` may use fewer, but not none.
     pub fn new(threads: usize, run: Run) -> Workers {
         assert!(threads > 0, "somebody has to do the work");
         Workers { threads, run }

@@ -1,15 +1,15 @@
-//! Checker C19, which holds these promises of a backup:
+//! Checker C19, which verifies these guarantees of a backup:
 //!
-//! - A restore gives the keys that one cluster had at the revision or time, or it is refused, or it says that
-//!   it is unsure.
+//! - A restore yields the keys that one cluster had at the revision or time, or it is rejected, or it reports that
+//!   it is uncertain.
 //! - Changes that contradict their base are never restored.
 //! - Once a run has caught up, no lease is restored with the TTL of an earlier grant of its id.
-//! - While the metric is current, a current state can be restored, unless the damage is newer than the last
-//!   checks of the run.
+//! - While the metric is current, a current state can be restored, unless the corruption is newer than the run's
+//!   last checks.
 //! - Nothing removes a state that is not old enough, or the last state of a history.
 //!
-//! Nothing can show that a clock is wrong before it is put right. Nor can names tell two histories apart if
-//! one follows the other both in time and in its revisions.
+//! A wrong clock can't be detected before it is corrected. Nor can object names distinguish two histories if one
+//! follows the other both in time and in revisions.
 
 use prost::Message;
 
@@ -22,7 +22,7 @@ use etchd_backup_core::names::{ChainId, Kind, Object, Time};
 use etchd_backup_core::replay::{Source, State, replay};
 use etchd_stdx::types::Revision;
 
-/// The random revisions, and the random times, that are asked for at once.
+/// How many random revisions, and how many random times, one check requests.
 const QUERIES: usize = 6;
 
 /// A revision with its keys.
@@ -48,13 +48,13 @@ impl World {
         self.taken.get(object).copied().or_else(of_changes).unwrap_or(0)
     }
 
-    /// True if the place has something of a chain that was made after its clock was last wrong.
+    /// True if storage has an object of the chain that was created after its clock was last wrong.
     fn knows_clock(&self, chain: Chain<'_>) -> bool {
         let wrong_at = self.chains[&chain.id].wrong_at;
         wrong_at == 0 || chain.changes.iter().rev().any(|object| self.time_of(object) > wrong_at)
     }
 
-    /// True if all is so plain that nothing may be refused or kept.
+    /// True if the scenario is so simple that no restore may be rejected, and no expired base kept.
     fn is_plain(&self) -> bool {
         self.clusters.len() == 1 && !(self.plan.sets_clocks || self.plan.restores || self.plan.loses_objects)
     }
@@ -108,7 +108,7 @@ impl World {
         }
     }
 
-    /// Asks for random points as a user does.
+    /// Requests restores of random points, as a user would.
     pub(super) fn check_choices(&mut self) {
         let mut points = vec![Point::Newest];
         for _ in 0..QUERIES {
@@ -149,7 +149,7 @@ impl World {
         }
     }
 
-    /// Says what is wrong with the state that was chosen.
+    /// Describes the problem with the chosen state, if it has one.
     fn check_state(
         &self,
         catalogue: &Catalogue,
@@ -193,7 +193,7 @@ impl World {
                     let is_unseen = restores.any(|at| at <= made && !was_seen(at));
                     return if is_unseen { None } else { wrong(&format!("was made at {made}")) };
                 }
-                // Nobody knows of revisions that a restore has taken back before a watch delivered them.
+                // A revision that a restore rolled back before a watch delivered it can't be known to the backup.
                 let (history, revision) = cluster.at(time - STEP);
                 let is_outdated = history.made(found.0, &found.1).is_some() && revision > found.0;
                 let is_taken_back = || {
@@ -217,7 +217,7 @@ impl World {
         one.cluster == other.cluster && first.cluster != second.cluster && overlap && is_visible
     }
 
-    /// Judges the metric of a run.
+    /// Checks the metric of a run.
     pub(super) fn check_alert(&mut self, nth: usize) {
         let machine = &mut self.machines[nth];
         let status = machine.process.run.status();
@@ -245,7 +245,7 @@ impl World {
         }
     }
 
-    /// Judges what a pass of retention is going to remove.
+    /// Checks the objects that a retention pass is about to remove.
     pub(super) fn check_removal(&mut self, expired: &[Object]) {
         let before = self.place.catalogue();
         let mut after = before.clone();
@@ -273,7 +273,7 @@ impl World {
         }
     }
 
-    /// True if nothing that is left continues the last state of a chain, and the names have shown that.
+    /// True if no remaining chain continues the last state of `chain`, and the object names revealed that.
     fn is_last_of_history(&self, chain: ChainId, last: &Keys, left: &Catalogue) -> bool {
         let truth = &self.chains[&chain];
         let histories = &self.clusters[truth.cluster].histories;
@@ -328,7 +328,7 @@ impl World {
         }
     }
 
-    /// After the calm time, each run is current, and what has expired is gone.
+    /// After the fault-free period, each run is current, and expired objects are gone.
     pub(super) fn check_end(&mut self) {
         let (catalogue, mut wrong) = (self.place.catalogue(), Vec::new());
         for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {

@@ -35,14 +35,14 @@ pub(super) struct Cluster {
     /// Each restore begins a new one. The cluster keeps its id.
     pub histories: Vec<History>,
     pub compacted: Revision,
-    /// It does not answer before this time.
+    /// The cluster is unreachable until this time.
     pub away_until: Time,
-    /// Each version of the users, with its time and the revision then.
+    /// Each version of the users, with its time and the revision at that time.
     pub users: Vec<(Time, Revision, Users)>,
 }
 
 impl History {
-    /// When it made a revision with these keys, if it has.
+    /// When a revision with these keys was committed, if it was.
     pub(crate) fn made(&self, revision: Revision, keys: &[KeyValue]) -> Option<Time> {
         self.revisions.get(revision as usize - 1).filter(|it| it.keys.values().eq(keys)).map(|it| it.at)
     }
@@ -91,7 +91,7 @@ impl Cluster {
         (history, history.revisions.partition_point(|it| it.at <= time) as Revision)
     }
 
-    /// Makes a revision with one or more puts and deletes. Values are unique, and deletes are not.
+    /// Commits a revision with one or more puts and deletes. Values are unique, and deletes are not.
     pub(crate) fn write(&mut self, prng: &mut Prng, now: Time) {
         let first = b'a' + prng.below(6) as u8;
         let last = first + prng.below(3) as u8;
@@ -126,7 +126,7 @@ impl Cluster {
         }));
     }
 
-    /// Goes back to an earlier revision. It may pass its old one before anybody looks.
+    /// Rolls back to an earlier revision. New writes may pass the old revision before the next probe.
     pub(crate) fn restore(&mut self, prng: &mut Prng, now: Time) {
         let most = if prng.chance(1, 3) { 60 } else { 5 };
         let kept = (self.revision() - prng.below(most).cast_signed()).max(2);

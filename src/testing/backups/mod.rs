@@ -1,14 +1,13 @@
-//! Runs of a backup beside models of clusters and of a place. `checks.rs` and `users.rs` are their checker.
+//! Simulates backup runs against models of clusters and of backup storage. `checks.rs` and `users.rs` check them.
 //!
-//! Owns: the true time, the clusters, the place, and the machines of the runs.
-//! Always true: runs, retention and restores decide with the code of the product.
-//! Not here: envelopes, foreign keys, and the pages of a listing, which `tests/compat/backup_storage.py`
-//! tries.
+//! Owns: the true time, the clusters, the storage, and the machines of the runs.
+//! Always true: runs, retention and restores use the product's own logic.
+//! Not here: envelopes, foreign keys, and paginated listings, which `tests/compat/backup_storage.py` tests.
 //!
 //! A seed has one run or two. The second one backs up the same cluster, a twin with the same id, or a foreign
 //! cluster. Runs are stopped and killed, clocks step in both directions, users change, and clusters are
 //! compacted, restored and lost.
-//! The place loses objects and answers, fills up, and fails in the middle of a pass of retention.
+//! The storage loses objects and responses, fills up, and fails in the middle of a retention pass.
 
 mod checks;
 mod cluster;
@@ -37,7 +36,7 @@ use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
-/// What a run counts. Each of these has to occur in some seed.
+/// The events that a run counts. Each has to occur in some seed.
 const EVENTS: [&str; 13] = [
     "chains removed",
     "last states kept",
@@ -54,29 +53,29 @@ const EVENTS: [&str; 13] = [
     "wrong clocks",
 ];
 
-/// Milliseconds of a step, and the true times at which a seed begins, becomes calm, and ends.
+/// The step in milliseconds, and the true times at which a seed begins, stops injecting faults, and ends.
 const STEP: Time = 50;
 const BEGIN: Time = 6_000_000;
 const CALM: Time = BEGIN + 150_000;
 const END: Time = CALM + 120_000;
-/// Milliseconds for which a question or an answer is under way at most, and after which a silent place is
-/// given up.
+/// In milliseconds: the longest time that a request or a response is in flight, and the timeout for unresponsive
+/// storage.
 const SLOW: Time = 3_000;
 const SILENCE: Time = 10_000;
-/// Milliseconds for which states are kept, in the seeds that remove any.
+/// The retention period in milliseconds, in the seeds that have one.
 const KEEP: Time = 40_000;
 
-/// The faults that only some seeds have. Without them, nothing may be refused.
+/// The faults that only some seeds have. Without them, no restore may be rejected.
 struct Plan {
     sets_clocks: bool,
     restores: bool,
     loses_objects: bool,
     fills_up: bool,
-    /// The users change once in so many steps, if at all.
+    /// The mean number of steps between changes to the users, if they change at all.
     changes_users: Option<u64>,
 }
 
-/// Work that is under way.
+/// Work in flight.
 enum Work {
     Requested(Effect),
     /// A snapshot of this history, with the revision that was read before it. With `true` its contents are
@@ -94,7 +93,7 @@ struct Machine {
     process: Process,
 }
 
-/// One life of a run.
+/// One process lifetime of a run.
 struct Process {
     starts_at: Time,
     run: Run,
@@ -114,29 +113,29 @@ struct Process {
     probed: (Time, Revision),
     /// The times of the restores that the probe in flight shows.
     shown_restores: Vec<Time>,
-    /// When the place answered the last three checks, the latest one first.
+    /// When the storage responded to the last three checks, the latest first.
     checked_at: [Time; 3],
-    /// When it last said that less than two seconds were at risk. It says less while a new watch is compared.
+    /// When it last reported less than two seconds of data at risk. The metric lags while a new watch is compared.
     current_at: Time,
 }
 
-/// What is true of a chain.
+/// The ground truth about a chain.
 struct Truth {
     cluster: usize,
     /// The revision and the time of its beginning.
     began: (Revision, Time),
     /// The last time at which its clock was wrong, or 0.
     wrong_at: Time,
-    /// The time of its last revision or base that has reached the place.
+    /// The time of its last revision or base that has reached storage.
     reached: Time,
     /// True once it could restore something.
     had_span: bool,
     /// The highest revision that its watches have delivered.
     delivered: Revision,
-    /// The restores of which one of its probes has shown a lower revision: the time of each, and `delivered`
-    /// when the probe's response arrived.
+    /// The restores that one of its probes revealed by a lower revision: the time of each, and `delivered` when
+    /// the probe's response arrived.
     seen_restores: Vec<(Time, Revision)>,
-    /// The users that its run was shown, each with the time of the response.
+    /// The users that its run observed, each with the time of the response.
     users_shown: Vec<(Time, Users)>,
 }
 
@@ -154,7 +153,7 @@ struct World {
     chains: BTreeMap<ChainId, Truth>,
     /// When each base was taken.
     taken: BTreeMap<Object, Time>,
-    /// When the place last lost an object.
+    /// When the storage last lost an object.
     corrupt_at: Time,
     counts: BTreeMap<&'static str, u64>,
     violations: Vec<Violation>,
@@ -333,7 +332,7 @@ impl World {
         if self.plan.fills_up && self.has_fault(1_000) {
             self.place.space = Some(self.place.objects.len());
         }
-        // What retention can't remove, an operator makes room for.
+        // Once the faults end, an operator adds space for the objects that retention can't remove.
         self.place.space.take_if(|_| self.now >= CALM);
         if self.plan.loses_objects && self.has_fault(700) {
             let among = if self.prng.chance(1, 2) { 5 } else { self.place.objects.len() as u64 + 1 };
@@ -411,7 +410,7 @@ impl World {
         self.machines[nth].process.work.push((self.now + self.prng.below(most), work));
     }
 
-    /// Lets the watch deliver one message, or fail. One of a cluster that was restored may hang for a while.
+    /// Lets the watch deliver one message, or fail. A watch on a restored cluster may hang for a while.
     fn deliver(&mut self, nth: usize) {
         let (is_cut, is_long) = (self.has_fault(200), self.has_fault(40));
         let (machine, events_max) = (&mut self.machines[nth], 1 + self.prng.below(9) as usize);
@@ -533,7 +532,7 @@ impl World {
         self.later(nth, Work::Done(outcome));
     }
 
-    /// Sends an answer of the place. Some are cut off, and some never come.
+    /// Sends a response from the storage. Some are cut off, and some never arrive.
     fn respond<T>(
         &mut self,
         nth: usize,

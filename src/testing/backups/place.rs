@@ -1,4 +1,4 @@
-//! A model of the place of a backup.
+//! A model of backup storage.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use etchd_backup_core::replay::{Problem, Source};
 
 #[derive(Clone, Default)]
 pub(super) struct Place {
-    /// An object that was cut to nothing has no contents.
+    /// An object that was truncated to zero bytes has no contents.
     pub objects: BTreeMap<Object, Option<Bytes>>,
-    /// The number of objects for which it has room, if it can be full.
+    /// The capacity in objects, if it is limited.
     pub space: Option<usize>,
-    /// It does not answer before this time.
+    /// The storage is unreachable until this time.
     pub away_until: Time,
     /// True if no state can be loaded, as for the run of a large cluster.
     pub is_large: bool,

@@ -1,10 +1,10 @@
 //! The part of checker C19 that is about users and roles:
 //!
 //! - A restore never has older users than the cluster had at its target, once the run has stored a later
-//!   observation of them. It is refused instead.
-//! - A refusal needs a change after the base, and the revision that it offers instead is accepted.
+//!   observation of them. It is rejected instead.
+//! - A rejection needs a change after the base, and the revision that it offers instead is accepted.
 //! - A run that stops completely has saved the users that its last probe showed.
-//! - A run notices every change, and its newest state is not refused for good.
+//! - A run notices every change, and its newest state is not rejected permanently.
 
 use super::{CALM, Config, Process, SLOW, STEP, World};
 use etchd_backup_core::catalogue::{Catalogue, Point};
@@ -31,7 +31,7 @@ impl World {
             && self.corrupt_at == 0
             && let Some(state) = self.newest_of(chain)
         {
-            // The run does not wait for a cluster that is slow or away.
+            // The run does not wait for a cluster that is slow or unreachable.
             let mut shown = self.chains[&chain].users_shown.iter();
             let shown = shown.rfind(|(at, _)| *at < signalled_at + SLOW).map(|(_, users)| *users);
             if Some(state.table.users()) < shown {
@@ -48,7 +48,7 @@ impl World {
         replay(&self.place, self.place.catalogue().chain(chain).plan(Point::Newest)?, Point::Newest).ok()
     }
 
-    /// The newest users that the run of a chain had been shown before the end of its stored objects.
+    /// The newest users that a chain's run had observed before the end of its stored objects.
     fn recorded_users(&self, catalogue: &Catalogue, chain: ChainId) -> Option<Users> {
         let last = self.place.changes(catalogue.chain(chain).changes.rchunks(1).next()?).next()?.ok()?;
         let is_recorded = |(at, _): &&(Time, Users)| Some(*at) < last.complete_until;
@@ -82,8 +82,8 @@ impl World {
         }
     }
 
-    /// After the calm time, the newest state of each run has the cluster's users, or is refused because the
-    /// next base is not due yet.
+    /// After the fault-free period, the newest state of each run has the cluster's users, or is rejected because
+    /// the next base is not due yet.
     pub(super) fn check_final_users(&mut self) {
         let (catalogue, mut wrong) = (self.place.catalogue(), Vec::new());
         for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {

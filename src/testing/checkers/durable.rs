@@ -1,5 +1,5 @@
-//! C8: after every crash, a member has everything that it acknowledged or showed, and nothing else. C10: the
-//! revision and the compact revision never go back.
+//! C8: after every crash, a member has everything that it acknowledged or exposed, and nothing else. C10: the
+//! revision and the compact revision never decrease.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,8 +83,8 @@ fn puts(request: &Request) -> Vec<&PutRequest> {
     all
 }
 
-/// Checker C8 at the end of a run. Every acknowledged write is in the log at the revision of its answer, and
-/// every put in the log belongs to a request that was not refused.
+/// Checker C8 at the end of a run. Every acknowledged write is in the log at the revision of its response, and
+/// every put in the log belongs to a request that was not rejected.
 pub fn ledger(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut requested: BTreeSet<(&Bytes, &Bytes)> = BTreeSet::new();
@@ -116,7 +116,7 @@ fn lost(call: &Call, truth: &GroundTruth) -> Option<Violation> {
         (Request::Delete(_), ResponseBody::Delete { deleted, .. }) if *deleted > 0 => {
             changes.iter().filter(|change| change.is_delete).count() as i64 == *deleted
         }
-        // For all other answers it is enough that their revision existed.
+        // For all other responses it is enough that their revision existed.
         _ => *revision <= truth.revision(),
     };
     (!there).then(|| {
@@ -156,8 +156,8 @@ fn law(truth: &GroundTruth) -> Vec<Violation> {
     violations
 }
 
-/// Checker C10: the revision and the compact revision never go back, and every acknowledged compaction is in
-/// force.
+/// Checker C10: the revision and the compact revision never decrease, and every acknowledged compaction is in
+/// effect.
 pub fn monotone(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let mut violations = law(truth);
     for pair in truth.seen.windows(2) {

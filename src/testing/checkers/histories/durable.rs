@@ -252,7 +252,7 @@ pub(super) const PAIRS: &[Pair] = &[
     ),
 ];
 
-/// What a member has after a restart.
+/// A member's state after a restart.
 struct Restart {
     found: BTreeMap<Revision, Vec<Change>>,
     revision: Revision,
@@ -261,8 +261,8 @@ struct Restart {
 
 type RestartEdit = fn(&mut Restart);
 
-/// Each row has the name of the fault, the text that C8 has to report, the change that makes the legal
-/// restart, and the change that makes the illegal one from it.
+/// Each row has the name of the fault, the text that C8 has to report, the edit that produces the legal restart,
+/// and the edit that then makes it illegal.
 const RESTARTS: &[(&str, &str, RestartEdit, RestartEdit)] = &[
     (
         "the tail is lost",
@@ -358,8 +358,8 @@ impl Restart {
     }
 }
 
-/// Judges what members have after a restart. Before it there were two puts of `a`, one put of `b`, one
-/// revision with `c` and `d`, and a delete of `b`.
+/// Checks members' states after a restart. Before it there were two puts of `a`, one put of `b`, one revision with
+/// `c` and `d`, and a delete of `b`.
 pub(super) fn check_recovered() -> Vec<PairResult> {
     let (mut history, mut truth) = base();
     two_keys(&mut history, &mut truth);

@@ -15,8 +15,8 @@ fn completed() -> Outcome {
     Outcome::Responded { revision: 1, response: ResponseBody::Compact }
 }
 
-/// Each row has the name of the fault, the change that makes the legal history, and the change that makes the
-/// illegal one from it. The base history has twelve calls, one each second, all without an answer.
+/// Each row has the name of the fault, the edit that produces the legal history, and the edit that then makes it
+/// illegal. The base history has twelve calls, one each second, all without a response.
 const PAIRS: &[(&str, Edit, Edit)] = &[
     (
         "nobody is refused any more, which would be an answer too",
@@ -65,7 +65,7 @@ const PAIRS: &[(&str, Edit, Edit)] = &[
     ),
 ];
 
-/// Pairs in which the member of life 3 is faulty to the end. One call of the base history was answered. The
+/// Pairs in which the member of life 3 is faulty to the end. One call of the base history got a response. The
 /// columns are those of `PAIRS`.
 const WAITS: &[(&str, Edit, Edit)] = &[
     (
@@ -120,7 +120,7 @@ const OTHERS: &[(&str, &str, TruthEdit, TruthEdit)] = &[
     ),
 ];
 
-/// Pairs for a modest client beside greedy ones, which may wait for a second.
+/// Pairs for a modest client that competes with greedy ones, and may wait for at most a second.
 const SHARES: &[(&str, Edit, Edit)] = &[
     ("the modest client waits a moment too long", |_, _| {}, |calls, _| calls[5].returned += 1),
     (

@@ -27,8 +27,8 @@ fn change(history: &mut History, truth: &mut GroundTruth, at: u64, key: &'static
     history.watches.clear();
 }
 
-/// Call 0 gets the lock at revision 5. Call 1 adds its key at 6 and waits. Call 2 unlocks at 7, so that call
-/// 1 is told yes. Call 3 unlocks at 8.
+/// Call 0 gets the lock at revision 5. Call 1 adds its key at 6 and waits. Call 2 unlocks at 7, so that call 1
+/// acquires the lock. Call 3 unlocks at 8.
 fn two_holders(history: &mut History, truth: &mut GroundTruth) {
     history.lock_calls = vec![
         lock_call(LockRpc::Lock, FIRST, [200, 220], Some(5)),
@@ -50,8 +50,8 @@ fn two_leaders(history: &mut History, truth: &mut GroundTruth) {
     history.lock_calls[1].reported = Some(6);
 }
 
-/// The only call has no answer. Its key is added at 210 ns and deleted at 410 ns, and `between` may put it
-/// again.
+/// The only call gets no response. Its key is added at 210 ns, put again at the times `between`, and deleted at
+/// 410 ns.
 fn given_up(history: &mut History, truth: &mut GroundTruth, between: &[u64]) {
     history.lock_calls = vec![lock_call(LockRpc::Lock, FIRST, [200, 205], None)];
     for at in [210].iter().chain(between) {

@@ -28,8 +28,8 @@ fn base() -> Vec<RaftStatus> {
     ]
 }
 
-/// Each row has the name of the fault, the text that C9 has to report, the change that makes the legal
-/// standings, and the change that makes the illegal ones from them.
+/// Each row has the name of the fault, the text that C9 has to report, the edit that produces the legal Raft
+/// statuses, and the edit that then makes them illegal.
 const PAIRS: &[(&str, &str, Edit, Edit)] = &[
     ("another content", "crc: 8 } there", |_| {}, |all| all[6].committed[1].crc = 8),
     (

@@ -1,4 +1,4 @@
-//! Pairs for checker C16: a healthy majority that takes writes and keeps leases, and one that does not.
+//! Pairs for checker C16: a healthy majority that accepts writes and keeps leases, and one that does not.
 
 use super::{Edit, PairResult, SECOND, check_pair, put};
 use crate::checkers::majority::check;
@@ -10,8 +10,8 @@ use etchd_state::api::requests::LeaseRevokeRequest;
 const WRITE: &str = "was not taken";
 const LEASE: &str = "got a keepalive";
 
-/// Each row has the name of the fault, the text that reports it, the change that makes the legal history, and
-/// the change that makes the illegal one from it.
+/// Each row has the name of the fault, the text that reports it, the edit that produces the legal history, and the
+/// edit that then makes it illegal.
 const PAIRS: &[(&str, &str, Edit, Edit)] = &[
     ("a put has no answer", WRITE, |_, _| {}, |h, _| h.calls[0].outcome = Outcome::Unknown),
     (
@@ -70,8 +70,8 @@ const PAIRS: &[(&str, &str, Edit, Edit)] = &[
     ("a stream has overflowed", "dropped 1 messages", |_, _| {}, |_, t| t.dropped_messages = 1),
 ];
 
-/// A majority is healthy from second 10 on, while life 9 is silent. A put at second 30 is answered. A
-/// keepalive at second 12 gets no answer, and its lease of 5 s ends at second 17.
+/// A majority is healthy from second 10 on, while life 9 is silent. A put at second 30 succeeds. A keepalive at
+/// second 12 gets no response, and its lease of 5 s ends at second 17.
 fn base() -> (History, GroundTruth) {
     let (invoked, outcome) =
         (30 * SECOND, Outcome::Responded { revision: 2, response: ResponseBody::Put(None) });

@@ -1,8 +1,7 @@
-//! Tests of the checkers with histories written by hand. Each pair has a legal history, about which no
-//! checker may complain, and an illegal one that differs in one thing, which the named checker has to find
-//! and name.
+//! Tests the checkers with fixed histories. Each pair has a legal history, which every checker has to accept, and
+//! an illegal one with a single difference, which the named checker has to detect and report.
 //!
-//! Owns: the pairs. Takes: nothing. Gives: the pairs that were judged wrongly.
+//! Owns: the pairs. Takes: nothing. Gives: the pairs that got the wrong verdict.
 //! Always true: each pair breaks one rule. Other checkers may complain only if the pair says so.
 //! Not here: the rules.
 
@@ -48,9 +47,9 @@ struct Pair {
     says: &'static str,
     /// Other checkers that necessarily complain too.
     also: &'static [&'static str],
-    /// Makes the legal history from the base history.
+    /// Turns the base history into the legal one.
     legal: Edit,
-    /// Makes the illegal history from the legal one.
+    /// Turns the legal history into the illegal one.
     illegal: Edit,
 }
 
@@ -71,18 +70,17 @@ impl Pair {
     }
 }
 
-/// The judgement of one pair.
+/// The result of checking one pair.
 pub struct PairResult {
     /// The checker that the pair tests.
     pub checker: &'static str,
     /// The name of the pair.
     pub name: &'static str,
-    /// What was judged wrongly, or `None` if all was right.
+    /// How the verdict was wrong, or `None` if it was right.
     pub problem: Option<String>,
 }
 
-/// Compares what the checkers said about a legal and about an illegal history with what they should have
-/// said.
+/// Compares the checkers' reports on a legal and an illegal history with the expected ones.
 fn problem(
     checker: &str,
     says: &str,
@@ -100,8 +98,8 @@ fn problem(
     Some(format!("another checker complains: {other:?}"))
 }
 
-/// Judges one pair: `legal` makes the legal data from `judged`, and `illegal` makes the illegal data from
-/// that. For the illegal data, `check` has to report the text `says`.
+/// Checks one pair: `legal` turns `checked` into the legal data, and `illegal` turns that into the illegal data,
+/// for which `check` has to report the text `says`.
 fn check_pair<T>(
     [checker, name, says]: [&'static str; 3],
     mut checked: T,
@@ -115,7 +113,7 @@ fn check_pair<T>(
     PairResult { checker, name, problem: problem(checker, says, &[], &blamed, &check(&checked)) }
 }
 
-/// Judges all pairs.
+/// Checks all pairs.
 pub fn check_all() -> Vec<PairResult> {
     let pairs = [calls::PAIRS, reads::PAIRS, watches::PAIRS, leases::PAIRS, durable::PAIRS, locks::PAIRS];
     let mut checked: Vec<PairResult> = pairs
@@ -326,7 +324,7 @@ fn later(history: &mut History, request: Request, revision: Revision, response: 
     history.calls.push(call(invoked, invoked + 10, request, revision, response));
 }
 
-/// Adds a call that was refused.
+/// Adds a call that was rejected.
 fn rejected(history: &mut History, request: Request, rejection: Rejection) {
     later(history, request, 0, ResponseBody::Compact);
     last(history).outcome = Outcome::Rejected(rejection);
