@@ -3,7 +3,7 @@
 //! Owns: nothing. Takes and gives: records that the world appends and the checkers read.
 //! Always true: a record is written once, and its end is added once. All times are true time, not the clock
 //! of a member.
-//! Not here: the judgement of what is right.
+//! Not here: the checks themselves.
 
 use std::collections::BTreeSet;
 
@@ -60,7 +60,7 @@ pub struct Found {
     pub count: i64,
 }
 
-/// The content of an answer without its header.
+/// The content of a response without its header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are etcd's own")]
 pub enum ResponseBody {
@@ -82,9 +82,9 @@ pub enum Outcome {
     Rejected(Rejection),
     /// The call took effect.
     Responded {
-        /// The revision in the header of the answer.
+        /// The revision in the response header.
         revision: Revision,
-        /// The answer without its header.
+        /// The response without its header.
         response: ResponseBody,
     },
 }
@@ -117,7 +117,7 @@ pub struct Call {
     pub life: usize,
     /// When the client sent the request.
     pub invoked: Time,
-    /// When the answer arrived, or when the client gave up.
+    /// When the response arrived, or when the client abandoned the call.
     pub returned: Time,
     /// The request of the call.
     pub request: Request,
@@ -126,7 +126,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// The revision in the header of the answer, if there was an answer.
+    /// The revision in the response header, if there was a response.
     pub fn revision(&self) -> Option<Revision> {
         match &self.outcome {
             Outcome::Responded { revision, .. } => Some(*revision),
@@ -140,13 +140,13 @@ impl Call {
 pub struct Renewal {
     /// The id of the lease.
     pub lease: LeaseId,
-    /// The life of the member that was asked.
+    /// The life of the member that was called.
     pub life: usize,
     /// When the client sent the keepalive.
     pub sent: Time,
-    /// When the answer arrived, or when the client gave up.
+    /// When the response arrived, or when the client abandoned the keepalive.
     pub returned: Time,
-    /// The TTL of the answer in seconds. 0 means that the lease no longer exists, `None` that no answer
+    /// The TTL of the response in seconds. 0 means that the lease no longer exists, `None` that no response
     /// arrived.
     pub ttl: Option<i64>,
 }
@@ -164,7 +164,7 @@ pub struct TtlQuery {
     pub exists: bool,
 }
 
-/// What a call of the services Lock and Election asks for.
+/// The kind of a call to the Lock or Election service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockRpc {
     /// The RPC Lock.
@@ -178,16 +178,16 @@ pub enum LockRpc {
 /// One call of those services.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockCall {
-    /// What the call asks for.
+    /// The kind of the call.
     pub rpc: LockRpc,
     /// The key that the call competes with, or releases.
     pub key: Bytes,
     /// When the client sent the request.
     pub invoked: Time,
-    /// When the answer arrived, or when the client gave up.
+    /// When the response arrived, or when the client abandoned the call.
     pub returned: Time,
-    /// The revision of the answer, if there was one: that of the leader's key for Campaign, and otherwise
-    /// that of the header.
+    /// The revision of the response, if there was one: that of the leader's key for Campaign, and otherwise that
+    /// of the header.
     pub reported: Option<Revision>,
 }
 
@@ -198,7 +198,7 @@ pub struct Event {
     pub is_delete: bool,
     /// The key after the change.
     pub kv: KeyValue,
-    /// The key before the change, if the watch asked for it.
+    /// The key before the change, if the watch requested it.
     pub previous: Option<KeyValue>,
 }
 
@@ -227,7 +227,8 @@ pub enum ResponseKind {
     Progress,
     /// The server has ended the watch.
     Canceled {
-        /// The compact revision, or the first undelivered revision of a denied watch. 0 if the client asked.
+        /// The compact revision, or the first undelivered revision of a denied watch. 0 if the client cancelled
+        /// it.
         compact_revision: Revision,
     },
 }
@@ -241,7 +242,7 @@ pub struct Watch {
     pub sent: Time,
     /// The revision of the `created` response, or `None` if that response never arrived.
     pub created: Option<Revision>,
-    /// True if the client asked for the end of the watch.
+    /// True if the client sent a cancel request for the watch.
     pub cancel_requested: bool,
     /// All responses, in the order in which they arrived.
     pub responses: Vec<WatchResponse>,
@@ -260,7 +261,7 @@ pub struct Watch {
 /// The point at which a client has replaced a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resumption {
-    /// The number of responses that the client has used.
+    /// The number of responses that the client has consumed.
     pub responses: usize,
     /// The start revision of the new watch.
     pub revision: Revision,
@@ -345,7 +346,7 @@ pub struct GroundTruth {
     pub seen: Vec<Seen>,
     /// The sum of the times for which the process was stalled from outside.
     pub stalled: Time,
-    /// The sum of the times in which a member could not hear keepalives, because it or its disk stood still.
+    /// The total time in which a member could not receive keepalives, because it or its disk was stalled.
     pub unheard: Time,
     /// True if the shards have so few credits that waiting writes leave none for a keepalive.
     pub lacks_credits: bool,
@@ -353,20 +354,20 @@ pub struct GroundTruth {
     pub disturbed_until: Time,
     /// When the last fault ended.
     pub calm: Time,
-    /// Lives of members that stayed faulty. Their clients may wait for ever; all other clients have to be
-    /// answered in time.
+    /// Lives of members that stayed faulty. Their clients may wait for ever; all other clients have to get
+    /// responses in time.
     pub faulty_lives: BTreeSet<usize>,
     /// Lives of members whose machines were silent for a long time.
     pub silent_lives: BTreeSet<usize>,
-    /// The times in which all other members reached each other meanwhile.
+    /// The periods in which all other members could reach each other meanwhile.
     pub majorities: Vec<Majority>,
-    /// The time in which the cluster has worked under lasting conditions, if the run has no other faults.
+    /// The period in which the cluster worked under run-wide conditions, if the run has no other faults.
     pub steady: Option<Steady>,
-    /// How much longer anything may take than in a near cluster with the default timeouts.
+    /// How much longer anything may take than in a low-latency cluster with the default timeouts.
     pub slack: Time,
     /// When a running member has lost its leader or found another one, and the number of its machine.
     pub lost_leaders: Vec<(Time, usize)>,
-    /// The most messages that a member behind a narrow link, or one that sends to it, has dropped from full
+    /// The most messages that a member behind a low-bandwidth link, or one that sends to it, has dropped from full
     /// streams.
     pub dropped_messages: u64,
     /// The error of the clocks in nanoseconds per second, if it is larger than leases allow for.
@@ -376,7 +377,7 @@ pub struct GroundTruth {
     pub lease_times: Vec<(Time, LeaseId, i64)>,
     /// When the cluster had recovered after the last fault.
     pub settled: Time,
-    /// When clients asked for the last piece of work.
+    /// When clients stopped starting new work.
     pub rest: Time,
     /// When the run ended.
     pub ended: Time,
@@ -388,18 +389,18 @@ pub struct GroundTruth {
     pub departures: Vec<Departure>,
     /// Periods in which a leader waited for its disk.
     pub late_leads: Vec<LateLead>,
-    /// What each member of a cluster knew of the log, whenever that changed.
+    /// Each cluster member's Raft status, whenever it changed.
     pub statuses: Vec<RaftStatus>,
     /// The highest commit index of any member of a cluster. `statuses` can end before it, because it misses
     /// entries that are committed, applied and freed in one turn.
     pub commit_index: u64,
-    /// What members have told each other about their terms, votes and logs.
+    /// The terms, votes and log positions that members have sent to each other.
     pub sent_states: Vec<SentRaftState>,
     /// The manifests that members have written.
     pub checkpoints: Vec<WrittenCheckpoint>,
     /// Hashes of the history that members have computed.
     pub hashes: BTreeSet<HistoryHash>,
-    /// If all clients but the first are greedy: the longest time that the first one may wait for an answer.
+    /// If all clients but the first are greedy: the longest time that the first one may wait for a response.
     pub modest_wait_max: Option<Time>,
     /// The client with restricted permissions, if the run has one.
     pub guest: Option<Guest>,
@@ -414,7 +415,7 @@ pub struct Guest {
     pub grants: Vec<Permission>,
     /// When the role took effect; `None` if it never did.
     pub since: Option<Time>,
-    /// When the operator first asked to take a permission away.
+    /// When the operator first requested to revoke a permission.
     pub until: Option<Time>,
     /// The permissions that the client has had, in order.
     pub periods: Vec<AccessPeriod>,
@@ -436,16 +437,16 @@ pub struct AccessPeriod {
 /// The time in which a cluster has to serve steadily.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Steady {
-    /// When the cluster had had its time to start.
+    /// The end of the time allowed for the cluster's startup.
     pub from: Time,
-    /// When clients asked for the last piece of work.
+    /// When clients stopped starting new work.
     pub until: Time,
-    /// True if a firewall or a proxy has refused connections between members.
+    /// True if a firewall or a proxy has rejected connections between members.
     pub has_barrier: bool,
 }
 
 impl Steady {
-    /// True if this moment belongs to that time.
+    /// True if `moment` is within this period.
     pub fn has(&self, moment: Time) -> bool {
         (self.from..self.until).contains(&moment)
     }
@@ -456,7 +457,7 @@ impl Steady {
 pub struct Departure {
     /// When the member was removed.
     pub removed: Time,
-    /// When its process ended by itself, or when the run gave up waiting for that.
+    /// When its process exited by itself, or when the run stopped waiting for that.
     pub ended: Time,
 }
 
@@ -471,7 +472,7 @@ pub struct Majority {
     pub was_parted: bool,
 }
 
-/// A log write for which a leader waited unusually long.
+/// A WAL write for which a leader waited unusually long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LateLead {
     /// When the write began.
@@ -480,7 +481,7 @@ pub struct LateLead {
     pub until: Time,
 }
 
-/// A member's role in Raft, and the entries that it has learned to be committed since the last look at it.
+/// A member's Raft role, and the entries that it has learned to be committed since the last observation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftStatus {
     /// The id of the member.
@@ -515,7 +516,7 @@ pub struct WrittenCheckpoint {
     pub machine: usize,
     /// The index of the last entry whose effect the checkpoint has.
     pub applied: u64,
-    /// The index of the last entry that the log on the same disk had.
+    /// The index of the last entry in the WAL on the same disk.
     pub logged: u64,
 }
 
@@ -524,7 +525,7 @@ pub struct WrittenCheckpoint {
 pub struct Committed {
     /// The index of the entry in the log.
     pub index: u64,
-    /// The term in which the entry was made.
+    /// The term in which the entry was created.
     pub term: u64,
     /// The checksum of the entry's content.
     pub crc: u32,
@@ -564,8 +565,7 @@ impl GroundTruth {
         self.revisions.partition_point(|published| published.at <= time) as Revision + 1
     }
 
-    /// Raises the high-water mark of each queue. A mark has the queue's name, its current length and its
-    /// bound.
+    /// Raises the high-water mark of each queue. A mark has the queue's name, its current length and its limit.
     pub fn note_queues(&mut self, marks: &[(&'static str, usize, u64)]) {
         if self.queues.is_empty() {
             self.queues.extend(marks.iter().map(|(queue, _, bound)| HighWater {
@@ -590,9 +590,9 @@ impl GroundTruth {
 pub struct HighWater {
     /// The name of the queue.
     pub queue: &'static str,
-    /// The highest level, in the unit of the bound.
+    /// The highest level, in the unit of the limit.
     pub highest: u64,
-    /// The bound that `limits.rs` declares, plus what a single item may add to it.
+    /// The limit that `limits.rs` declares, plus what a single item may add to it.
     pub bound: u64,
 }
 
@@ -651,7 +651,7 @@ impl Trace {
     }
 }
 
-/// A broken promise that a checker has found.
+/// A violated guarantee that a checker has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The name of the checker, such as `C1`.
@@ -661,7 +661,7 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// Makes a violation that this checker reports.
+    /// Creates a violation that this checker reports.
     pub fn new(checker: &'static str, text: impl Into<String>) -> Violation {
         Violation { checker, text: text.into() }
     }

@@ -2,7 +2,7 @@
 //! it.
 //!
 //! Owns: every version of every key. Takes: requests, each with the revision at which it is evaluated.
-//! Gives: the right answer, and the changes that the request makes.
+//! Gives: the correct response, and the changes that the request makes.
 //! Always true: no version is ever removed, so that every revision can be queried.
 //! Not here: errors because of a compaction, time, and the creation of leases (a lease is only an id that
 //! keys name).
@@ -26,7 +26,7 @@ pub struct Model {
     keys: BTreeMap<Bytes, Vec<(Revision, Option<KeyValue>)>>,
 }
 
-/// True if `key` lies in the interval `start`..`end`, which has the special cases of etcd's `range_end`.
+/// True if `key` is in the interval `start`..`end`, which has the special cases of etcd's `range_end`.
 pub fn contains(start: &[u8], end: &[u8], key: &[u8]) -> bool {
     match end {
         [] => key == start,
@@ -64,7 +64,7 @@ impl Model {
         self.keys.keys().filter(holds).cloned().collect()
     }
 
-    /// The right answer to a request that is evaluated directly after `revision`, and the changes that it
+    /// The correct response to a request that is evaluated directly after `revision`, and the changes that it
     /// makes.
     pub fn evaluate(&self, request: &Request, revision: Revision) -> (ResponseBody, Vec<Change>) {
         let mut draft = Draft { model: self, revision, after: BTreeMap::new(), changes: Vec::new() };

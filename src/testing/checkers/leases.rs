@@ -8,16 +8,16 @@ use crate::model::Model;
 use etchd_stdx::types::LeaseId;
 
 const SECOND: Time = 1_000_000_000;
-/// How late an expiry may be, in addition to the promised second. The log, the network and the turns of the
-/// event loop take this time.
+/// How late an expiry may be, in addition to the promised second. It covers the latency of the log, the network
+/// and the event loop.
 const SLACK: Time = 500_000_000;
 /// The time that a restart adds to the TTL of a lease.
 const ELECTION: Time = SECOND;
 /// A keepalive can wait this long for a credit if writes hold all of them until they time out. The member then
-/// takes it before it sees that its client has gone.
+/// processes it before it notices that its client has gone.
 const REQUEST_TIMEOUT: Time = 7 * SECOND;
 
-/// Judges all leases of a run.
+/// Checks all leases of a run.
 pub fn check(history: &History, truth: &GroundTruth, model: &Model) -> Vec<Violation> {
     let mut violations = Vec::new();
     for life in &truth.leases {
@@ -45,7 +45,7 @@ fn allowed(seconds: i64, truth: &GroundTruth) -> Time {
     nanos(seconds) + nanos(seconds) / 2_000 + error(nanos(seconds), truth)
 }
 
-/// How much longer a time may take because the clocks of this run are worse than leases allow for.
+/// The extra time to allow because this run's clock error exceeds what leases tolerate.
 fn error(time: Time, truth: &GroundTruth) -> Time {
     // The relative error of a slow clock is slightly larger when measured in true time.
     time / 100 * (truth.clock_error / (SECOND / 100)) * 9 / 8
@@ -58,7 +58,7 @@ fn left(life: &LeaseLife, ready: Time, ttl: Time, truth: &GroundTruth) -> Time {
     noted.filter(|(_, _, left)| *left > 0).map_or(ttl, |(_, _, left)| allowed(*left, truth).min(ttl))
 }
 
-/// True if a client had asked to revoke the lease by then.
+/// True if a client had sent a request to revoke the lease by then.
 pub(super) fn is_revoked(history: &History, lease: LeaseId, by: Time) -> bool {
     history.calls.iter().any(|call| {
         let revokes = matches!(&call.request, Request::Revoke(revoke) if revoke.id == lease);
@@ -74,7 +74,7 @@ pub(super) fn shortest_life(ttl: i64, truth: &GroundTruth) -> Time {
 fn early(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Violation> {
     let gone = life.gone.filter(|gone| !is_revoked(history, life.id, *gone))?;
     let grants = history.calls.iter().filter_map(|call| match &call.outcome {
-        // A later grant of the same id has made another lease.
+        // A later grant of the same id created a different lease.
         Outcome::Responded { response: ResponseBody::Grant { id, ttl }, .. } if *id == life.id => {
             (call.invoked <= life.from).then_some((call.invoked, *ttl))
         }
@@ -90,8 +90,8 @@ fn early(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Vio
     })
 }
 
-/// The end of the last partition within the majority that overlaps a keepalive, or 0. A forwarded keepalive
-/// can reach the leader that late, even if its client has given up.
+/// The end of the last partition within the majority that overlaps a keepalive, or 0. A forwarded keepalive can
+/// reach the leader that late, even if its client has timed out.
 fn partition_end(truth: &GroundTruth, renewal: &Renewal) -> Time {
     let partitions = truth.majorities.windows(2).map(|pair| (pair[0].until, pair[1].from));
     let overlapping = partitions.filter(|(from, until)| *from <= renewal.returned && renewal.sent < *until);
@@ -114,7 +114,7 @@ fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Viol
     let lives = truth.lives.iter().filter(|l| l.ready >= life.from && l.ready <= end);
     let restarted = lives.map(|l| l.ready + left(life, l.ready, ttl, truth) + ELECTION).max().unwrap_or(0);
     let due = (renewed.max(life.from) + ttl).max(restarted).max(truth.disturbed_until);
-    // While no member led, nobody could expire the lease, and the next leader starts its time again.
+    // Without a leader the lease can't expire, and the next leader restarts its timer.
     let was_down =
         !truth.lives.iter().any(|l| l.ready <= due && due + SECOND + SLACK + truth.slack < l.ended);
     let many = truth.leases.len() as Time * SECOND / 1_000;

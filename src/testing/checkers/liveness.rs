@@ -1,23 +1,23 @@
 //! C12: after the last fault the cluster serves again, even if a minority of its members stays faulty.
-//! Another member takes over if the leader's disk hangs. A member that was removed stops. A client that asks
-//! for less than its share does not wait for greedy ones.
+//! Another member takes over if the leader's disk hangs. A member that was removed stops. A client that uses less
+//! than its fair share does not wait for greedy ones.
 
 use crate::history::{Call, Departure, GroundTruth, History, LateLead, Outcome, Time, Violation};
 
 const SECOND: Time = 1_000_000_000;
 /// Fewer calls than this prove nothing, because each of them may have had too little time.
 const CALLS_MIN: usize = 10;
-/// A call is judged only if it began this long before clients asked for the last work.
+/// A call is checked only if it began this long before clients stopped starting new work.
 const CHANCE: Time = 2 * SECOND;
-/// If a minority is faulty, the other members have to answer every call within this time.
+/// If a minority is faulty, the other members have to respond to every call within this time.
 pub const RESPONSE_MAX: Time = 4 * SECOND;
-/// Two election timeouts to be sure that the disk hangs, and one and a half to hand over the leadership.
+/// Two election timeouts to be sure that the disk hangs, and one and a half to transfer leadership.
 const LATE_MAX: Time = 7 * SECOND / 2;
 /// A removed member has to stop within this time, because it learns of its removal when it next reaches
 /// another member.
 pub const DEPARTURE_MAX: Time = 5 * SECOND;
 
-/// Judges the time after the last fault.
+/// Checks the time after the last fault.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let departures = truth.departures.iter().filter_map(|departure| stays(departure, truth));
     let late_leads = truth.late_leads.iter().filter_map(|late| leads_in_vain(late, truth));
@@ -42,7 +42,7 @@ fn is_stuck(history: &History, truth: &GroundTruth) -> Option<Violation> {
     })
 }
 
-/// Reports a call to a member that works and yet did not answer in time, while other members are faulty.
+/// Reports a call to a healthy member that did not respond in time, while other members are faulty.
 fn waits(history: &History, truth: &GroundTruth) -> Option<Violation> {
     let is_late = |call: &&Call| {
         let waited = call.returned.min(truth.ended).saturating_sub(call.invoked);
@@ -60,7 +60,7 @@ fn waits(history: &History, truth: &GroundTruth) -> Option<Violation> {
     Some(Violation::new("C12", text))
 }
 
-/// Reports a call of the modest client that has waited longer than the bound.
+/// Reports a call of the modest client that has waited longer than `modest_wait_max`.
 fn starves(history: &History, truth: &GroundTruth) -> Option<Violation> {
     let most = truth.modest_wait_max?;
     let waited = |call: &Call| call.returned.min(truth.ended).saturating_sub(call.invoked);

@@ -1,13 +1,13 @@
-//! C15: a client that Lock or Campaign has told yes is the only holder, and keeps its key until that is
-//! released or its lease ends, however often the call was repeated. The revisions that successive holders are
-//! told rise strictly.
+//! C15: a client whose Lock or Campaign call succeeded is the only holder, and keeps its key until it is released
+//! or its lease ends, however often the call was retried. The revisions reported to successive holders strictly
+//! increase.
 
 use bytes::Bytes;
 
 use crate::history::{GroundTruth, History, LockCall, LockRpc, Outcome, Published, Request, Time, Violation};
 use etchd_stdx::types::{LeaseId, Revision};
 
-/// What the keys of all locks and elections begin with. No other call names such a key.
+/// The prefix of the keys of all locks and elections. No other call names such a key.
 pub const PREFIX: &str = "contest-";
 
 /// One key of a lock from its creation to its deletion.
@@ -15,11 +15,11 @@ struct Tenure<'a> {
     key: &'a Bytes,
     lease: LeaseId,
     created: Revision,
-    /// True if the key was put again, which only a repeated call does.
+    /// True if the key was put again, which only a retried call does.
     is_shared: bool,
     /// The revision of the deletion, and when that was published.
     deleted: Option<(Revision, Time)>,
-    /// The revisions that calls were told with their yes.
+    /// The revisions that successful calls reported.
     reported: Vec<Revision>,
 }
 
@@ -55,13 +55,12 @@ impl<'a> Lines<'a> {
     }
 }
 
-/// True if a revision changes only the key of a lock. This checker judges such revisions instead of C1 and
-/// C8.
+/// True if a revision changes only the key of a lock. C15 checks such revisions instead of C1 and C8.
 pub fn is_of_lock(published: &Published) -> bool {
     matches!(&published.changes[..], [change] if change.kv.key.starts_with(PREFIX.as_bytes()))
 }
 
-/// Judges all calls of Lock and Election, and the changes of their keys.
+/// Checks all calls of Lock and Election, and the changes of their keys.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let mut wrong = Vec::new();
     let mut tenures = tenures(history, truth, &mut wrong);
@@ -86,7 +85,7 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     wrong.into_iter().map(|text| Violation::new("C15", text)).collect()
 }
 
-/// All keys of locks in the order of their creation. Reports puts that no call has asked for.
+/// All keys of locks in the order of their creation. Reports puts that no call has requested.
 fn tenures<'a>(history: &History, truth: &'a GroundTruth, wrong: &mut Vec<String>) -> Vec<Tenure<'a>> {
     let mut tenures: Vec<Tenure<'_>> = Vec::new();
     for (revision, published) in (2..).zip(&truth.revisions) {
@@ -115,7 +114,7 @@ fn tenures<'a>(history: &History, truth: &'a GroundTruth, wrong: &mut Vec<String
     tenures
 }
 
-/// A key has to be the oldest one of its lock at some moment of the call that is told yes.
+/// A successful call's key has to be the oldest one of its lock at some moment during the call.
 fn check_lock_grant(
     call: &LockCall,
     own: &Tenure<'_>,
@@ -125,7 +124,7 @@ fn check_lock_grant(
     if own.deleted.is_some_and(|(_, at)| at < call.invoked) {
         return Some(format!("{call:?} was told yes for a key that was gone before it began"));
     }
-    // A key that is the oldest stays so. It is therefore enough to look at the last moment.
+    // Once a key is the oldest, it stays so. It is therefore enough to check the last moment.
     let shown = truth.revision_at(call.returned);
     let last = own.deleted.map_or(shown, |(deleted, _)| shown.min(deleted - 1));
     if last < own.created {
@@ -166,7 +165,7 @@ fn check_deletion(
         .then(|| format!("revision {revision} deletes {:?}, {which}, for no reason", tenure.key))
 }
 
-/// Each revision that a holder is told has to be above all that the holders before it were told.
+/// Each revision reported to a holder has to exceed all those reported to earlier holders.
 fn check_revisions(tenure: &Tenure<'_>, all: &[Tenure<'_>]) -> Option<String> {
     let least = tenure.reported.iter().min()?;
     let before =

@@ -1,12 +1,12 @@
-//! C9: the guarantees of Raft. Committed entries stay, a term has only one leader, and a leader commits by
-//! counting only entries of its own term. No member votes twice in a term, or acknowledges what is not on its
-//! disk. No checkpoint is ahead of its member's log.
+//! C9: the guarantees of Raft. Committed entries are never lost, a term has only one leader, and a leader commits
+//! by counting replicas only for entries of its own term. No member votes twice in a term, or acknowledges entries
+//! that are not on its disk. No checkpoint is ahead of its member's log.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Committed, RaftStatus, SentRaftState, Violation, WrittenCheckpoint};
 
-/// Judges what all members knew of the log, in the order in which they learned it.
+/// Checks the Raft statuses of all members, in the order in which they were observed.
 pub fn check(statuses: &[RaftStatus]) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut log: BTreeMap<u64, &Committed> = BTreeMap::new();
@@ -38,7 +38,7 @@ pub fn check(statuses: &[RaftStatus]) -> Vec<Violation> {
     violations
 }
 
-/// Judges what members have told each other.
+/// Checks the Raft state in the messages that members have sent to each other.
 pub fn check_sent_states(sent_states: &[SentRaftState]) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut votes: BTreeMap<(u64, u64), u64> = BTreeMap::new();
@@ -58,7 +58,7 @@ pub fn check_sent_states(sent_states: &[SentRaftState]) -> Vec<Violation> {
     violations
 }
 
-/// Judges the checkpoints that members have written.
+/// Checks the checkpoints that members have written.
 pub fn check_checkpoints(checkpoints: &[WrittenCheckpoint]) -> Vec<Violation> {
     let early = checkpoints.iter().filter(|checkpoint| checkpoint.applied > checkpoint.logged);
     early.map(|checkpoint| Violation::new("C9", format!("{checkpoint:?} is ahead of the log"))).collect()

@@ -1,6 +1,6 @@
-//! C16: members that form a majority and reach each other take writes within ten election timeouts, however
-//! long the others have been silent. A lease that is renewed at such a member does not end. A slow member
-//! makes the leader wait, and loses no message.
+//! C16: members that form a majority and reach each other accept writes within ten election timeouts, however long
+//! the others have been silent. A lease that is renewed at such a member does not expire. A slow member applies
+//! backpressure to the leader, and loses no message.
 
 use super::leases::{is_revoked, shortest_life};
 use super::liveness::RESPONSE_MAX;
@@ -12,7 +12,7 @@ const RECOVERY_MAX: Time = 10 * SECOND;
 /// A keepalive is in time if it was sent this long before the end of its lease.
 const RENEWAL_MAX: Time = SECOND;
 
-/// Judges the times in which a majority was healthy.
+/// Checks the periods in which a majority was healthy.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let broken = truth.majorities.iter().flat_map(|majority| {
         [takes_no_write(history, truth, majority), loses_lease(history, truth, majority)]
@@ -37,7 +37,7 @@ fn takes_no_write(history: &History, truth: &GroundTruth, majority: &Majority) -
 }
 
 fn loses_lease(history: &History, truth: &GroundTruth, majority: &Majority) -> Option<String> {
-    // If only the others have fallen silent, a new leader gives each lease its whole time again.
+    // If only the others have fallen silent, a new leader resets each lease to its full TTL.
     let from = majority.from + if majority.was_parted { RECOVERY_MAX } else { 0 };
     truth.leases.iter().find_map(|life| {
         let gone =

@@ -1,10 +1,9 @@
-//! The checkers: each of them is one promise to clients, and one pass over the records of a run.
+//! The checkers. Each verifies one guarantee to clients, in one pass over the records of a run.
 //!
 //! Owns: nothing. Takes: the history of the clients, and the log of revisions that the members published.
 //! Gives: violations.
-//! Always true: a checker looks only at data, so that tests can give it legal and illegal histories written
-//! by hand.
-//! Not here: how the data came about (`world`).
+//! Always true: a checker reads only plain data, so that tests can give it fixed legal and illegal histories.
+//! Not here: how the data is generated (`world`).
 
 pub mod durable;
 pub mod histories;
@@ -23,7 +22,7 @@ pub mod watches;
 
 use super::history::{GroundTruth, History, Violation};
 
-/// Runs all checkers that judge a finished run.
+/// Runs all checkers that apply to a finished run.
 pub fn all(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let (replay, mut violations) = replay::replay(history, truth);
     violations.extend(replay::serializable(history, truth, &replay.model));

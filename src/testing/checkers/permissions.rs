@@ -1,6 +1,6 @@
-//! C11: a client with restricted permissions can do what they allow, and nothing else. Its watches show
-//! nothing that is written after it has lost them, until it gets them back. Logs and metrics never contain stored data, because
-//! reading them needs no permission.
+//! C11: a client with restricted permissions can do what they allow, and nothing else. Its watches show nothing
+//! that is written after it has lost them, until it gets them back. Logs and metrics never contain stored data,
+//! because reading them needs no permission.
 
 use super::replay::may_be_stale;
 use crate::history::{
@@ -9,7 +9,7 @@ use crate::history::{
 use etchd_state::api::requests::{Permission, RequestOp, TxnRequest};
 use etchd_stdx::types::Revision;
 
-/// Judges the calls that the restricted client made while its role was in force.
+/// Checks the calls that the restricted client made while its role was in effect.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let Some(guest @ Guest { since: Some(since), .. }) = &truth.guest else { return Vec::new() };
     let calls = history.calls.iter().filter(|call| call.client == guest.client && call.invoked > *since);
@@ -64,8 +64,8 @@ impl Guest {
     }
 }
 
-/// Judges a text that operators can read. Simulated clients store keys such as `k012`, and values with a row
-/// of `x`.
+/// Checks that a text for operators leaks no stored data. Simulated clients store keys such as `k012`, and values
+/// with a run of `x`.
 pub fn check_text(what: &str, text: &str) -> Option<Violation> {
     let bytes = text.as_bytes();
     let is_key = |four: &[u8]| four[0] == b'k' && four[1..].iter().all(u8::is_ascii_digit);

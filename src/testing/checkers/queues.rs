@@ -1,8 +1,8 @@
-//! C13: memory is bounded. No queue is ever longer than its declared bound.
+//! C13: memory is bounded. No queue is ever longer than its declared limit.
 
 use crate::history::{HighWater, Violation};
 
-/// Judges the high-water marks of all queues.
+/// Checks the high-water marks of all queues.
 pub fn check(marks: &[HighWater]) -> Vec<Violation> {
     let beyond = marks.iter().filter(|mark| mark.highest > mark.bound);
     beyond

@@ -1,9 +1,9 @@
-//! C1: one order of all calls explains every answer. C2: reads that are serializable or name a revision
-//! return the state of that revision.
+//! C1 (linearizability): one order of all calls explains every response. C2: reads that are serializable or name a
+//! revision return the state of that revision.
 //!
 //! An acknowledged write carries its revision, so the order of most writes is known from the log. The checker
-//! replays the log, finds out which call made each revision that no answer mentions, and compares the order
-//! with real time.
+//! replays the log, infers which call wrote each revision that no response mentions, and compares the order with
+//! real time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,8 +22,7 @@ pub enum Writer {
     Call(usize),
     /// The expiry of this lease.
     Expiry(LeaseId),
-    /// A call of the services Lock and Election, its clean-up, or the end of its lease. Checker C15 judges
-    /// these.
+    /// A call of the Lock or Election service, its clean-up, or the end of its lease. C15 checks these.
     Contender,
     /// One of several calls whose result is unknown.
     Unheard,
@@ -46,8 +45,8 @@ fn is_read(request: &Request) -> Option<&RangeRequest> {
     }
 }
 
-/// True if a member that lags behind may answer the request. This holds for serializable reads, and for
-/// transactions that contain nothing else.
+/// True if a lagging member may serve the request. This holds for serializable reads, and for transactions that
+/// contain nothing else.
 pub(super) fn may_be_stale(request: &Request) -> bool {
     let is_serializable = |op: &RequestOp| matches!(op, RequestOp::Range(range) if range.serializable);
     match request {
@@ -57,12 +56,12 @@ pub(super) fn may_be_stale(request: &Request) -> bool {
     }
 }
 
-/// True for a read whose content checker C2 judges.
+/// True for a read whose content C2 checks.
 fn is_c2(request: &Request) -> bool {
     is_read(request).is_some_and(|range| range.serializable || range.revision > 0)
 }
 
-/// Replays the log and judges all linearizable calls.
+/// Replays the log and checks all linearizable calls.
 pub fn replay(history: &History, truth: &GroundTruth) -> (Replay, Vec<Violation>) {
     let mut violations = Vec::new();
     let mut response: BTreeMap<Revision, Vec<usize>> = BTreeMap::new();
@@ -84,8 +83,7 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (Replay, Vec<Violation>
             writer = Writer::Contender;
         } else if writer == Writer::Unexplained {
             let makers = unheard_makers(history, &replay.model, published);
-            // A call may have the right effect and a wrong answer. `check_others` reports the wrong answer
-            // below.
+            // A call may have the right effect and a wrong response, which `check_others` reports below.
             writer = if makers.is_empty() {
                 reported_maker(history, &replay.model, &response, published)
             } else {
@@ -126,7 +124,7 @@ fn keys_of(published: &Published) -> Vec<String> {
     published.changes.iter().map(|c| format!("{}={}", text(&c.kv.key), text(&c.kv.value))).collect()
 }
 
-/// True if the answer of a call is the one that the model gives.
+/// True if a call's response matches the model's.
 fn agrees(call: &Call, right: &ResponseBody) -> bool {
     let Outcome::Responded { response, .. } = &call.outcome else { return false };
     match (response, right) {
@@ -142,12 +140,12 @@ fn unexplained(revision: Revision, published: &Published) -> Violation {
     Violation::new("C8", format!("nobody can have made revision {revision}: {:?}", keys_of(published)))
 }
 
-/// True if a call, as the next revision, makes exactly these changes.
+/// True if a call, applied as the next revision, produces exactly these changes.
 fn makes(call: &Call, model: &Model, published: &Published) -> bool {
     call.request.is_mutation() && model.evaluate(&call.request, model.revision()).1 == published.changes
 }
 
-/// Finds the call that was answered with this revision and made it, or the lease whose expiry made it.
+/// Finds the call that reported this revision and wrote it, or the lease whose expiry wrote it.
 fn find_writer(
     history: &History,
     truth: &GroundTruth,
@@ -159,8 +157,7 @@ fn find_writer(
     let response = response.get(&revision).map_or(&[][..], Vec::as_slice);
     let explains = |number: &usize| {
         let call = &history.calls[*number];
-        // A later call that changed nothing is answered with the same revision, and may look as if it had
-        // made it.
+        // A later call that changed nothing reports the same revision, and may look as if it had written it.
         let in_time = call.invoked <= published.at;
         in_time
             && makes(call, model, published)
@@ -173,8 +170,8 @@ fn find_writer(
     ended_lease(truth, model, published).map_or(Writer::Unexplained, Writer::Expiry)
 }
 
-/// Finds a call that was answered with this revision and has exactly its changes, even if the rest of its
-/// answer is wrong.
+/// Finds a call that reported this revision and has exactly its changes, even if the rest of its response is
+/// wrong.
 fn reported_maker(
     history: &History,
     model: &Model,
@@ -186,7 +183,7 @@ fn reported_maker(
     makers.next().map_or(Writer::Unexplained, |number| Writer::Call(*number))
 }
 
-/// The calls with an unknown result that may have made a revision.
+/// The calls with an unknown result that may have written a revision.
 fn unheard_makers(history: &History, model: &Model, published: &Published) -> Vec<usize> {
     let unheard = |number: &usize| {
         let call = &history.calls[*number];
@@ -223,7 +220,7 @@ fn assign(unheard: &[(Revision, Vec<usize>)]) -> Vec<Option<usize>> {
     calls
 }
 
-/// Reports a call that got a definite error although it made the revision.
+/// Reports a call that got a definite error although it wrote the revision.
 fn rejected_writer(history: &History, model: &Model, published: &Published) -> Option<Violation> {
     let made = |call: &&Call| {
         let rejected = matches!(call.outcome, Outcome::Rejected(_)) && call.invoked <= published.at;
@@ -236,9 +233,9 @@ fn rejected_writer(history: &History, model: &Model, published: &Published) -> O
     Some(Violation::new("C1", text))
 }
 
-/// Chooses between several calls that each explain a revision, such as a delete, and the revoke of the lease
-/// that the key was attached to. The right one is the call after which all others changed nothing, as their
-/// answers say.
+/// Chooses between several calls that each explain a revision, such as a delete, and the revoke of the lease that
+/// the key was attached to. The right one is the call after which all others are no-ops that match their
+/// responses.
 fn best_writer(
     history: &History,
     model: &Model,
@@ -273,7 +270,7 @@ fn ended_lease(truth: &GroundTruth, model: &Model, published: &Published) -> Opt
     (lease != 0 && gone && all).then_some(lease)
 }
 
-/// Judges the calls that were answered with the model's revision and did not make it. They must not have
+/// Checks the responses of the calls that reported the model's revision. Those that did not write it must not have
 /// changed anything.
 fn check_others(
     history: &History,
@@ -300,7 +297,7 @@ fn check_others(
     }
 }
 
-/// A write has to be published after its call began and before its answer arrived.
+/// A write has to be published after its call began and before its response arrived.
 fn outside_of_calls(history: &History, truth: &GroundTruth, replay: &Replay) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (published, writer) in truth.revisions.iter().zip(&replay.writers) {
@@ -406,7 +403,7 @@ fn rejections(history: &History, truth: &GroundTruth) -> Vec<Violation> {
         let legal = match rejection {
             Rejection::Compacted => history.calls.iter().any(|other| {
                 let Request::Compact(compact) = &other.request else { return false };
-                // A compaction at the current compact revision is refused too.
+                // A compaction at the current compact revision is rejected too.
                 let least = compact.revision - i64::from(!matches!(call.request, Request::Compact(_)));
                 let is_gone = requested.iter().any(|requested| *requested <= least);
                 is_gone && other.invoked < call.returned && !std::ptr::eq(other, call)
@@ -451,7 +448,7 @@ fn rejections(history: &History, truth: &GroundTruth) -> Vec<Violation> {
             }
             Rejection::NoSpace => call.request.is_mutation(),
             Rejection::NotTaken => true,
-            // Checker C11 judges whether the refusal was right.
+            // C11 checks whether the denial was right.
             Rejection::Denied => truth.guest.as_ref().is_some_and(|guest| guest.client == call.client),
             Rejection::UsersChanged => truth.guest.is_some(),
             Rejection::Other => false,

@@ -1,6 +1,6 @@
-//! C6: every member has the same state after the same entry: before a crash and after it, and whether it
-//! replayed the log, loaded a checkpoint or got a snapshot. That includes who the members are, and who of
-//! them votes, and the term in response headers.
+//! C6: every member has the same state after the same entry: before a crash and after it, and whether it replayed
+//! the log, loaded a checkpoint or received a snapshot. That includes the membership, which members vote, and the
+//! term in response headers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

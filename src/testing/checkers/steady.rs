@@ -1,9 +1,8 @@
-//! The promises of a run whose conditions last, and that has no other faults.
+//! The guarantees of a steady run: one with run-wide conditions and no other faults.
 //!
-//! - C24: the key of a contender goes when all its calls were given up. The world checks that every call
-//!   ends.
-//! - C25: a member that answers its puts also answers its linearizable reads, keepalives and locks.
-//! - C26: no member loses its leader. C7 then holds each lease to its time.
+//! - C24: a contender's key is deleted when all its calls were abandoned. The world checks that every call ends.
+//! - C25: a member that serves its puts also serves its linearizable reads, keepalives and locks.
+//! - C26: no member loses its leader. C7 then checks that each lease expires on time.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +11,18 @@ use super::replay::may_be_stale;
 use crate::history::{GroundTruth, History, LockRpc, Outcome, Request, Steady, Time, Violation};
 
 const SECOND: Time = 1_000_000_000;
-/// The time in which a near cluster has done what a call or its end asks for.
+/// The time in which a low-latency cluster has to act on a call, or on its cancellation.
 const PROMPT: Time = 2 * SECOND;
 /// Fewer calls than this prove nothing.
 const CALLS_MIN: usize = 5;
-/// Calls are answered steadily if at least so many percent of them are.
+/// Calls are served steadily if at least this percentage of them get a response.
 const STEADY_PERCENT: usize = 90;
 
-/// Judges a steady run. Other runs are not judged.
+/// Checks a steady run. Other runs pass.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let Some(steady) = &truth.steady else { return Vec::new() };
     let lines = Lines::new(history, truth);
-    // Behind a barrier, etcd also loses proposals and fails to pass keepalives on.
+    // Behind a firewall or proxy, etcd also loses proposals and fails to forward keepalives.
     let is_open = |_: &String| !steady.has_barrier;
     let found = [
         ("C24", unwanted_key(history, truth, steady, &lines).filter(is_open)),
@@ -34,7 +33,7 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     found.into_iter().filter_map(|(checker, text)| Some(Violation::new(checker, text?))).collect()
 }
 
-/// The number of calls that were answered, and that of all calls.
+/// The number of calls that got a response, and the number of all calls.
 #[derive(Clone, Copy, Default)]
 struct Share(usize, usize);
 
@@ -88,7 +87,7 @@ fn unreported_holder(
     })
 }
 
-/// A key that is the first in line may stay, because a yes may have been on its way.
+/// A key that is the first in line may stay, because a successful response may have been in flight.
 fn unwanted_key(
     history: &History,
     truth: &GroundTruth,

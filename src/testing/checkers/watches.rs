@@ -8,7 +8,7 @@ use crate::history::{Change, Event, GroundTruth, History, Request, ResponseKind,
 use crate::model::{Model, contains};
 use etchd_stdx::types::Revision;
 
-/// Judges all watches of a run.
+/// Checks all watches of a run.
 pub fn check(history: &History, truth: &GroundTruth, model: &Model) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (number, watch) in history.watches.iter().enumerate() {
@@ -159,7 +159,7 @@ impl WatchChecker<'_> {
         ControlFlow::Continue(())
     }
 
-    /// The revisions at which clients had asked for a compaction by then.
+    /// The revisions at which clients had requested a compaction by then.
     fn compactions(&self, by: Time) -> impl Iterator<Item = Revision> {
         self.history.calls.iter().filter_map(move |call| match &call.request {
             Request::Compact(compact) if call.invoked < by => Some(compact.revision),

@@ -1,4 +1,4 @@
-//! A simulated client: its connection, its calls and watches, and the records that it makes of them.
+//! A simulated client: its connection, its calls and watches, and the history that it records of them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -49,22 +49,22 @@ pub(super) struct Client {
     /// The stream's watches that the member has cancelled where etcd would not have.
     interrupted: Vec<usize>,
     held: bool,
-    /// True if a compaction has ended a watch of the stream. As in etcd, the stream then gets no more answers
-    /// to progress requests.
+    /// True if a compaction has ended a watch of the stream. As in etcd, the stream then gets no more responses to
+    /// progress requests.
     compacted: bool,
     pub(super) keepalive_stream: Option<u32>,
-    /// Keepalives without an answer, in the order in which they were sent.
+    /// Keepalives without a response, in the order in which they were sent.
     renewals: Vec<usize>,
     pub(super) leases: Vec<LeaseId>,
     pub(super) next_lease: LeaseId,
     pub(super) next_value: u64,
-    /// The greatest revision that the server has told this client.
+    /// The greatest revision that the server has reported to this client.
     pub(super) latest: Revision,
     /// The revision of this client's last compaction.
     pub(super) compacted_at: Revision,
     /// Watches that the client opens again after it lost its connection.
     resume: Vec<WatchCreateRequest>,
-    /// Calls that the client repeats: reads without an answer, and calls that the member never processed.
+    /// Calls to retry: reads without a response, and calls that the member never processed.
     retry: VecDeque<Request>,
     /// When the last byte arrived on the connection.
     heard: Time,
@@ -77,7 +77,7 @@ pub(super) struct Client {
 /// `DIAL_DELAY_MAX`.
 const DIAL_DELAY: Time = 10 * MILLI;
 const DIAL_DELAY_MAX: Time = SECOND;
-/// The largest number of calls that wait to be repeated.
+/// The maximum number of calls queued for a retry.
 const RETRIES_MAX: usize = 16;
 
 impl Client {
@@ -150,12 +150,12 @@ fn message(request: &Request) -> Vec<u8> {
     }
 }
 
-/// True if a learner refused a request that only voters serve.
+/// True if a learner rejected a request that only voters serve.
 fn is_of_learner(text: &str) -> bool {
     text.contains("not supported for learner")
 }
 
-/// The result that a gRPC status means. It is a definite refusal, or unknown.
+/// Maps a gRPC status to an outcome: a definite rejection, or unknown.
 fn rejection(code: u32, text: &str) -> Outcome {
     let rejection = match (code, text) {
         (11, text) if text.contains("compacted") => Rejection::Compacted,
@@ -216,12 +216,12 @@ impl World {
         self.clients[id].ready
     }
 
-    /// The number of calls without an answer.
+    /// The number of calls in flight.
     pub(super) fn calls_waiting(&self, id: usize) -> usize {
         self.clients[id].calls.len()
     }
 
-    /// Sends a request that the checkers judge, and returns its stream.
+    /// Sends a request that is recorded for the checkers, and returns its stream.
     pub(super) fn call(&mut self, id: usize, request: Request) -> u32 {
         let (now, timeout) = (self.now, self.call_timeout());
         let client = &mut self.clients[id];
@@ -255,13 +255,13 @@ impl World {
         self.stop_reading(link, time);
     }
 
-    /// Sends a Defragment request. Its answer contains nothing that a checker could judge.
+    /// Sends a Defragment request. Its response contains nothing to check.
     pub(super) fn defragment(&mut self, id: usize) {
         self.counts.defragments += 1;
         self.send_request(id, "/etcdserverpb.Maintenance/Defragment", &[]);
     }
 
-    /// Sends a request whose answer is ignored, and returns its stream.
+    /// Sends a request whose response is ignored, and returns its stream.
     pub(super) fn send_request(&mut self, id: usize, path: &str, message: &[u8]) -> u32 {
         let wire = self.clients[id].wire();
         let stream = wire.open(path);
@@ -269,8 +269,7 @@ impl World {
         stream
     }
 
-    /// Sends a request whose answer is ignored through any client that is connected. If none is, nothing
-    /// happens.
+    /// Sends a request whose response is ignored through any connected client. If there is none, nothing happens.
     pub(super) fn query_any(&mut self, path: &'static str, message: &[u8]) {
         let connected: Vec<usize> =
             self.clients.iter().filter(|client| client.ready).map(|client| client.id).collect();
@@ -301,7 +300,7 @@ impl World {
         }
     }
 
-    /// The connection was not established in time.
+    /// Abandons the connection if it was not established in time.
     pub(super) fn deadline(&mut self, id: usize, link: usize) {
         let client = &self.clients[id];
         if client.link == Some(link) && !client.ready {
@@ -315,7 +314,7 @@ impl World {
         self.hang_up(link, abort);
     }
 
-    /// Handles a call without a known result: a read may be repeated, a write may not.
+    /// Handles a call without a known result: a read may be retried, a write may not.
     fn retry_if_safe(&mut self, id: usize, call: usize) {
         let request = &self.history.calls[call].request;
         let client = &mut self.clients[id];
@@ -324,7 +323,7 @@ impl World {
         }
     }
 
-    /// Takes the next call that is to be repeated.
+    /// Takes the next call to retry.
     pub(super) fn take_retry(&mut self, id: usize) -> Option<Request> {
         let request = self.clients[id].retry.pop_front()?;
         self.counts.retries += 1;
@@ -436,7 +435,7 @@ impl World {
         Some(request)
     }
 
-    /// Takes bytes that the member has sent.
+    /// Handles bytes that the member has sent.
     pub(super) fn client_receives(&mut self, link: usize, bytes: &[u8]) {
         let id = self.network.client(link);
         if self.clients[id].link != Some(link) {
@@ -589,7 +588,7 @@ impl World {
         let at = |revision, what| WatchResponse { at: now, revision, what };
         let guest = self.truth.guest.as_ref().filter(|guest| guest.client == id);
         if response.created && response.canceled && guest.is_some() {
-            // The role is gone, or this member does not know it yet. Requests are answered in their order.
+            // The role is gone, or this member does not know it yet. Responses arrive in request order.
             let rejected =
                 client.watches.iter().find(|(_, watch)| self.history.watches[**watch].created.is_none());
             let (watch_id, watch) = rejected.map(|(id, watch)| (*id, *watch)).expect("it has asked");
@@ -607,8 +606,8 @@ impl World {
             return;
         }
         let Some(number) = client.watches.get(&response.watch_id).copied() else {
-            // As in etcd, the server answers a cancel request once more for a watch that a compaction has
-            // already ended.
+            // As in etcd, the server still responds to a cancel request for a watch that a compaction has already
+            // ended.
             if response.canceled && client.compacted {
                 return;
             }
@@ -645,7 +644,7 @@ impl World {
             let is_compacted = compact_revision > 0 && !watch.is_denied;
             self.counts.compacted_watches += u64::from(is_compacted);
             watch.responses.push(at(response.revision, ResponseKind::Canceled { compact_revision }));
-            // A held watch keeps no history.
+            // A watch that is held for lack of permission pins no history.
             let was_held = guest.is_some_and(|guest| guest.was_denied(watch));
             if is_compacted && client.accepted.contains(&number) && !was_held {
                 self.see_overtaken(id, number);
@@ -699,7 +698,7 @@ impl World {
         }
     }
 
-    /// Handles a lost connection, with everything that was under way on it.
+    /// Handles a lost connection, with everything that was in flight on it.
     pub(super) fn client_lost(&mut self, link: usize) {
         let id = self.network.client(link);
         if self.clients[id].link != Some(link) {

@@ -1,5 +1,5 @@
-//! Pairs for checker C11: a client that does what its role allows, and one that does more or was refused
-//! without reason.
+//! Pairs for checker C11: a client that does what its role allows, and one that does more or was denied without
+//! reason.
 
 use super::{PairResult, SECOND, problem};
 use crate::checkers::permissions::{check, check_text};

@@ -1,4 +1,4 @@
-//! Pairs for checker C13: queues within their bounds, and one beyond its bound.
+//! Pairs for checker C13: queues within their limits, and one beyond its limit.
 
 use super::{PairResult, check_pair};
 use crate::checkers::queues::check;
@@ -6,8 +6,8 @@ use crate::history::HighWater;
 
 type Edit = fn(&mut [HighWater; 3]);
 
-/// Each row has the name of the fault, the text that C13 has to report, the change that makes the legal
-/// marks, and the change that makes the illegal ones from them.
+/// Each row has the name of the fault, the text that C13 has to report, the edit that produces the legal marks,
+/// and the edit that then makes them illegal.
 const PAIRS: &[(&str, &str, Edit, Edit)] = &[
     (
         "one more than the bound",
@@ -66,7 +66,7 @@ const PAIRS: &[(&str, &str, Edit, Edit)] = &[
     ),
 ];
 
-/// Judges the marks of three queues.
+/// Checks the high-water marks of three queues.
 pub(super) fn check_histories() -> Vec<PairResult> {
     let verify = |(name, says, legal, illegal): &(&'static str, &'static str, Edit, Edit)| {
         let mark = |(queue, bound)| HighWater { queue, highest: 0, bound };

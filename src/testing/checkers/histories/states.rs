@@ -9,9 +9,8 @@ use etchd_store::mvcc::HistoryHash;
 
 type Edit = fn(&mut [AppliedState; 3]);
 
-/// Each row has the name of the fault, the text that C6 has to report, the change that makes the legal
-/// states, and the change that makes the illegal ones from them. The last of the three states belongs to the
-/// same entry as the first.
+/// Each row has the name of the fault, the text that C6 has to report, the edit that produces the legal states,
+/// and the edit that then makes them illegal. The last of the three states belongs to the same entry as the first.
 const PAIRS: &[(&str, &str, Edit, Edit)] = &[
     ("an entry was applied twice", "revision: 7", |_| {}, |states| states[2].revision = 7),
     ("an entry was left out", "revision: 5", |_| {}, |states| states[2].revision = 5),

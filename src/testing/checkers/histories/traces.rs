@@ -77,7 +77,7 @@ fn trace(events: &[TraceEvent], keep: bool) -> Trace {
     trace
 }
 
-/// Judges each pair twice: with all events kept, where the checker has to name the first difference, and with
+/// Checks each pair twice: with all events kept, where the checker has to name the first difference, and with
 /// hashes alone.
 pub(super) fn check_histories() -> Vec<PairResult> {
     let check = |(name, says, both, other): &(&'static str, &str, Edit, Edit)| {

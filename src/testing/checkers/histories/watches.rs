@@ -58,7 +58,7 @@ fn bookmarked(history: &mut History, start: Revision, revision: Revision) {
     history.watches[1].closed = Some(SECOND);
 }
 
-/// The client of the last watch uses so many responses, and continues at `revision`.
+/// The client of the last watch consumes `responses` responses, and resumes at `revision`.
 fn resume(history: &mut History, responses: usize, revision: Revision) {
     history.watches.last_mut().expect("there is a watch").resumed = Some(Resumption { responses, revision });
 }
