@@ -1,8 +1,8 @@
-//! Conditions that last for a whole run: far members, a narrow uplink, disks that stall again and again, slow
-//! applies, and firewalls and proxies that refuse connections in one direction.
+//! Conditions that last for a whole run: distant members, a low-bandwidth uplink, disks that stall periodically,
+//! slow applies, and firewalls and proxies that reject connections in one direction.
 //!
-//! etcd keeps its leader and answers its clients under each of them. A run that has no other faults is
-//! *steady*, and the checkers C24 to C26 hold it to the same.
+//! etcd keeps its leader and serves its clients under each of them. A run that has no other faults is *steady*,
+//! and the checkers C24 to C26 require the same of it.
 
 use super::machine::Process;
 use super::outages::FlowLimits;
@@ -13,7 +13,7 @@ use crate::injected_bug::InjectedBug;
 use etchd_stdx::limits::raft::LOG_BYTES_KEPT;
 use etchd_stdx::prng::Prng;
 
-/// Something that lasts for `length`, and begins again in each `period`.
+/// A condition that lasts for `length`, and recurs every `period`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cycle {
     length: Time,
@@ -24,20 +24,20 @@ pub(crate) struct Cycle {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Uplink {
     machine: usize,
-    /// The bytes a second for each connection.
+    /// Bytes per second for each connection.
     bandwidth: u64,
     /// The time that a packet waits in the queue of the link, which other traffic keeps full.
     queue: Time,
 }
 
-/// What refuses new connections between members.
+/// A firewall or proxy that rejects new connections between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Barrier {
     /// A firewall rejects all connections that this machine opens.
     From(usize),
     /// A firewall rejects all connections to this machine.
     To(usize),
-    /// A proxy in front of this machine's peer port is restarted again and again.
+    /// A proxy in front of this machine's peer port restarts periodically.
     Proxy(usize, Cycle),
     /// The proxies of all machines are restarted together, which takes a small part of an election timeout.
     AllProxies(Cycle),
@@ -46,12 +46,12 @@ pub(crate) enum Barrier {
 /// The conditions of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
-    /// The round trip between a far machine and each other one.
+    /// The round-trip time between a distant machine and each other one.
     round_trip: Time,
-    /// Bit `n` is set if machine `n` is far.
+    /// Bit `n` is set if machine `n` is distant.
     far_machines: u64,
     pub(super) uplink: Option<Uplink>,
-    /// Each disk stands still once in a period, one after the other.
+    /// Each disk stalls once in a period, one after the other.
     stalls: Option<Cycle>,
     /// This machine applies no entries for a part of each period.
     slow_applies: Option<(usize, Cycle)>,
@@ -74,7 +74,7 @@ impl Conditions {
             |prng: &mut Prng, length| Cycle { length, period: length + length * (1 + prng.below(8)) / 4 };
         let mut conditions = Conditions::default();
         if election > SECOND {
-            // The manual asks for an election timeout of ten round trips.
+            // The manual recommends an election timeout of ten round trips.
             conditions.round_trip = election / 10;
             conditions.far_machines = if prng.chance(1, 2) { u64::MAX } else { 1 << machine(prng) };
         } else if prng.chance(1, 3) {
@@ -100,14 +100,14 @@ impl Conditions {
         conditions
     }
 
-    /// The time that a packet needs from one machine to another, besides the usual delay of the network.
+    /// The one-way latency from one machine to another, on top of the usual network delay.
     pub(super) fn latency(&self, from: usize, to: usize) -> Time {
         let is_far = self.far_machines & (1 << from | 1 << to) != 0;
         let queue = self.uplink.filter(|uplink| uplink.machine == from).map_or(0, |uplink| uplink.queue);
         queue + if is_far { self.round_trip / 2 } else { 0 }
     }
 
-    /// The most bytes a second that a connection carries from this machine.
+    /// The bandwidth of a connection from this machine, in bytes per second.
     pub(super) fn bandwidth(&self, from: usize) -> u64 {
         self.uplink.filter(|uplink| uplink.machine == from).map_or(u64::MAX, |uplink| uplink.bandwidth)
     }
@@ -122,8 +122,7 @@ impl Conditions {
 }
 
 impl Plan {
-    /// Draws lasting conditions for some runs, with a generator of their own. Two in three of these runs are
-    /// steady.
+    /// Draws run-wide conditions for some runs, with a separate PRNG. Two in three of these runs are steady.
     pub(super) fn draw_conditions(
         &mut self,
         prng: &mut Prng,
@@ -162,7 +161,7 @@ impl Plan {
             self.conditions.slow_applies = Some((0, Cycle { length: 300 * MILLI, period: 500 * MILLI }));
         }
         if matches!(self.conditions.barrier, Some(Barrier::From(_) | Barrier::To(_))) {
-            // No snapshot passes a firewall, so that no member may need one.
+            // Snapshots can't pass a firewall, so no member may need one.
             if self.is_steady && self.spares == 0 {
                 self.log_bytes_kept = LOG_BYTES_KEPT;
             } else {
@@ -189,7 +188,7 @@ impl Plan {
         self.stretch_times();
     }
 
-    /// Takes all other faults out, and everything that makes a client wait for itself.
+    /// Removes all other faults, and all limits that would make a client queue behind its own requests.
     fn make_steady(&mut self, prng: &mut Prng) {
         self.fault_every = 0;
         self.repeat_every = 0;
@@ -211,7 +210,7 @@ impl Plan {
         self.log_bytes_kept = LOG_BYTES_KEPT;
     }
 
-    /// Lets everything take as many election timeouts as in a near cluster.
+    /// Scales the plan's durations, so that each spans as many election timeouts as in a low-latency cluster.
     fn stretch_times(&mut self) {
         let factor = self.election / SECOND;
         let Plan { call_every, call_timeout, fault_every, down_time, fault_time, calm_time, .. } = self;
@@ -224,19 +223,19 @@ impl Plan {
         self.rest_time = (45 * self.election).max(if reads_slowly { self.rest_time } else { 0 });
     }
 
-    /// How much longer anything may take than in a near cluster with the default timeouts.
+    /// How much longer anything may take than in a low-latency cluster with the default timeouts.
     pub(super) fn slack(&self) -> Time {
         self.election - SECOND + self.conditions.delay()
     }
 
-    /// The time that the cluster has to recover after the last fault, or to get going after its start.
+    /// The time that the cluster has to recover after the last fault, or to become ready after its start.
     pub(super) fn recovery(&self) -> Time {
         RECOVERY * (self.election / SECOND) + 2 * self.conditions.delay()
     }
 }
 
 impl World {
-    /// Schedules the first cycles, and tells the checkers what they may expect.
+    /// Schedules the first cycles, and records for the checkers what they may expect.
     pub(super) fn begin_conditions(&mut self) {
         let Conditions { round_trip, uplink, stalls, slow_applies, barrier, .. } = self.plan.conditions;
         self.counts.far_clusters += u64::from(round_trip > 0);
@@ -292,7 +291,7 @@ impl World {
         self.after(cycle.period, Event::Recurs(Recurrence::ProxyRestart));
     }
 
-    /// True if a firewall or a proxy refuses a new connection from one member to another.
+    /// True if a firewall or a proxy rejects a new connection from one member to another.
     pub(super) fn is_barred(&self, from: usize, to: usize) -> bool {
         let barrier = self.plan.conditions.barrier;
         barrier == Some(Barrier::From(from))

@@ -1,7 +1,7 @@
 //! The programs that compete for a lock and in an election.
 //!
-//! A contender is not tied to a client. Whichever client acts may take its next step, as a library with
-//! several endpoints sends each try to another member. Its earlier calls may still be under way then.
+//! A contender is not tied to a client. Whichever client acts may take its next step, just as a library with
+//! several endpoints sends each attempt to another member. Its earlier calls may still be in flight then.
 
 use super::responses;
 use super::{Event, MILLI, World};
@@ -14,7 +14,7 @@ use etchd_stdx::types::{LeaseId, Revision};
 
 /// The number of contenders. Those with even numbers want the lock, and the others want to lead.
 pub(super) const CONTENDERS: usize = 6;
-/// The largest number of calls that a contender has under way.
+/// The maximum number of calls that a contender has in flight.
 const CALLS_MAX: usize = 3;
 
 /// A program that competes.
@@ -22,20 +22,20 @@ const CALLS_MAX: usize = 3;
 pub(super) struct Contender {
     /// The lease of all its calls; 0 while it has none.
     lease: LeaseId,
-    /// The revision that it was told with its yes, until it asks for the release.
+    /// The revision reported by its successful call, until it sends the release.
     held: Option<Revision>,
-    /// The number of its calls under way.
+    /// The number of its calls in flight.
     calls: usize,
     /// It does nothing before this time.
     rests_until: Time,
 }
 
-/// A call of a contender that is under way.
+/// A contender's call in flight.
 #[derive(Clone, Copy)]
 pub(super) struct OpenCall {
     contender: usize,
     lease: LeaseId,
-    /// Its place in the history.
+    /// Its index in the history.
     number: usize,
 }
 
@@ -63,7 +63,7 @@ impl World {
         }
         match client.prng.below(8) {
             0..=4 if held.is_some() => self.release(id, number),
-            // A key that calls have shared stays after all of them were given up.
+            // A key that several calls have shared stays after all of them were abandoned.
             0 if calls == 0 && number.is_multiple_of(2) => self.release(id, number),
             1 | 2 if !client.lock_calls.is_empty() => {
                 let stream = *client.lock_calls.keys().next().expect("there is one");
@@ -74,8 +74,7 @@ impl World {
         }
     }
 
-    /// Lets a contender give up its calls, and do nothing for so long that the others notice what it has left
-    /// behind.
+    /// Cancels a contender's calls, and idles it long enough for the others to notice any key it left behind.
     fn rest(&mut self, number: usize) {
         self.contenders[number].rests_until =
             self.now + self.plan.slack() + self.later.below(6 * self.plan.election);
@@ -119,8 +118,8 @@ impl World {
         format!("{}/{:x}", name_of(number), self.contenders[number].lease).into()
     }
 
-    /// Sends a call. Half of those that compete have a deadline, which may pass while their entry is under
-    /// way.
+    /// Sends a call. Half of the Lock and Campaign calls have a deadline, which may expire while their log entry
+    /// is in flight.
     fn begin_lock_call(&mut self, id: usize, contender: usize, rpc: LockRpc, path: &str, request: &[u8]) {
         let (timeout, key) = (self.call_timeout(), self.key_of(contender));
         let client = &mut self.clients[id];
@@ -145,7 +144,7 @@ impl World {
         self.after(timeout, Event::Timeout { client: id, link, stream });
     }
 
-    /// Gives up the call of a contender on this stream, if there is one.
+    /// Cancels the contender's call on this stream, if there is one.
     pub(super) fn cancel_lock_call(&mut self, id: usize, stream: u32) {
         if self.clients[id].lock_calls.contains_key(&stream) {
             self.clients[id].wire().cancel(stream);
@@ -154,7 +153,7 @@ impl World {
         }
     }
 
-    /// Takes the answer to a contender's call.
+    /// Handles the response to a contender's call.
     pub(super) fn lock_call_responded(&mut self, open: OpenCall, message: &[u8]) {
         let call = &mut self.history.lock_calls[open.number];
         call.reported = Some(responses::reported(call.rpc, message));

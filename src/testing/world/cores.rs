@@ -1,7 +1,7 @@
 //! The cores of a member. They take turns on the one thread of the simulator.
 //!
-//! The seed decides which of the cores that have work comes next. A core may also pause, as if its processor
-//! ran something else. Turns therefore interleave in every order that real threads could produce.
+//! The seed decides which runnable core goes next. A core may also pause, as if it were preempted. Turns therefore
+//! interleave in every order that real threads could produce.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -27,7 +27,7 @@ pub(super) struct Cores(Vec<Core>);
 struct Core {
     /// `None` after the core has finished its work and ended.
     work: Option<Loop<SimIo>>,
-    /// True if the core has more work at once.
+    /// True if the core has more work to do immediately.
     busy: bool,
     /// When the core's next timeout expires.
     until: Option<Time>,
@@ -64,7 +64,7 @@ impl Cores {
         self.node().watch_memory(now, |_| measure());
     }
 
-    /// True if a core has more work at once.
+    /// True if a core has more work to do immediately.
     pub(super) fn is_busy(&self) -> bool {
         self.0.iter().any(|core| core.busy)
     }

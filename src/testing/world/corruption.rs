@@ -1,8 +1,8 @@
 //! Corrupts the files or the state of members at any time, so that they repair themselves.
 //!
-//! Checker C36 judges a member by what it had promised before. It acknowledges nothing more in a term whose
-//! promises it has lost, and supports no candidate whose log is behind its former one. Only corrupt data starts
-//! a repair. In the end every member is whole again, unless it has to stop or wait by design.
+//! C36 checks a member against its earlier promises. It acknowledges nothing more in a term whose promises it has
+//! lost, and supports no candidate whose log is behind its previous one. Only corrupt data starts a repair. In the
+//! end every member is intact again, unless it has to stop or wait by design.
 //!
 //! Past the WAL's end mark, corruption that looks like a torn write cannot be detected, so it happens only if the
 //! other members have all of the data (see `forgetful`). All other corruption needs no such condition.
@@ -83,14 +83,14 @@ pub enum Corrupts {
     Values(usize),
 }
 
-/// What the run knows of one machine's data.
+/// The integrity of one machine's data, as the simulator tracks it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Integrity {
     /// True if its data was ever corrupted since it was last set aside.
     pub(super) was_corrupted: bool,
     /// The corruptions since the last successful start.
     latent: u32,
-    /// True if further corruption could hide the one that it has.
+    /// True if further corruption could mask the existing one.
     is_fragile: bool,
     /// True if it has lost acknowledged entries without a trace.
     has_hidden_loss: bool,
@@ -100,7 +100,7 @@ pub(super) struct Integrity {
     pub(super) diverges: bool,
     /// The last term in which it has responded to a peer, and the last durable entry.
     promised: (Term, (Term, LogIndex)),
-    /// The promises of data that it has set aside, until its new log keeps them.
+    /// The promises made with data that it has set aside, until its new log fulfils them.
     owed: Option<Floor>,
     /// The members that the running process would list to a peer.
     listed: Option<Arc<Vec<Member>>>,
@@ -110,7 +110,7 @@ pub(super) struct Integrity {
     doubts_members: bool,
 }
 
-/// What the run knows of all machines.
+/// The corruption state of the whole run.
 #[derive(Default)]
 pub(super) struct Corruption {
     pub(super) counts: BTreeMap<&'static str, u64>,
@@ -196,7 +196,7 @@ impl World {
         (0..self.machines.len()).filter(|number| self.is_listed(*number)).filter(is_impaired).collect()
     }
 
-    /// Corrupts a member while there are faults, and watches the repairs afterwards.
+    /// Corrupts a member during the fault phase, and monitors the repairs afterwards.
     pub(super) fn poll_corruption(&mut self) {
         let impaired = self.impaired();
         if !impaired.is_empty() {
@@ -227,7 +227,7 @@ impl World {
             if has_alarm {
                 self.violation("C36", "the alarm outlasts the repair".to_owned());
             }
-            // Clients have read wrong values, as they would until any comparison.
+            // Clients have read wrong values, as they would until a hash comparison detects them.
             self.corruption.has_stopped = matches!(self.plan.corrupts, Some(Corrupts::Values(_)));
             self.over = self.corruption.has_stopped;
             return;
@@ -252,7 +252,7 @@ impl World {
         }
     }
 
-    /// A snapshot can spread wrong values, as in etcd, after which there may be no right majority.
+    /// A snapshot can spread wrong values, as in etcd, after which there may be no correct majority.
     pub(super) fn see_snapshot(&mut self) {
         if self.machines.iter().any(|machine| machine.integrity.diverges) {
             self.stop_early();
@@ -457,7 +457,7 @@ impl World {
         }
     }
 
-    /// Responds for the peers of a member that has found corrupt data.
+    /// Simulates the peers' responses to a member that has found corrupt data.
     pub(super) fn decide_repair(&self, number: usize, Diagnosis { marker, .. }: &Diagnosis) -> Decision {
         let list_at = |url: &str| {
             let peer = (0..self.machines.len()).find(|peer| peer_url(*peer) == url)?;
@@ -473,7 +473,8 @@ impl World {
         confirmed.ok().filter(|_| self.plan.corrupts.is_some()).map_or(Decision::Stop, Decision::Repair)
     }
 
-    /// Notes that a start has accepted the data. Random faults would rarely hit the short time of a repair.
+    /// Records that a start has accepted the data. May inject a fault, because random faults would rarely hit the
+    /// short window of a repair.
     pub(super) fn see_start(&mut self, number: usize, is_repairing: bool) {
         if std::mem::take(&mut self.machines[number].integrity.is_erased) && !is_repairing {
             self.violation("C36", format!("member {number} starts without the end of its WAL"));
@@ -537,7 +538,7 @@ impl World {
         }
     }
 
-    /// Notes what a running member would tell a corrupt peer, and what its scrubber has found.
+    /// Records what a running member would report to a corrupt peer, and what its scrubber has found.
     pub(super) fn see_integrity(&mut self, number: usize, status: &Core, has_alarm: bool) {
         let integrity = &mut self.machines[number].integrity;
         integrity.listed = status.repair().is_none().then(|| Arc::clone(status.members()));
@@ -590,7 +591,7 @@ impl RepairStore for Store<'_> {
                     .map(|name| format!("{directory}{name}"))
                     .collect())
             };
-            // The evidence would only take the space of the simulated disk.
+            // The evidence is deleted, because it would only take up space on the simulated disk.
             let names: Vec<String> = self.step(list)?;
             match directory {
                 OWN => names.iter().try_for_each(|name| self.step(|machine| machine.disk.remove(name)))?,
@@ -613,7 +614,7 @@ impl World {
         integrity.owed = Some(integrity.owed.unwrap_or(Floor { term, last }).and(Floor { term, last }));
         let (was_corrupted, was_hidden) = (integrity.was_corrupted, integrity.has_hidden_loss);
         (integrity.diverges, integrity.has_hidden_loss) = (false, false);
-        // It is impaired until its start, whatever becomes of the marker.
+        // It is impaired until its start, whatever happens to the marker.
         (integrity.latent, integrity.is_fragile) = (integrity.latent.max(1), true);
         machine.last_write = None;
         if !was_corrupted {

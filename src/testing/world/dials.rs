@@ -1,5 +1,5 @@
-//! The attempts of members to connect to each other. As in the real `Io`, each one goes on until it has a
-//! result or its member gives it up.
+//! The attempts of members to connect to each other. As in the real `Io`, each one continues until it has a result
+//! or its member cancels it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +17,7 @@ const BLOCKED: Time = 2 * SECOND;
 /// The attempts of one life of a member.
 #[derive(Default)]
 pub(super) struct Dials {
-    /// The token of each attempt under way, by its link.
+    /// The token of each attempt in flight, by its link.
     in_flight: BTreeMap<usize, u64>,
     /// The tokens and the members of attempts that wait for others, which happens only with M31.
     waiting: VecDeque<(u64, usize)>,
@@ -46,7 +46,7 @@ impl World {
         }
     }
 
-    /// A member gives an attempt up.
+    /// A member cancels an attempt.
     pub(super) fn member_cancels_dial(&mut self, process: Process, token: u64) {
         let mut in_flight = self.dials[&process.life].in_flight.iter();
         let link = in_flight.find(|(_, of)| **of == token).map(|(link, _)| *link);

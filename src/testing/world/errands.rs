@@ -1,6 +1,6 @@
-//! The calls of operators and their tools, which overlap and are given up like those of clients.
+//! The calls of operators and their tools, which overlap and are cancelled like those of clients.
 //!
-//! No checker looks at their answers. Checker C24 finds those that have none.
+//! No checker inspects their responses. C24 reports the calls that never get one.
 
 use super::contests::name_of;
 use super::plan::Plan;
@@ -19,7 +19,7 @@ const CALLS_MAX: u64 = 8;
 const OBSERVE: &str = "/v3electionpb.Election/Observe";
 
 impl Plan {
-    /// Draws whether operators make calls, with a generator of their own.
+    /// Draws whether operators make calls, with a separate PRNG.
     pub(super) fn draw_errands(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         self.has_errands =
             injected_bug.map_or(self.greed == 0 && prng.chance(1, 2), |bug| bug == InjectedBug::M47);
@@ -60,7 +60,7 @@ impl World {
         let member = &self.members[self.later.below(self.members.len() as u64) as usize];
         let (id, peer_urls) = (member.id, member.peer_urls.clone());
         let election = || encode(&LeaderRequest { name: name_of(1).into() });
-        // The other kinds of run are held to promises that another leader may break.
+        // The other kinds of run check guarantees that a leader change may break.
         let may_move = !self.plan.is_steady && self.plan.outage.is_none();
         match kind {
             0..=3 if may_move => {
@@ -89,7 +89,7 @@ impl World {
         }
     }
 
-    /// Checker C24: at the end of a run each call of an operator has had its answer, or was given up.
+    /// Checker C24: at the end of a run, each operator call has got its response, or was cancelled.
     pub(super) fn check_errands(&mut self) {
         if let Some(path) = self.clients.iter().flat_map(|client| client.errands.values()).next() {
             self.violation("C24", format!("a call of {path} has never been answered"));

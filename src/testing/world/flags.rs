@@ -79,7 +79,7 @@ impl Flags {
 }
 
 impl Plan {
-    /// Draws the flags of each machine for half of the runs, with a generator of their own.
+    /// Draws the flags of each machine for half of the runs, with a separate PRNG.
     pub(super) fn draw_flags(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         let is_special = self.greed > 0 || matches!(self.operation, Operation::Stops | Operation::Disarms);
         if injected_bug == Some(InjectedBug::M43) {

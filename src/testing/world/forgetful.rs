@@ -6,7 +6,7 @@
 use super::{Death, Event, MILLI, Phase, SECOND, World};
 use etchd_stdx::simulated_disk::SimDisk;
 
-/// How a disk comes to hold less than it has acknowledged.
+/// How a disk loses data that it has acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Forgets {
     /// The device keeps synced data in a volatile cache and loses it at the next power cut.

@@ -124,7 +124,7 @@ impl SocketIo for SimIo {
     }
 
     fn adopt(&mut self, socket: SimSocket) -> ConnId {
-        // Connections of a life that is over belong to nobody.
+        // Connections of a life that is over have no owner.
         self.world.borrow_mut().adopt(socket, self.process.member, self.core)
     }
 
@@ -202,7 +202,7 @@ impl FileIo for SimIo {
 }
 
 impl CredentialIo for SimIo {
-    /// Computes the result at once, with randomness from the seed. Only the answer is delayed.
+    /// Computes the result at once, with randomness from the seed. Only the completion is delayed.
     fn credential_job(&mut self, token: u64, job: CredentialJob) {
         let core = self.core;
         self.alive(|world, process| {
@@ -215,7 +215,7 @@ impl CredentialIo for SimIo {
 }
 
 impl World {
-    /// Gives a completion to a core, if its life still goes on.
+    /// Delivers a completion to a core, unless its process has ended.
     pub(super) fn notify(&mut self, process: Process, core: usize, completion: Completion<SimSocket>) {
         let machine = &mut self.machines[process.member];
         if machine.lives(process) {
@@ -223,7 +223,7 @@ impl World {
         }
     }
 
-    /// Schedules the delivery of the wakes that cores have asked for.
+    /// Schedules the delivery of the wakes that cores have requested.
     fn carry_wakes(&mut self, process: Process) {
         for core in 0..self.plan.cores {
             if self.machines[process.member].wakes[core].swap(false, Ordering::Relaxed) {
@@ -396,7 +396,7 @@ impl World {
         self.notify(process, FIRST, Completion::FileDone { token, result, writes: Vec::new() });
     }
 
-    /// Decides how much of a write that was under way reaches the disk although the process is gone.
+    /// Decides how much of a write that was in flight reaches the disk although the process is gone.
     pub(super) fn abandon_write(&mut self, member: usize) {
         let Some(write) = self.machines[member].write.take() else { return };
         if self.prng.chance(1, 2) {

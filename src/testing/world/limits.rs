@@ -1,11 +1,10 @@
-//! Members with a small limit of memory, clients that fill it, and checker C28.
+//! Members with a small memory limit, clients that fill it, and checker C28.
 //!
-//! C28: a member never holds more than its limit, not at a start either. It refuses writes only while its
-//! keys are what fills the memory. Once a majority has the same limit, deletes and compactions lead back to
-//! an empty store that takes writes. The puts of larger members leave a small member room for I/O buffers.
+//! C28: a member never exceeds its limit, not even at startup. It rejects writes only while its keys fill the
+//! memory. Once a majority has the same limit, deletes and compactions lead back to an empty store that accepts
+//! writes. Puts through larger members leave a small member enough memory for I/O buffers.
 //!
-//! The limits are some hundred KiB, and requests, segments, windows and slices of cleaning are smaller to
-//! match.
+//! The limits are a few hundred KiB. Requests, segments, windows and cleaning slices are scaled down to match.
 
 use bytes::Bytes;
 
@@ -20,13 +19,13 @@ use etchd_state::api::requests::{
 };
 use etchd_stdx::prng::Prng;
 
-/// A process without data takes this part of the limit that the run begins with.
+/// A process without data uses 1/`BASE_PART` of the run's initial limit.
 const BASE_PART: u64 = 16;
-/// The longest request has this part of it.
+/// The longest request is 1/`REQUEST_PART` of the initial limit.
 const REQUEST_PART: u64 = 64;
-/// I/O buffers and kernel memory can take this part of the margin between two measurements.
+/// I/O buffers and kernel memory can take 1/`BURST_PART` of the margin between two measurements.
 const BURST_PART: u64 = 4;
-/// For this long a member may refuse writes although its keys leave room, because it measures only once a
+/// How long a member may reject writes although its keys leave free memory, because it measures only once a
 /// second.
 const NOTICE_MAX: Time = 3 * SECOND;
 
@@ -38,14 +37,14 @@ pub struct Limits {
     growth: Growth,
     /// True if limits are raised and lowered while faults happen.
     are_changing: bool,
-    /// The member that has half as much to the end.
+    /// The member that has half the limit for the whole run.
     small_member: Option<usize>,
     /// True if the others have far more memory, and clients keep adding data when that member is short of it.
     overruns_small_member: bool,
 }
 
 impl Limits {
-    /// The limit of the members that are not small. To overrun one, a leader has to keep the log for it.
+    /// The limit of the members that are not small. To overrun a small one, a leader has to keep the log for it.
     fn large_bytes(self) -> u64 {
         if self.overruns_small_member { 4 * self.bytes } else { self.bytes }
     }
@@ -58,18 +57,18 @@ enum Growth {
     LongKeys,
     /// Versions of a hundred keys, all of which each transaction writes.
     History,
-    /// Large values of a few keys. They can move to files, so that nothing may be refused.
+    /// Large values of a few keys. They can move to files, so no write may be rejected.
     Values,
 }
 
-/// What the clients and the checker remember.
+/// The state of the clients and the checker in such a run.
 #[derive(Default)]
 pub(super) struct Filling {
     /// All keys that fill the memory have a lower number.
     keys: u64,
-    /// True once a member has refused writes. Clients then try to delete keys, all at once.
+    /// True once a member has rejected writes. Clients then try to delete keys, all at once.
     has_been_short: bool,
-    /// True once the small member has led. What it admits itself follows other rules.
+    /// True once the small member has led. As the leader, it admits writes by other rules.
     has_small_member_led: bool,
     way_out: WayOut,
 }
@@ -82,7 +81,7 @@ struct WayOut {
     call: Option<usize>,
     /// The keys below this number are deleted.
     from: u64,
-    /// How often a delete was refused. Each is half as large as the last one that was.
+    /// How often a delete was rejected. Each rejection halves the size of the next delete.
     rejections: u32,
 }
 
@@ -172,14 +171,14 @@ impl World {
         }
     }
 
-    /// What a member would measure that holds so much.
+    /// The memory usage that a member would measure if it held `held`.
     pub(super) fn measure(&self, member: usize, held: Option<Held>) -> Option<MemoryUse> {
         let (base, limit) = (self.plan.limits?.bytes / BASE_PART, self.machines[member].memory_limit);
         let used = base + held.map_or(0, |held| held.keys + held.records + held.log + held.response);
         Some(MemoryUse::within(limit, used, Some(limit)))
     }
 
-    /// Draws another limit for a member that runs.
+    /// Draws a new limit for a running member.
     pub(super) fn change_limit(&mut self) {
         if self.phase != Phase::Faults {
             return;
@@ -193,8 +192,8 @@ impl World {
         }
     }
 
-    /// Gives a member that limit just before it measures, because no member can heed a limit that it has not
-    /// seen. The limit stays above what the member holds by a margin.
+    /// Applies a member's new limit just before it measures, because no member can respect a limit that it has not
+    /// seen. The limit stays above the member's usage by a margin.
     pub(super) fn set_next_limit(&mut self, member: usize) {
         let machine = &mut self.machines[member];
         if let Some(wanted) = machine.next_memory_limit.take()
@@ -255,8 +254,8 @@ impl World {
         }
     }
 
-    /// Checks that keys and log leave room for what the leader keeps sending. Bulk deletes and snapshots may
-    /// use that room.
+    /// Checks that keys and log leave headroom for the entries that the leader keeps sending. Bulk deletes and
+    /// snapshots may use that headroom.
     fn check_burst(&mut self, member: usize, leads: bool, held: Held, memory: MemoryUse) {
         let is_only_growing =
             self.phase == Phase::Faults && !self.filling.has_been_short && self.counts.restored == 0;
@@ -335,7 +334,7 @@ impl World {
         Request::Txn(TxnRequest { success, ..TxnRequest::default() })
     }
 
-    /// Takes the next step of the operator, who deletes a part of the keys and compacts, again and again.
+    /// Takes the next step of the operator, who repeatedly deletes some of the keys and compacts.
     fn seek_way_out(&mut self, id: usize, limits: Limits) {
         let (keys, way) = (self.filling.keys, &mut self.filling.way_out);
         let end = |way: &WayOut| way.from + 1 + (keys >> way.rejections.min(20));
@@ -358,7 +357,7 @@ impl World {
                 (Step::Compact, _) => Step::Delete,
                 (Step::Delete, Outcome::Responded { .. }) => {
                     way.from = end(way);
-                    // Deletes may have been refused only until a stalled snapshot was aborted.
+                    // Deletes may have been rejected only until a stalled snapshot was aborted.
                     way.rejections = way.rejections.saturating_sub(u32::from(self.plan.has_stalled_reader));
                     Step::Compact
                 }

@@ -1,5 +1,5 @@
-//! The lives of all members: they are started, get turns, end, and start again. At the end of the run the
-//! checkers judge them.
+//! The process lifetimes ("lives") of all members: they start, get turns, end, and restart. At the end of the run
+//! the checkers are applied.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ pub(super) const DOWN_TIME: Time = 2 * SECOND;
 /// After the run all members have to be ready again within this time.
 const LAST_START: Time = 60 * SECOND;
 
-/// Runs a seed and judges the run.
+/// Runs a seed and checks the run.
 pub fn run(seed: u64, options: Options) -> Report {
     let logs = Logs::default();
     let mut report = logs.watch(|| run_unwatched(seed, options));
@@ -175,7 +175,7 @@ impl World {
             None => {}
         }
         if death == Some(Death::Stop) && self.now > self.truth.calm {
-            // Requests that were on their way to this member stay unanswered until their clients give up.
+            // Requests in flight to this member get no response until their clients time out.
             self.truth.settled = self.truth.settled.max(self.now + self.plan.recovery());
         }
         self.abandon_write(member);
@@ -219,7 +219,7 @@ impl World {
         }
     }
 
-    /// Damages the log before its last complete write. Either one bit flips, or a block has the content of
+    /// Corrupts the WAL before its last complete write. Either one bit flips, or a block gets the content of
     /// another one.
     fn rot(&mut self, member: usize) {
         let machine = &mut self.machines[member];
@@ -245,20 +245,20 @@ impl World {
         }
     }
 
-    /// Handles a member that refused its data. This is right after damage, and wrong otherwise.
+    /// Handles a member that rejected its data. This is right after corruption, and wrong otherwise.
     pub(super) fn rejected(&mut self, member: usize, rejected: &str) {
         self.counts.rejections += 1;
         if self.return_stops(member) {
             return;
         }
         let (is_removed, machine) = (!self.is_listed(member), &mut self.machines[member]);
-        // Its supervisor restarts it, and checker C36 judges the outcome. No peer repairs a removed member.
+        // Its supervisor restarts it, and C36 checks the outcome. No peer repairs a removed member.
         if machine.integrity.was_corrupted {
             machine.is_given_up |= is_removed;
             return;
         }
         if machine.rotten.is_empty() && matches!(machine.memory, Memory::Lost) {
-            // The refusal is right, because the disk has lost data. The operator takes the machine out of
+            // The rejection is right, because the disk has lost data. The operator takes the machine out of
             // service.
             self.counts.forgotten_found += 1;
             machine.member_config = None;
@@ -269,8 +269,8 @@ impl World {
             let text = format!("the data was refused although nothing durable was damaged: {rejected}");
             return self.violation("C8", text);
         }
-        // The operator restores the damaged sectors (several, if the power failed again before a start got
-        // this far). Nothing else may have changed.
+        // The operator restores the corrupt sectors (several, if the power failed again before a start got this
+        // far). Nothing else may have changed.
         for (name, place, before) in std::mem::take(&mut machine.rotten).into_iter().rev() {
             machine.disk.corrupt(&name, place, &before).expect("a refusal leaves the files alone");
         }

@@ -52,7 +52,7 @@ pub(super) struct Machine {
     pub(super) is_faulty: bool,
     /// True if the process is never started again.
     pub(super) is_lost: bool,
-    /// The number of the present life, or of the next one if no process runs.
+    /// The number of the current life, or of the next one if no process runs.
     pub(super) life: usize,
     /// True while the process runs.
     pub(super) running: bool,
@@ -70,7 +70,7 @@ pub(super) struct Machine {
     pub(super) received_at: Time,
     /// The completions that wait for each core.
     pub(super) completions: Vec<Vec<Completion<SimSocket>>>,
-    /// The most receive buffers that one turn of a core has got.
+    /// The most receive buffers that a core has got in one turn.
     pub(super) buffers_of_turn_max: usize,
     /// For each core, whether another core has woken it.
     pub(super) wakes: Vec<Arc<AtomicBool>>,
@@ -82,30 +82,28 @@ pub(super) struct Machine {
     pub(super) disk_stuck_until: Time,
     /// The member applies no entry before this time.
     pub(super) applies_from: Time,
-    /// The proxy in front of the peer port refuses connections before this time.
+    /// The proxy in front of the peer port rejects connections before this time.
     pub(super) proxy_down_until: Time,
-    /// The number of file jobs under way.
+    /// The number of file jobs in flight.
     pub(super) file_jobs: u32,
-    /// The limit of memory in a run with limits, and what the member has needed of it after its last turn, in
-    /// bytes.
+    /// In a run with limits: the memory limit, and the member's usage after its last turn, in bytes.
     pub(super) memory_limit: u64,
     pub(super) memory_needed: u64,
     /// The limit that the member gets at its next measurement.
     pub(super) next_memory_limit: Option<u64>,
     /// The time since which clients have kept too much compacted data alive.
     pub(super) pinned_since: Option<Time>,
-    /// The pages of mapped files.
+    /// The page cache for mapped files.
     pub(super) page_cache: Arc<Cache>,
-    /// The number of fetches from them that are under way, including those of earlier lives.
+    /// The number of page fetches in flight, including those of earlier lives.
     pub(super) fetches: u32,
-    /// True if a core has more work at once, or reads that wait for a slice.
+    /// True if a core has more work to do immediately, or reads that wait for a slice.
     pub(super) is_reading: bool,
     /// The number of steps after which the process dies during recovery, and how it dies.
     pub(super) fuse: Option<(u32, Death)>,
     /// The number of files that recovery can read before one is unreadable.
     pub(super) unreadable: Option<u32>,
-    /// The segment and the offset of the last complete write. Everything before it in the log is proven
-    /// durable.
+    /// The segment and the offset of the last complete write. Everything before it in the WAL is proven durable.
     pub(super) last_write: Option<(u64, u64)>,
     /// Whether the disk keeps what it reports as durable.
     pub(super) memory: Memory,
@@ -119,9 +117,9 @@ pub(super) struct Machine {
     pub(super) old_copy: Option<(SimDisk, Arc<Vec<Member>>)>,
     /// The index of the last entry that the member has applied.
     pub(super) applied: u64,
-    /// The term and the index of the last entry that are durable in the log.
+    /// The durable term in the WAL, and the index of its last durable entry.
     pub(super) on_disk: (u64, u64),
-    /// The damaged places: the file, the offset, and the bytes that were there before.
+    /// The corrupt locations: the file, the offset, and the original bytes.
     pub(super) rotten: Vec<(String, usize, Vec<u8>)>,
     /// A snapshot that is being received into memory.
     pub(super) snapshot_in_memory: Option<Vec<u8>>,
@@ -140,7 +138,7 @@ pub(super) struct Machine {
     pub(super) gains: i64,
 }
 
-/// The file name of a log segment.
+/// The file name of a WAL segment.
 pub(super) fn segment_name(number: u64) -> String {
     format!("{number:016x}.log")
 }
@@ -336,7 +334,7 @@ impl Machine {
         checked.map_err(FileError::Corrupt)
     }
 
-    /// Writes files to a folder without syncing them, and returns their paths.
+    /// Writes files to a directory without syncing them, and returns their paths.
     pub(super) fn write_batch(&mut self, directory: &str, files: Batch) -> Result<Vec<String>, DiskError> {
         let mut paths = Vec::new();
         for (name, content) in files {
@@ -347,14 +345,14 @@ impl Machine {
         Ok(paths)
     }
 
-    /// Reuses a log segment in the same steps as the server.
+    /// Reuses a WAL segment in the same steps as the server.
     pub(super) fn recycle_segment(&mut self, old: &str, name: &str) -> Result<(), DiskError> {
         self.disk.rename(old, name)?;
         self.disk.sync_directory()
     }
 
-    /// Makes a log segment in the same steps as the server: a file of zeros with a temporary name is synced
-    /// and renamed, then the directory is synced.
+    /// Creates a WAL segment in the same steps as the server: a file of zeros with a temporary name is synced and
+    /// renamed, then the directory is synced.
     pub(super) fn make_segment(&mut self, name: &str, bytes: u64) -> Result<(), DiskError> {
         let unfinished = format!("{name}.tmp");
         if self.disk.names().any(|known| known == unfinished) {

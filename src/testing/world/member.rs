@@ -1,4 +1,4 @@
-//! One member of the cluster: its turns, and the records that the run makes of its views.
+//! One member of the cluster: its turns, and what the run records of its views.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ pub(super) struct Member {
     /// The last revision that any member had published when this one was started. When it is ready, it has to
     /// have that revision.
     least: Revision,
-    /// The position behind the last record that was examined.
+    /// The position after the last record that was examined.
     observed: LogCursor,
     /// The generation of the store to which that position belongs.
     generation: u32,
@@ -233,7 +233,7 @@ impl Member {
             }
             Err(stopped) => {
                 if let Some(marker) = self.cores.as_mut().expect("it runs").node().repair_marker() {
-                    // After a failure, the next start finds the same again.
+                    // If the write fails, the next start finds the same corruption again.
                     _ = Store { world, member: self.number, directory: OWN }.write_marker(&marker);
                 }
                 if let Stopped::Fatal(invalid) = stopped {
@@ -245,7 +245,7 @@ impl Member {
     }
 
     /// Ends a removed member that has run for too long. This is a violation only if a member that it knows is
-    /// still in the cluster and could have told it.
+    /// still in the cluster and could have notified it.
     fn see_removal(&mut self, world: &mut World) {
         let Some(removed) = world.machines[self.number].left_alone else { return };
         if world.now <= removed.max(world.truth.settled) + 2 * DEPARTURE_MAX + world.truth.slack {
@@ -323,8 +323,8 @@ impl Member {
         }
     }
 
-    /// Checker C24: at the end of a run the member has no call left that waits, has all its credits, and
-    /// has freed the states that snapshots have replaced.
+    /// Checker C24: at the end of a run the member has no waiting calls, has all its credits back, and has freed
+    /// the states that snapshots have replaced.
     pub(super) fn check_leftovers(&mut self, world: &mut World) {
         let Some(cores) = self.cores.as_mut() else { return };
         // A member that was paused may still be cleaning up after its clients.
@@ -529,7 +529,7 @@ struct Shared {
     raft: ((usize, usize), usize),
     links: peers::Queues,
     file_jobs: usize,
-    /// The most receive buffers that one turn has got.
+    /// The most receive buffers in one turn.
     buffers: usize,
 }
 
@@ -538,12 +538,12 @@ fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
     let plan = &world.plan;
     let response = plan.response_bytes_max();
     let watch_bytes = plan.queue_bytes_max as u64 + response;
-    // The answers to requests that were under way when the bound was reached come on top of it, and so does
-    // one message of a watch stream.
+    // The responses to requests that were in flight when the limit was reached come on top of it, and so does one
+    // message of a watch stream.
     let in_flight = plan.credits.min(plan.calls_at_once) as u64 + 2;
     let unsent = plan.send.stalled as u64 + in_flight * response + watch_bytes;
     let credits = plan.credits as u64;
-    // While a member catches up, the memory for the log is the bound.
+    // While a member catches up, the log's memory limit applies.
     let lag = if plan.has_others() { limits::raft::LOG_BYTES_MAX as u64 } else { 0 };
     let all_credits = credits * plan.cores as u64;
     let request_bytes =
@@ -555,16 +555,14 @@ fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
     let output = limits::peers::STREAM_BYTES_MAX
         + limits::raft::MESSAGE_BYTES_MAX
         + limits::request::REQUEST_BYTES_MAX_DEFAULT;
-    // Reading pauses only after the turn that has reached the bound, so the input of one turn may come on
-    // top.
+    // Reading pauses only after the turn that has reached the limit, so the input of one turn may come on top.
     let snapshot = links.snapshot_bytes.saturating_sub(buffers * limits::shard::RECEIVE_BUFFER_BYTES);
     let proposals = limits::raft::UNCOMMITTED_BYTES_MAX;
     let password_jobs = if world.plan.revokes { limits::credentials::JOBS_AT_ONCE as u64 } else { 0 };
-    // Two streams, the posts, a probe, a snapshot, and one for each of six kinds of
-    // questions.
+    // Two streams, the posts, a probe, a snapshot, and one for each of the six kinds of peer query.
     let attempts = 2 + limits::peers::POSTS_AT_ONCE + 1 + 1 + 6;
     let marks = [
-        // The notice of requests that were given up needs no credit, and neither do finished password jobs.
+        // The notice of abandoned requests needs no credit, and neither do finished password jobs.
         ("requests to the sequencer", front.requests, credits + 1 + password_jobs),
         ("bytes of requests", front.request_bytes, request_bytes),
         ("bytes of unsent answers", front.session.unsent_bytes, unsent),
@@ -574,8 +572,8 @@ fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
         ("bytes of unfinished messages", front.session.unfinished_bytes, unfinished),
         ("bytes of a watch stream's events", front.watch_bytes, watch_bytes),
         ("committed entries", node.committed, limits::request::APPLY_BACKLOG_ENTRIES_MAX + all_credits + lag),
-        // The member's own are two about itself, a compaction, the alarm NOSPACE and its end, and its wish
-        // for a vote.
+        // The member makes six of its own: two about itself, a compaction, raising and clearing the NOSPACE alarm,
+        // and its request for promotion.
         ("requests that wait for entries", node.waiting, all_credits + 6),
         (
             "keepalives of others that wait for entries",
@@ -632,7 +630,7 @@ fn take_records(view: &View, cursor: &mut LogCursor, mut each: impl FnMut(Revisi
 }
 
 impl World {
-    /// Notes that a removed member is about to stop, so that its machine will be wiped.
+    /// Records that a removed member is about to stop, so that its machine will be wiped.
     fn departs(&mut self, member: usize) {
         let machine = &mut self.machines[member];
         machine.is_given_up = true;
@@ -646,7 +644,7 @@ impl World {
     fn see_late_lead(&mut self, member: usize) {
         let until = self.now;
         let machine = &mut self.machines[member];
-        // Nobody waits for the empty batch of an idle log, which etcd does not write at all.
+        // No request waits for the empty batch of an idle WAL, which etcd does not write at all.
         let has_entries = machine.last_index > machine.on_disk.1;
         machine.unwritten_since = has_entries.then(|| machine.unwritten_since.unwrap_or(until));
         let waited = machine.write.as_ref().zip(machine.unwritten_since);
@@ -703,8 +701,7 @@ impl World {
             && seen.compact_revision > 0
             && self.plan.flags.iter().any(|flags| flags.retention.is_some())
         {
-            // For the checkers, an automatic compaction is the call of a client that has not waited for its
-            // answer.
+            // To the checkers, an automatic compaction is a call whose client did not wait for the response.
             let request =
                 Request::Compact(CompactionRequest { revision: seen.compact_revision, physical: false });
             let (client, life, outcome) = (usize::MAX, usize::MAX, Outcome::Unknown);

@@ -1,7 +1,7 @@
 //! Members with less memory than data: their budget, their mapped files, and checker C17.
 //!
-//! C17: only a durable file with the same bytes is mapped over a segment, and a loop touches no page of it
-//! that nobody has asked for.
+//! C17: only a durable file with the same bytes is mapped over a segment, and an event loop touches no page of it
+//! that was not required first.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use etchd_store::files::FileName;
 use etchd_store::revfile::HEADER_BYTES;
 
 impl World {
-    /// What a member measures that holds so much, in a run with a budget. Without limits, only the budget is
-    /// small.
+    /// The memory usage that a member measures if it holds `held`, in a run with a budget. Without limits, only
+    /// the budget is small.
     pub(super) fn memory_use(&self, member: usize, held: Option<Held>) -> Option<MemoryUse> {
         self.measure(member, held)
             .or_else(|| Some(MemoryUse::within(1 << 50, 0, Some(self.plan.memory_budget?))))
@@ -53,7 +53,7 @@ impl World {
         self.after(delay, Event::Fetch { process, core, fetch });
     }
 
-    /// Ends a fetch. Sometimes the kernel takes the pages back at once.
+    /// Completes a fetch. Sometimes the kernel evicts the pages at once.
     pub(super) fn end_fetch(&mut self, process: Process, core: usize, fetch: Fetch) {
         let machine = &mut self.machines[process.member];
         machine.fetches -= 1;

@@ -11,7 +11,7 @@ use etchd_stdx::prng::Prng;
 pub enum LastingFault {
     /// Its process is dead.
     Dead,
-    /// It does nothing until long after clients have stopped asking for anything.
+    /// It is paused until long after clients have stopped sending requests.
     Paused,
     /// No message passes between it and the other members.
     CutOff,
@@ -65,7 +65,7 @@ impl World {
         }
     }
 
-    /// Disconnects clients from faulty members. Real clients notice at some time too, and connect to others.
+    /// Disconnects clients from faulty members. Real clients eventually notice too, and fail over to others.
     pub(super) fn leave_faulty_members(&mut self) {
         for client in 0..self.clients.len() {
             let Some(link) = self.clients[client].link else { continue };
@@ -75,8 +75,8 @@ impl World {
         }
     }
 
-    /// How long a client waits for an answer. While some members stay faulty, clients wait long enough for
-    /// the checker to see which member was slow.
+    /// How long a client waits for a response. While some members stay faulty, clients wait long enough for the
+    /// checker to see which member was slow.
     pub(super) fn call_timeout(&self) -> Time {
         let is_checked = !self.truth.faulty_lives.is_empty() && self.phase != Phase::Faults;
         if is_checked { RESPONSE_MAX } else { self.plan.call_timeout }

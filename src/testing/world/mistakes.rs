@@ -17,11 +17,11 @@ use crate::injected_bug::InjectedBug;
 use etchd_sequencer::node::View;
 use etchd_stdx::prng::Prng;
 
-/// The operator looks at the cluster at this interval.
+/// The operator polls the cluster at this interval.
 const POLL: Time = 20 * MILLI;
 /// Each step has to end within this time. No fault lasts meanwhile.
 const STEP_MAX: Time = 60 * SECOND;
-/// The operator gives a call up after this time, which is longer than a member's own timeout.
+/// The operator abandons a call after this time, which is longer than a member's own timeout.
 const CALL_MAX: Time = 9 * SECOND;
 
 const GROWN: &str = "clusters grown to all machines";
@@ -122,7 +122,7 @@ impl World {
         self.enter(Step::Traffic(self.truth.calm));
     }
 
-    /// Goes on if what the operator waits for has happened.
+    /// Advances to the next step if the current one is complete.
     pub(super) fn poll_mistakes(&mut self) {
         let (step, waited) = (self.mistakes.step, self.now - self.mistakes.since);
         (0..self.machines.len()).for_each(|machine| self.assign_member(machine));
