@@ -1,12 +1,11 @@
-//! A cluster and its clients in a world that is made from a seed.
+//! A cluster and its clients in a simulated world that is generated from a seed.
 //!
-//! Owns: true time, the queue of events, the links of the network, the members' machines, the clients, and
-//! later faults.
+//! Owns: true time, the event queue, the network links, the members' machines, the clients, and scheduled faults.
 //! Takes: a seed, and a bug to inject. Gives: a [`Report`].
 //! Always true: everything runs on one thread, on which the cores of all members take turns. The seed decides
 //! everything that happens. Time passes only between turns and while a member starts. A member that was
 //! killed does nothing more, whatever its code still tries.
-//! Not here: the judgement of what is right (`checkers`), and the meaning of requests (`model`).
+//! Not here: checking correctness (`checkers`), and the meaning of requests (`model`).
 
 mod admin_calls;
 mod client;
@@ -83,7 +82,7 @@ pub(super) const SECOND: Time = 1_000 * MILLI;
 
 /// From this seed on, members join and leave the cluster.
 pub const CHANGING_FROM: u64 = 1 << 32;
-/// From this seed on, members have small limits of memory instead.
+/// From this seed on, members have small memory limits instead.
 pub const LIMITED_FROM: u64 = 1 << 33;
 /// From this seed on, the operator makes mistakes instead.
 pub const MISTAKES_FROM: u64 = 1 << 34;
@@ -99,8 +98,8 @@ const RECOVERY: Time = 8 * SECOND;
 /// By then the cluster has a leader again, whose disk may hang for the rest of the recovery time.
 const LEADER_BACK: Time = 4 * SECOND;
 
-/// While the disk of a leader hangs, the other members have to serve again after this time, which is when it
-/// hands over.
+/// While a leader's disk hangs, the other members have to serve again after this time, which is when it transfers
+/// leadership.
 const LEADERLESS_MAX: Time = 2 * SECOND;
 
 /// The largest error of a clock in nanoseconds per second: 500 ppm.
@@ -111,18 +110,18 @@ const GAIN_MAX: Time = SECOND / 2_000;
 pub struct Options {
     /// The bug to inject.
     pub injected_bug: Option<InjectedBug>,
-    /// Real entropy, for the one injected bug that must not repeat.
+    /// Real entropy, for the one injected bug that must be nondeterministic.
     pub entropy: u64,
     /// Keeps every event of the trace, to find the first one that differs.
     pub keep_trace_events: bool,
-    /// Kinds of trouble that are taken out of the plan. Bit `n` stands for `REMOVABLE_FAULTS[n]`.
+    /// The kinds of fault to remove from the plan. Bit `n` stands for `REMOVABLE_FAULTS[n]`.
     pub without: u64,
 }
 
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The broken promises.
+    /// The violated guarantees.
     pub violations: Vec<Violation>,
     /// Everything that went into or out of the members, in order, with its times.
     pub trace: Trace,
@@ -135,7 +134,7 @@ pub struct Report {
 /// How a process dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Death {
-    /// `kill -9`: what the kernel has already taken stays.
+    /// `kill -9`: data that is already in the page cache survives.
     Kill,
     /// Loss of power: unsynced data may survive or not.
     PowerCut,
@@ -148,7 +147,7 @@ enum Death {
 enum Event {
     /// Bytes arrive at one end of a link.
     Arrival { link: usize, end: usize },
-    /// Everything that one end had to send is in the socket's buffer.
+    /// All of one end's pending send is in the socket's buffer.
     Sent { link: usize, end: usize },
     /// The connection request of a link arrives at the member.
     Connect { link: usize },
@@ -162,11 +161,11 @@ enum Event {
     LinkTimeout { client: usize, link: usize },
     /// A client acts.
     Client { client: usize },
-    /// A client stops waiting for the answer to a call.
+    /// A client's call times out.
     Timeout { client: usize, link: usize, stream: u32 },
-    /// The disk takes the bytes of the log write under way.
+    /// The disk receives the bytes of the WAL write in flight.
     LogTake { process: Process },
-    /// The log write under way ends.
+    /// The WAL write in flight completes.
     LogDone { process: Process },
     /// A file job is carried out.
     FileJob { process: Process, token: JobToken, job: FileJob },
@@ -190,26 +189,26 @@ enum Event {
     LeaderSticks,
     /// The operator changes the membership.
     Operator,
-    /// The operator who makes mistakes looks at the cluster.
+    /// The operator who makes mistakes polls the cluster.
     Mistake,
     /// Operators make some calls.
     Errands,
-    /// The next cycle of a lasting condition begins.
+    /// The next cycle of a run-wide condition begins.
     Recurs(conditions::Recurrence),
-    /// The operator creates users, until all users of the plan exist, and may take their permissions away
-    /// and give them back later.
+    /// The operator creates users, until all users of the plan exist, and may revoke and regrant their permissions
+    /// later.
     Users,
-    /// The limit of memory of a member changes.
+    /// A member's memory limit changes.
     LimitChanges,
-    /// A full disk has room again.
+    /// A full disk has free space again.
     SpaceAvailable { member: usize },
     /// A disk starts to lie, or is about to lose data.
     DiskFails { member: usize },
-    /// Data becomes corrupt, or its repair is watched.
+    /// Data becomes corrupt, or its repair is polled.
     Corruption,
     /// Faults end.
     Calm,
-    /// New work ends.
+    /// Clients stop starting new work.
     Rest,
     /// Clients send their last progress requests.
     LastWords,
@@ -217,7 +216,7 @@ enum Event {
     End,
 }
 
-/// A log write under way.
+/// A WAL write in flight.
 struct LogWrite {
     token: u64,
     segment: u64,
@@ -237,7 +236,7 @@ struct World {
     next_event: u64,
     events: BTreeMap<(Time, u64), Event>,
     prng: Prng,
-    /// A second generator for newer features, so that the first one still gives the same numbers for a seed.
+    /// A second PRNG for newer features, so that the first one still gives the same numbers for a seed.
     later: Prng,
     plan: Plan,
     injected_bug: Option<InjectedBug>,
@@ -448,7 +447,7 @@ pub fn plan(seed: u64, options: Options) -> Plan {
     begin(seed, options).1
 }
 
-/// Makes the plan of a seed. Also returns the generator with which the run continues.
+/// Draws the plan of a seed. Also returns the PRNG with which the run continues.
 fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     let mut prng = Prng::new(seed ^ 0x005E_ED0F_E7C4_D000);
     if options.injected_bug.map_or(seed >= CORRUPT_FROM, InjectedBug::is_of_repairs) {
@@ -493,8 +492,8 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     plan.draw_operation(&mut Prng::new(seed ^ 0x0000_09E8_A700), options.injected_bug);
     plan.draw_flags(&mut Prng::new(seed ^ 0x0000_F1A6_5000), options.injected_bug);
     plan.draw_errands(&mut Prng::new(seed ^ 0x0000_E22A_D500), options.injected_bug);
-    // Beside a faulty member, C12 gives each call a time limit. A few defragmentations, each of which waits
-    // for a checkpoint, would take all of a small number of credits for longer than that.
+    // With a faulty member, C12 gives each call a time limit. A few defragmentations, each of which waits for a
+    // checkpoint, would hold all of a small number of credits for longer than that.
     if plan.defragments
         && (plan.leader_sticks || !plan.lasting_faults.is_empty())
         && options.injected_bug.is_none()
@@ -832,7 +831,7 @@ impl World {
         }
     }
 
-    /// Lets the leader's disk hang. With one or two voters nobody could take over, so nothing happens then.
+    /// Hangs the leader's disk. Does nothing with one or two voters, because no other member could take over.
     fn stick_leader(&mut self) {
         if self.voters() > 2 {
             self.counts.disks_stuck += 1;
@@ -852,7 +851,7 @@ impl World {
         self.machines[member].disk.set_faults(faults);
     }
 
-    /// Leases may live longer than their TTL until this time and shortly after it.
+    /// Allows leases to outlive their TTL until shortly after this time.
     fn disturb(&mut self, until: Time) {
         self.truth.disturbed_until = self.truth.disturbed_until.max(until + 2 * SECOND);
     }

@@ -1,9 +1,9 @@
 //! The network between clients and members, and between members. Each link has two directions with separate
-//! delays, and may be cut, reset or refused. Links between members also have a bandwidth.
+//! delays, and may be cut, reset or rejected. Links between members also have a bandwidth.
 //!
-//! The two ends of a link learn of its end at different times. Lost data is never sent again. A half-open
-//! connection therefore looks as it does to a real socket: nothing arrives until one side times out, or until
-//! a reset comes.
+//! The two ends of a link learn that it is closed at different times. Lost data is never retransmitted. A
+//! half-open connection therefore looks as it does to a real socket: nothing arrives until one side times out, or
+//! until a reset arrives.
 
 use std::collections::VecDeque;
 
@@ -18,8 +18,8 @@ use etchd_stdx::slab::{Key, Slab};
 
 /// The largest number of bytes in one receive, which is the size of the ring's buffers.
 const RECEIVE_BYTES_MAX: usize = 16 * 1024;
-/// The number of small segments at the beginning of a send. The rest goes in larger ones, because long
-/// answers would otherwise take too long.
+/// The number of small segments at the beginning of a send. The rest goes in larger ones, because long responses
+/// would otherwise take too long.
 const SMALL_SEGMENTS_MAX: usize = 8;
 /// The payload of a TCP segment on an Ethernet.
 const ETHERNET_BYTES: usize = 1_448;
@@ -31,14 +31,13 @@ const DIALLED: usize = 1;
 #[derive(Default)]
 pub(super) struct Network {
     links: Vec<Link>,
-    /// All connection requests are refused before this time.
+    /// All connection requests are rejected before this time.
     rejects_until: Time,
-    /// True if refused connection requests get no answer at all.
+    /// True if rejected connection requests are silently dropped.
     silently: bool,
-    /// Pairs of members between which nothing passes before a time, in the direction from the first to the
-    /// second.
+    /// One-way partitions between members, as `(from, to, until)`.
     cuts: Vec<(usize, usize, Time)>,
-    /// Members between which and their clients nothing passes.
+    /// Members that are partitioned from their clients.
     unreachable: Vec<usize>,
 }
 
@@ -60,16 +59,16 @@ enum Cut {
 #[derive(Default)]
 struct Pipe {
     bytes: VecDeque<u8>,
-    /// The segments under way: when each of them arrives, and its length.
+    /// The segments in flight: when each of them arrives, and its length.
     segments: VecDeque<(Time, usize)>,
     /// True if the next arrival is scheduled.
     is_scheduled: bool,
-    /// The longest delay of a segment, and the time that each one needs besides that.
+    /// The maximum random delay of a segment, and the fixed latency on top of it.
     delay: Time,
     latency: Time,
-    /// Bytes a second; `None` for no limit.
+    /// Bytes per second; `None` for no limit.
     bandwidth: Option<u64>,
-    /// When the last byte so far has left.
+    /// When the last byte queued so far will have been transmitted.
     busy_until: Time,
     cut: Cut,
     /// Nothing arrives any more, and the sender does not know it.
@@ -175,7 +174,7 @@ struct End {
     unacknowledged_max: Option<Time>,
     /// True if the member knows that no more data will arrive.
     is_reported: bool,
-    /// True if this end was closed or given up, or if its process has ended.
+    /// True if this end was closed or abandoned, or if its process has ended.
     is_gone: bool,
 }
 
@@ -266,7 +265,7 @@ impl World {
         link
     }
 
-    /// Gives a link between members the bandwidth and the latency that hold now.
+    /// Applies the current bandwidth and latency to a link between members.
     fn shape(&mut self, link: usize) {
         let ends = &mut self.network.links[link].ends;
         let (LinkOwner::Member(a), LinkOwner::Member(b)) = (ends[DIALLER].owner, ends[DIALLED].owner) else {
@@ -281,7 +280,7 @@ impl World {
     /// A client opens a connection to some member. It is established later, if that member serves by then.
     pub(super) fn dial(&mut self, client: usize) -> usize {
         let mut member = self.prng.below(self.machines.len() as u64) as usize;
-        // Connections last in a steady run, so that no client would come to a learner, which joins later.
+        // In a steady run connections stay open, so no client would otherwise reach a learner, which joins later.
         let tries_learner = self.plan.is_steady && self.plan.operation == super::Operation::LearnersServe;
         if tries_learner && client % 2 == 1 && self.phase == Phase::Faults {
             member = self.plan.members;
@@ -363,7 +362,7 @@ impl World {
         }
     }
 
-    /// Tells a member the result of its attempt to connect, unless it already has one.
+    /// Reports the result of a connection attempt to its member, unless it already has one.
     pub(super) fn dial_ends(&mut self, link: usize, result: Result<(), DialFailed>) {
         let LinkOwner::Member(process) = self.network.links[link].ends[DIALLER].owner else { return };
         let Some(token) = self.take_dial(process, link) else { return };
@@ -385,14 +384,14 @@ impl World {
         let is_over = state.ends[1 - end].is_gone;
         self.note(2, &conn.to_u64().to_le_bytes());
         if is_over {
-            // The other side gave the connection up before it was adopted.
+            // The other side abandoned the connection before it was adopted.
             self.report_end(link, end, CloseCause::EndOfStream);
         }
         self.schedule_arrival(link, end);
         ConnId(conn)
     }
 
-    /// Refuses all connections for a while.
+    /// Rejects all connections for a while.
     pub(super) fn refuse_connections(&mut self) {
         self.network.silently = self.prng.chance(1, 2);
         self.network.rejects_until = self.now + self.delay(100 * MILLI, 4 * SECOND);
@@ -402,7 +401,7 @@ impl World {
     pub(super) fn part_members(&mut self) {
         self.counts.partitions += 1;
         let members = self.machines.len();
-        // In most cases nobody hears the leader.
+        // In most cases the leader is isolated.
         let side = match self.prng.below(3) {
             0 => 1 + self.prng.below((1 << members) - 2),
             _ => 1 << self.leader,
@@ -423,7 +422,7 @@ impl World {
         self.cut(&[member], &others, direction, until);
     }
 
-    /// Lets nothing pass between a member and its clients until the network is repaired.
+    /// Partitions a member from its clients until the network is healed.
     pub(super) fn cut_off_clients(&mut self, member: usize) {
         self.network.unreachable.push(member);
         let dialled = LinkOwner::Member(Process { member, life: self.machines[member].life });
@@ -605,7 +604,7 @@ impl World {
         self.client_lost(link);
     }
 
-    /// Tells a member that the link is broken, or that the other end will send no more.
+    /// Notifies a member that the link is broken, or that the other end will send no more.
     fn report_end(&mut self, link: usize, end: usize, cause: CloseCause) {
         let Some((process, conn)) = self.conn_of(link, end) else { return };
         let state = &mut self.network.links[link].ends[end];
@@ -617,7 +616,7 @@ impl World {
         }
     }
 
-    /// Resets a link at both ends. Data under way is lost.
+    /// Resets a link at both ends. Data in flight is lost.
     pub(super) fn reset(&mut self, link: usize) {
         for end in [DIALLED, DIALLER] {
             let LinkOwner::Member(_) = self.network.links[link].ends[end].owner else {
@@ -638,8 +637,8 @@ impl World {
         }
     }
 
-    /// A client gives a link up, either with a reset or by closing it after its last data. The member learns
-    /// of it unless that direction is lost.
+    /// A client abandons a link, either with a reset or by closing it after its last data. The member learns of it
+    /// unless that direction is lost.
     pub(super) fn hang_up(&mut self, link: usize, abort: bool) {
         let end = &mut self.network.links[link].ends[DIALLER];
         if end.is_gone {
@@ -672,7 +671,7 @@ impl World {
         (0..self.network.links.len()).filter(is_used).collect()
     }
 
-    /// Lets a fault happen to a link that is in use.
+    /// Injects a fault into a link that is in use.
     pub(super) fn link_fault(&mut self, fault: LinkFault) {
         let open = self.links_in_use();
         if open.is_empty() {
@@ -716,7 +715,7 @@ impl World {
         }
     }
 
-    /// Repairs the network. Links that have lost data are reset.
+    /// Heals the network. Links that have lost data are reset.
     pub(super) fn heal_network(&mut self) {
         self.network.rejects_until = 0;
         self.network.cuts.clear();

@@ -1,10 +1,10 @@
 //! The shutdown of a single member, a lasting full disk and the flags for operators, with their checkers.
 //!
-//! - C20: a frozen client does not stretch the stop of a lone member.
-//! - C21: a learner that serves never shows too small an age, and keeps no watcher for long while its data is
-//!   too old.
-//! - C22: members that avoid leading do not lead for long while the cluster is calm and has another voter.
-//! - C23: the alarm NOSPACE ends by itself when the data has stayed below the limit for ten seconds, and not
+//! - C20: a frozen client does not prolong the shutdown of a lone member.
+//! - C21: a learner that serves never understates the age of its data, and keeps no watcher for long while its
+//!   data is too old.
+//! - C22: members that avoid leading do not lead for long while the cluster is fault-free and has another voter.
+//! - C23: the NOSPACE alarm clears by itself when the data has stayed below the limit for ten seconds, and not
 //!   before.
 //! - C34: a member that a full disk keeps from replicating soon drops its watchers.
 
@@ -25,13 +25,13 @@ pub(super) const SMALL_QUOTA: u64 = 3_000;
 /// The machine whose disk is full in [`Operation::FullDisk`].
 pub(super) const FULL_MACHINE: usize = 0;
 
-/// What a run tries of these features.
+/// Which of these features a run tests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Operation {
     /// None of them.
     #[default]
     None,
-    /// A lone member is stopped, and nothing but its clients can hold that up.
+    /// A lone member is stopped, and only its clients can delay that.
     Stops,
     /// The learners have `--learner-serves`.
     LearnersServe,
@@ -41,14 +41,14 @@ pub enum Operation {
     FullDisk,
 }
 
-/// What the checkers remember.
+/// The checkers' state.
 #[derive(Default)]
 pub(super) struct Observations {
     /// When each entry was first applied anywhere.
     applied: Vec<(Time, u64)>,
     /// Since when a condition has held without a break, by the machine and its life.
     since: BTreeMap<(usize, usize), Time>,
-    /// Since when no member has led that does not avoid it.
+    /// Since when only members with `--avoid-leading` have led.
     reluctant: Option<Time>,
     has_alarm: bool,
     applied_max: u64,
@@ -59,7 +59,7 @@ pub(super) struct Observations {
 }
 
 impl Plan {
-    /// Draws what the run tries of these features. It has a generator of its own.
+    /// Draws which of these features the run tests, with a separate PRNG.
     pub(super) fn draw_operation(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         let is_plain = injected_bug.is_none() && self.flood == 0 && self.greed == 0;
         self.operation = match injected_bug {
@@ -110,7 +110,7 @@ impl Plan {
 }
 
 impl World {
-    /// For how long a condition has held at a machine, without the time for which that stood still.
+    /// How long a condition has held at a machine, counted from the end of its last pause at the earliest.
     pub(super) fn lasted(&mut self, number: usize, holds: bool) -> Time {
         let (machine, since) = (&self.machines[number], &mut self.observations.since);
         if !holds {
@@ -201,7 +201,7 @@ impl World {
         }
         self.counts.reluctant_terms += u64::from(self.observations.reluctant.is_none());
         let since = *self.observations.reluctant.get_or_insert(self.now);
-        // The pause after attempts that have failed is as long as all earlier ones together.
+        // The backoff after failed attempts is as long as all earlier ones together.
         let calm = self.truth.steady.map_or(self.truth.settled, |steady| steady.from).max(since);
         if self.now > calm + (calm - since) + 3 * self.plan.election + self.truth.slack {
             self.violation("C22", format!("only members that avoid it have led since {since}"));
@@ -209,15 +209,14 @@ impl World {
     }
 
     fn see_alarm(&mut self, number: usize, view: &View) {
-        // A member that starts shows earlier states again.
+        // A restarting member shows earlier states again.
         if view.applied.0 < self.observations.applied_max {
             return;
         }
         self.observations.applied_max = view.applied.0;
         let has_alarm = view.alarms.has(kind::NO_SPACE);
         let had_alarm = std::mem::replace(&mut self.observations.has_alarm, has_alarm);
-        // A time for which the machine stood still counts towards the least time, and not towards the
-        // longest.
+        // Time for which the machine was paused counts towards the minimum duration, but not towards the maximum.
         let since = self.observations.since.get(&(number, self.machines[number].life));
         let below_for = since.map_or(0, |since| self.now - since);
         let lasted = self.lasted(number, had_alarm && view.db_bytes_in_use < SMALL_QUOTA / 100 * 90);

@@ -52,7 +52,7 @@ impl MemberConfig {
 }
 
 impl World {
-    /// Does what is due, and schedules the operator's next action.
+    /// Takes the operator's due actions, and schedules the next ones.
     pub(super) fn operate(&mut self) {
         let next = self.delay(SECOND / 4, 3 * self.plan.election);
         self.after(next, Event::Operator);
@@ -165,7 +165,7 @@ impl World {
         }
     }
 
-    /// Adds users with a password, logs them in and deletes them, so that members have tokens to end.
+    /// Adds users with a password, logs them in and deletes them, so that members have tokens to invalidate.
     fn change_visitor(&mut self, client: usize) {
         let (turn, password) = (self.now / (SECOND / 2), Secret("secret".to_owned()));
         let name = |age: Time| format!("visitor{}", turn.saturating_sub(age) / 3);
@@ -211,8 +211,8 @@ impl World {
         self.flush(client);
     }
 
-    /// Takes one or all permissions from the restricted client when it has had them for a while. In most
-    /// runs, they are given back again and again.
+    /// Revokes one or all permissions of the restricted client when it has had them for a while. In most runs,
+    /// they are repeatedly regranted.
     fn change_permissions(&mut self, client: usize, since: Time) {
         if self.now < since + self.plan.election || !self.later.chance(1, 4) {
             return;

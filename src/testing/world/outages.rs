@@ -1,6 +1,5 @@
-//! Faults of the network that last: machines that are silent for minutes, and a member behind a narrow link.
-//! A run with one of them has no other faults, so that the healthy majority can be held to its promises all
-//! the time.
+//! Long network faults: machines that are silent for minutes, and a member behind a low-bandwidth link. A run with
+//! one of them has no other faults, so that the healthy majority's guarantees can be checked throughout.
 
 use super::plan::Plan;
 use super::{Event, FOREVER, MILLI, Phase, SECOND, World};
@@ -14,11 +13,11 @@ use etchd_stdx::prng::Prng;
 
 /// The machines fall silent when the cluster has worked for this long.
 const SILENT_AFTER: Time = 6 * SECOND;
-/// Behind a narrow link, windows, messages and streams are smaller by this factor, so that a run can fill
+/// Behind a low-bandwidth link, windows, messages and streams are smaller by this factor, so that a run can fill
 /// them.
 const SCALE: usize = 64;
 
-/// A fault of the network that lasts as long as the time of faults.
+/// A network fault that lasts for the whole fault phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outage {
     /// This many machines, fewer than half, neither send nor receive a packet. Now and then one of the others
@@ -28,19 +27,19 @@ pub enum Outage {
     Narrow {
         /// The number of the member.
         member: usize,
-        /// The bandwidth in bytes a second.
+        /// The bandwidth in bytes per second.
         bandwidth: u64,
     },
 }
 
-/// The bounds on what members send each other, in bytes.
+/// The flow-control limits between members, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FlowLimits {
-    /// What the leader sends a member before it has to answer.
+    /// The unacknowledged data that the leader may have in flight to a member.
     pub window: usize,
     /// The entries of one message.
     pub message: usize,
-    /// What may wait on a stream.
+    /// The data that may be queued on a stream.
     pub stream: usize,
 }
 
@@ -50,11 +49,11 @@ impl FlowLimits {
 }
 
 impl Plan {
-    /// Draws the bandwidth between members, and an outage for some clusters, with a generator of their own.
+    /// Draws the bandwidth between members, and an outage for some clusters, with a separate PRNG.
     pub(super) fn draw_outage(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         self.bandwidth = 10_000_000 << prng.below(7);
         if self.value_bytes < 1_000 && prng.chance(1, 3) {
-            // Any fault of some seconds fills such a window.
+            // Any fault that lasts a few seconds fills such a window.
             self.flow = FlowLimits { window: 32 << 10, message: 4 << 10, ..FlowLimits::REAL };
         }
         let is_silence = match injected_bug {
@@ -107,7 +106,7 @@ impl Plan {
         }
     }
 
-    /// The bytes a second that a new connection between two members carries from the first to the second.
+    /// The bandwidth of a new connection from the first member to the second, in bytes per second.
     pub(super) fn bandwidth_between(&self, members: [usize; 2], phase: Phase) -> u64 {
         match self.outage {
             Some(Outage::Narrow { member, bandwidth })
@@ -154,8 +153,8 @@ impl World {
         self.expect_majority(until, true);
     }
 
-    /// Notes that the members that are not silent reach each other from that time on, and schedules the end
-    /// of it.
+    /// Records that the members that are not silent can reach each other from `from` on, and schedules the end of
+    /// that period.
     fn expect_majority(&mut self, from: Time, was_parted: bool) {
         let mut until = from + 20 * SECOND + self.later.below(25 * SECOND);
         if until + 10 * SECOND < self.truth.calm {

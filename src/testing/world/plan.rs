@@ -1,4 +1,4 @@
-//! The plan that a seed makes for a run: sizes, rates, and the faults that may happen.
+//! The plan of a run, drawn from its seed: sizes, rates, and the faults that may happen.
 
 use bytes::Bytes;
 
@@ -46,11 +46,11 @@ pub struct Plan {
     /// Members that stay faulty after the other faults, and what is wrong with each. They are fewer than
     /// half.
     pub lasting_faults: Vec<(usize, LastingFault)>,
-    /// The fault of the network that lasts as long as the time of faults, in a run without other faults.
+    /// The network fault that lasts for the whole fault phase, in a run without other faults.
     pub outage: Option<Outage>,
-    /// The bytes a second that a connection between members carries in each direction.
+    /// The bandwidth of a connection between members, in bytes per second and direction.
     pub bandwidth: u64,
-    /// The bounds on what members send each other: the real ones, or small ones that a run can reach.
+    /// The flow-control limits between members: the real ones, or small ones that a run can reach.
     pub flow: FlowLimits,
     /// True if a partition may leave one member that reaches both sides.
     pub has_bridges: bool,
@@ -60,7 +60,7 @@ pub struct Plan {
     pub has_shadows: bool,
     /// True if a shadow is over its quota from the first key on.
     pub is_shadow_over_quota: bool,
-    /// What the run tries of the stop and of the flags for operators.
+    /// Which shutdown scenario or operator flag the run tests.
     pub operation: super::operations::Operation,
     /// The number of clients.
     pub clients: usize,
@@ -76,12 +76,12 @@ pub struct Plan {
     pub value_bytes: u64,
     /// The mean time between two calls of a client.
     pub call_every: Time,
-    /// The number of calls that a client may have under way.
+    /// The number of calls that a client may have in flight.
     pub calls_at_once: usize,
-    /// How long a client waits for the answer to a call.
+    /// How long a client waits for the response to a call.
     pub call_timeout: Time,
     /// How long a client waits for a connection, and how long a connection may be silent, before the client
-    /// gives it up.
+    /// abandons it.
     pub timeout: Time,
     /// After this time of silence the member checks whether a client is still there; 0 for never.
     pub keepalive_idle: Time,
@@ -95,11 +95,11 @@ pub struct Plan {
     pub has_stalled_reader: bool,
     /// The size of the events that a watch stream may queue, in bytes.
     pub queue_bytes_max: usize,
-    /// The size of a log segment in bytes.
+    /// The size of a WAL segment in bytes.
     pub segment_bytes: u64,
     /// The longest delay of the network.
     pub network_delay: Time,
-    /// The longest duration of a log write.
+    /// The longest duration of a WAL write.
     pub disk_delay: Time,
     /// The number of bytes of a send that a socket buffers.
     pub socket_bytes: usize,
@@ -107,7 +107,7 @@ pub struct Plan {
     pub fault_every: Time,
     /// The weights of the faults, in the order of `Fault`.
     pub faults: [u64; FAULTS],
-    /// True if monotonic clocks are wrong, by as much as leases allow for.
+    /// True if monotonic clocks drift, by up to `clock_error`.
     pub clocks_drift: bool,
     /// The largest error of a clock, in nanoseconds per second.
     pub clock_error: Time,
@@ -119,8 +119,7 @@ pub struct Plan {
     pub read_errors: bool,
     /// The member whose disk loses synced data, and how that happens.
     pub forgetful: Option<(usize, Forgets)>,
-    /// True if data is damaged while the power is off, by flipped bits and by writes that went to the wrong
-    /// place.
+    /// True if data is corrupted while the power is off, by flipped bits and by misdirected writes.
     pub rot: bool,
     /// True if the power or the disk may fail during recovery.
     pub cut_recovery: bool,
@@ -128,35 +127,33 @@ pub struct Plan {
     pub compact_every: u64,
     /// The interval of periodic progress notifications.
     pub progress_interval: Time,
-    /// The number of requests that the member's front may have under way.
+    /// The number of requests that the member's front may have in flight.
     pub credits: usize,
-    /// The bounds of data that waits to be sent: the real ones, or small ones that a run can reach.
+    /// The limits on unsent data: the real ones, or small ones that a run can reach.
     pub send: SendLimits,
     /// The size of the segments of records in memory, in bytes.
     pub record_segment_bytes: usize,
-    /// The number of bytes of log after which a checkpoint is made.
+    /// The number of bytes of log after which a checkpoint is written.
     pub checkpoint_log_bytes: u64,
     /// The number of bytes of log that members keep in memory for others. A member that lacks more gets a
     /// snapshot.
     pub log_bytes_kept: usize,
     /// The longest time for which a member is down. With a short log it is often long.
     pub down_time: Time,
-    /// The budget of memory in bytes, beyond which segments move to their files. With `None`, nothing is
-    /// measured.
+    /// The memory budget in bytes, beyond which segments move to their files. With `None`, nothing is measured.
     pub memory_budget: Option<u64>,
-    /// The limits of memory, if they are so small that clients fill them.
+    /// The memory limits, if they are so small that clients fill them.
     pub limits: Option<Limits>,
-    /// The longest duration of a fetch from such a file.
+    /// The longest duration of a fetch from a mapped file.
     pub fetch_delay: Time,
     /// True if members compare their data, before they serve and every second.
     pub compares_data: bool,
     /// True if clients sometimes request a defragmentation.
     pub defragments: bool,
-    /// Sometimes a client sends this many large requests at once and does not read the answers; 0 for never.
+    /// Sometimes a client sends this many large requests at once and does not read the responses; 0 for never.
     pub flood: usize,
-    /// If this is not 0, all clients but the first write as fast as they can from one address, each with so
-    /// many calls under way. The first one makes a call at a time from another address, and nothing else
-    /// happens.
+    /// If this is not 0, all clients but the first write as fast as they can from one address, each with this many
+    /// calls in flight. The first makes one call at a time from another address, and nothing else happens.
     pub greed: usize,
     /// True if a third of what clients do is to compete for a lock and in an election.
     pub has_contests: bool,
@@ -165,13 +162,13 @@ pub struct Plan {
     pub grants: Vec<Permission>,
     /// True if that client watches, and loses all its permissions after a while.
     pub revokes: bool,
-    /// True if the permissions are also given back, and taken again.
+    /// True if the permissions are also regranted, and revoked again.
     pub regrants: bool,
     /// How long faults happen.
     pub fault_time: Time,
     /// How long clients continue to work after the last fault.
     pub calm_time: Time,
-    /// How long clients ask for nothing at the end, so that leases expire.
+    /// How long clients are idle at the end, so that leases expire.
     pub rest_time: Time,
     /// What becomes corrupt, in a run in which members repair themselves.
     pub corrupts: Option<Corrupts>,
@@ -217,10 +214,10 @@ impl Fault {
 
 const FAULTS: usize = 14;
 
-/// Something that can be taken out of a plan: its name, and the function that takes it out.
+/// A fault or feature that can be removed from a plan: its name, and the function that removes it.
 pub(crate) type RemovableFault = (&'static str, fn(&mut Plan));
 
-/// Everything that can be taken out of a plan, to find the shortest run that still shows a violation.
+/// Everything that can be removed from a plan, to find the shortest run that still shows a violation.
 pub const REMOVABLE_FAULTS: &[RemovableFault] = &[
     ("kills", |plan| plan.faults[Fault::Kill as usize] = 0),
     ("power-cuts", |plan| plan.faults[Fault::PowerCut as usize] = 0),
@@ -274,7 +271,7 @@ pub const REMOVABLE_FAULTS: &[RemovableFault] = &[
     ("more-clients", |plan| plan.clients = plan.clients.min(2)),
 ];
 
-/// Bounds of data that waits to be sent, small enough that a run reaches them.
+/// Limits on unsent data, small enough that a run reaches them.
 const SMALL_SEND: SendLimits = SendLimits {
     stream: 8 << 10,
     stream_min: 1 << 10,
@@ -409,8 +406,8 @@ impl Plan {
         plan
     }
 
-    /// Draws other cluster sizes, learners, many clients, and further features. They have a generator of
-    /// their own, so that the older parts of a seed's plan stay as they are.
+    /// Draws other cluster sizes, learners, many clients, and further features. They have a separate PRNG, so that
+    /// the older parts of a seed's plan stay as they are.
     pub(super) fn draw_more(&mut self, prng: &mut Prng, changes: bool) {
         if changes {
             self.members = [1, 2, 3, 3, 3, 4, 5][prng.below(7) as usize];
@@ -442,8 +439,8 @@ impl Plan {
         }
     }
 
-    /// Draws a minority that stays faulty to the end, for some clusters. It has a generator of its own, like
-    /// all newer features.
+    /// Draws a minority that stays faulty to the end, for some clusters. It has a separate PRNG, like all newer
+    /// features.
     pub(super) fn draw_ill(&mut self, prng: &mut Prng, changes: bool) {
         if !changes && !self.leader_sticks && prng.chance(1, 2) {
             self.lasting_faults = minority::draw(prng, self.members);
@@ -456,7 +453,7 @@ impl Plan {
         }
     }
 
-    /// Draws the newest features, also with a generator of their own.
+    /// Draws the remaining features, also with a separate PRNG.
     pub(super) fn draw_rest(&mut self, prng: &mut Prng, changes: bool) {
         if prng.chance(1, 12) {
             self.clocks_drift = true;
@@ -479,7 +476,7 @@ impl Plan {
         }
     }
 
-    /// Takes some kinds of trouble out of the plan. Bit `n` stands for `REMOVABLE_FAULTS[n]`.
+    /// Removes some kinds of fault from the plan. Bit `n` stands for `REMOVABLE_FAULTS[n]`.
     pub(super) fn leave_out(&mut self, conditions: u64) {
         let left_out =
             REMOVABLE_FAULTS.iter().enumerate().filter(|(number, _)| conditions >> number & 1 == 1);
@@ -501,8 +498,7 @@ impl Plan {
         self.members + self.spares > 1
     }
 
-    /// Draws users for some clusters. They have a generator of their own, and without them the plan stays as
-    /// it is.
+    /// Draws users for some clusters, with a separate PRNG. Without users the plan stays as it is.
     pub(super) fn draw_users(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         let needs_revocation = |bug| {
             matches!(
@@ -531,7 +527,7 @@ impl Plan {
         self.regrants = injected_bug.map_or(prng.chance(3, 4), |bug| bug == InjectedBug::M75);
     }
 
-    /// Draws greedy clients for some single members. Everything else that makes a client wait is taken out.
+    /// Draws greedy clients for some single members. Everything else that makes a client wait is removed.
     pub(super) fn draw_greed(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         if injected_bug != Some(InjectedBug::M28)
             && (injected_bug.is_some() || self.has_others() || !prng.chance(1, 8))
@@ -560,7 +556,7 @@ impl Plan {
         self.grants.clear();
     }
 
-    /// Draws whether clients use the services Lock and Election. These calls take the place of others.
+    /// Draws whether clients use the Lock and Election services. These calls replace others.
     pub(super) fn draw_contests(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         self.has_contests = injected_bug.map_or(prng.chance(1, 3), |bug| bug.checker() == "C15");
     }
@@ -584,7 +580,7 @@ impl Plan {
             self.rest_time = self.rest_time.max(240 * SECOND);
         }
         match injected_bug {
-            // C12 gives single calls a time limit only beside a faulty minority.
+            // C12 gives single calls a time limit only if there is a faulty minority.
             Some(M36) => {
                 self.memory_budget = Some(0);
                 self.lasting_faults = minority::draw(prng, self.members);
@@ -606,9 +602,9 @@ impl Plan {
         }
     }
 
-    /// The longest time that the modest client may wait beside greedy ones: for the log write under way, for
-    /// its own one, and for one more that the other client fills, besides the ways to the member and back. A
-    /// log write takes up to two `disk_delay`.
+    /// The longest time that the modest client may wait behind greedy ones: for the WAL write in flight, for its
+    /// own, and for one more that the other client fills, plus the network delays to the member and back. A WAL
+    /// write takes up to two `disk_delay`.
     pub(super) fn modest_wait_max(&self) -> Time {
         3 * 2 * self.disk_delay + 4 * self.network_delay
     }
@@ -617,7 +613,7 @@ impl Plan {
     pub(super) fn address_of(&self, client: usize, injected_bug: Option<InjectedBug>) -> u8 {
         let addresses = if self.greed > 0 { 1 } else { 2 };
         match client {
-            // For the member this is the same as if it took each connection for a client.
+            // This has the same effect as a member that treats each connection as a separate client.
             _ if injected_bug == Some(InjectedBug::M28) => client as u8,
             0 => 0,
             _ => 1 + (client % addresses) as u8,
@@ -642,9 +638,9 @@ impl Plan {
         self.compares_data = prng.chance(1, 2);
     }
 
-    /// The approximate length of the longest answer to a single call, in bytes. It belongs to a transaction
-    /// with three ranges over all keys. The lists of a run with limits fit into the memory, and their answers
-    /// are some times as long.
+    /// The approximate length of the longest response to a single call, in bytes. It belongs to a transaction with
+    /// three ranges over all keys. The lists of a run with limits fit into memory, and their responses are a few
+    /// times as long.
     pub(super) fn response_bytes_max(&self) -> u64 {
         4 * self.keys * (self.value_bytes + 100) + 1_000 + self.limits.map_or(0, |limits| 4 * limits.bytes)
     }
@@ -750,7 +746,7 @@ impl Plan {
 
     /// Lets many clients work on all members, with one kind of fault.
     fn crowd(&mut self, fault: Fault) {
-        // Calls without an answer must not keep a client from making further calls.
+        // Calls without a response must not keep a client from making further calls.
         self.clients = 6;
         self.call_every = 10 * MILLI;
         self.calls_at_once = 1_000;

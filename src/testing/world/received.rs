@@ -1,9 +1,9 @@
 //! The snapshot that another member sends, on the disk of a machine: it is stored there, and then
 //! installed by the running member or by its next start.
 //!
-//! The server's own code decides about the steps and their order (`sequencer::etcd::received`,
-//! `member::import::steps`). Here the steps are carried out on the simulated disk, and the power may fail
-//! between any two of them.
+//! The server's own code determines the steps and their order (`sequencer::etcd::received`,
+//! `member::import::steps`). Here the steps are carried out on the simulated disk, and the power may fail between
+//! any two of them.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -25,9 +25,9 @@ use etchd_stdx::simulated_disk::{DiskError, Faults};
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::{Batch, Content, FileJob, FileName, JobToken, ReceiveJob};
 
-/// The folder of the member's own data, which a snapshot may replace.
+/// The directory of the member's own data, which a snapshot may replace.
 pub(super) const OWN: &str = "";
-/// The prefixes of the file names in the server's folders.
+/// The prefixes of the file names in the server's directories.
 pub(super) const RECEIVED: &str = "received-snapshot/";
 const DATABASE: &str = "received-snapshot/db";
 const MARK: &str = "received-snapshot/ready";
@@ -55,7 +55,7 @@ impl World {
         done.inspect_err(|_| _ = self.machines[member].discard_snapshot())
     }
 
-    /// The further time that a job takes if it installs a snapshot. Some installs outlast an election.
+    /// The extra time that a job takes if it installs a snapshot. Some installs outlast an election.
     pub(super) fn install_time(&mut self, job: &FileJob) -> Time {
         let is_install = matches!(job, FileJob::Receive(ReceiveJob::Install { .. }));
         let most = (self.truth.calm.saturating_sub(self.now) / 2).min(6 * SECOND);
@@ -100,7 +100,7 @@ impl World {
         Ok(())
     }
 
-    /// True if a member has received a state with which it could not start, and refuses it.
+    /// True if a member has received a state that is too large for it to start with, and rejects it.
     fn has_received_too_much(&self, member: usize) -> bool {
         let (Some(memory), Ok(database)) =
             (self.measure(member, None), self.machines[member].disk.read(DATABASE))
@@ -214,7 +214,7 @@ impl CheckpointFiles for Converted<'_> {
     }
 }
 
-/// Finishes an install that the last life has left, if there is one.
+/// Finishes an install that the previous life left incomplete, if there is one.
 pub(super) fn take(own: Store<'_>, salt: u64) -> Result<(), NotStarted> {
     received::install_received(&Files { own, salt, makes_space: salt.is_multiple_of(3) })
 }
@@ -253,7 +253,7 @@ pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
             received::accept_received(&files(false), mark).map(|writer| outputs.lock().wal = Some(writer))
         }
         ReceiveJob::Install { .. } if is_loaded => received::install_received(&files(false)),
-        // The old state may be in the way of the conversion, or only of loading.
+        // The old state may leave too little space for the conversion, or only for loading.
         ReceiveJob::Install { has_old_state: true } if is_tight && salt.is_multiple_of(2) => Ok(()),
         ReceiveJob::Install { has_old_state } => {
             received::install_received(&files(!has_old_state && salt.is_multiple_of(3))).and_then(|()| {

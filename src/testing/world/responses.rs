@@ -42,7 +42,7 @@ fn header_revision(message: &[u8]) -> Revision {
     revision
 }
 
-/// The revision in the header of a response, and the answer to `request`.
+/// Decodes the response to `request` into its header's revision and its body.
 pub fn decode_response(request: &Request, message: &[u8]) -> (Revision, ResponseBody) {
     let mut revision = 0;
     fields(message, |number, value| {
@@ -65,7 +65,7 @@ pub fn decode_response(request: &Request, message: &[u8]) -> (Revision, Response
     (revision, response)
 }
 
-/// The revision in an answer of the services Lock and Election (see `LockCall::told`).
+/// The revision in a response of the Lock or Election service (see `LockCall::reported`).
 pub(super) fn reported(rpc: LockRpc, message: &[u8]) -> Revision {
     // The revision is the third field of both the header and the leader's key.
     let (wanted, mut revision) = (if rpc == LockRpc::Campaign { 2 } else { 1 }, 0);
@@ -76,7 +76,7 @@ pub(super) fn reported(rpc: LockRpc, message: &[u8]) -> Revision {
     revision
 }
 
-/// The id and the TTL in seconds from the answer to a grant or a keepalive.
+/// The id and the TTL in seconds from the response to a grant or a keepalive.
 pub(super) fn lease(message: &[u8]) -> (LeaseId, i64) {
     let (mut id, mut ttl) = (0, 0);
     fields(message, |number, value| match (number, value) {

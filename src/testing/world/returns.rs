@@ -1,7 +1,7 @@
 //! A member that returns with an empty disk or an old copy, and with its original or current flags.
 //!
-//! The others have all entries at that moment. The checks with which a real server asks its
-//! peers before it starts without data are left out, as if they had got no response.
+//! The others have all entries at that moment. A real server queries its peers before it starts without data.
+//! Those checks are skipped here, as if they had got no response.
 //!
 //! Checker C29: such a member does not lead before it has caught up. It follows or stops, and does not keep
 //! deposing the leader. If it is partitioned as it starts, it can't know better. It then keeps running, ignores
@@ -22,10 +22,10 @@ use etchd_state::api::codec::encode;
 use etchd_state::api::requests::MoveLeaderRequest;
 use etchd_stdx::prng::Prng;
 
-/// The terms that may begin while one member returns, beside the transfers that the operator asks for. They
-/// cover the loss of the leader, split votes, and `--avoid-leading`.
+/// The terms that may begin while one member returns, not counting the leadership transfers that the operator
+/// requests. They cover the loss of the leader, split votes, and `--avoid-leading`.
 const TERMS_MAX: u64 = 6;
-/// A split brain is watched until so many messages were ignored.
+/// A split brain is observed until this many messages were ignored.
 const IGNORED_MESSAGES: u64 = 20;
 
 /// Election timeouts for which a member keeps rejecting clients after the leader falls silent. The others may
@@ -61,7 +61,7 @@ pub(super) struct Return {
     has_led: bool,
     /// When it was partitioned again, after it had stopped serving.
     silent_since: Option<Time>,
-    /// True if it has stopped since the operator last acted, who does not act again before `acts_at`.
+    /// True if it has stopped since the operator last acted. The operator does not act again before `acts_at`.
     has_stopped: bool,
     acts_at: Time,
 }
@@ -78,7 +78,7 @@ impl World {
         }
     }
 
-    /// Replaces the disk of some member. Returns false if nobody could tell it that it is stale.
+    /// Replaces the disk of some member. Returns false if no peer could notify it that it is stale.
     pub(super) fn replace_a_disk(&mut self) -> bool {
         let number = if self.is_listed(0) && self.later.chance(1, 2) { 0 } else { self.draw_listed() };
         let id = self.id_of(number);
@@ -201,8 +201,8 @@ impl World {
             .then_some(returning)
     }
 
-    /// Notes that a member has rejected its data. Returns true if it is the one that returns, which its
-    /// supervisor keeps restarting.
+    /// Records that a member has rejected its data. Returns true if it is the returning one, which its supervisor
+    /// keeps restarting.
     pub(super) fn return_stops(&mut self, number: usize) -> bool {
         let Some(returning) = self.return_of(number) else { return false };
         returning.has_stopped = true;

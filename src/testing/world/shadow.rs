@@ -38,7 +38,7 @@ impl World {
         self.plan.has_shadows && machine >= self.plan.members
     }
 
-    /// The times of a shadow, and the verdict of its file.
+    /// A shadow's timing configuration, and the verdict stored in its file.
     pub(super) fn start_shadow(&self, machine: usize) -> (ShadowConfig, Verdict) {
         let machine = &self.machines[machine];
         let began = (machine.clock(self.now), Duration::from_nanos(self.now));
@@ -46,7 +46,7 @@ impl World {
         (ShadowConfig { delay, present_interval, began }, machine.verdict)
     }
 
-    /// Checks a verdict on its way to the file, and stores it.
+    /// Checks a verdict that is being written to the file, and stores it.
     pub(super) fn write_verdict(&mut self, machine: usize, text: &str) {
         let verdict = Verdict::parse(text).expect("it was just written");
         let before = std::mem::replace(&mut self.machines[machine].verdict, verdict);
@@ -65,8 +65,8 @@ impl World {
         }
     }
 
-    /// Checks that a committed entry is not a shadow's, unless it has the shadow's name. The id of a request
-    /// begins with the lowest 16 bits of the id of its member.
+    /// Checks that a shadow has authored no committed entry but the one that publishes its name. A request's id
+    /// begins with the lowest 16 bits of its member's id.
     pub(super) fn check_author(&mut self, entry: &Entry) {
         let Ok(request) = log_payload::decode(&entry.payload) else { return };
         let may_be_of = |machine: &usize| {

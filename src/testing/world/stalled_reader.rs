@@ -18,9 +18,9 @@ use etchd_stdx::limits::response::WHOLE_RECORDS_MAX;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::Revision;
 
-/// The bytes that the client takes of each response.
+/// The bytes that the client accepts of each response.
 const WINDOW_BYTES: u32 = 100;
-/// The time for which a bound may be exceeded.
+/// The time for which a limit may be exceeded.
 const EXCESS_MAX: Time = (SNAPSHOT_STALL_SECONDS + 2) * SECOND;
 
 impl Plan {

@@ -43,25 +43,25 @@ use etchd_stdx::simulated_disk::DiskError;
 use etchd_store::files::FileName;
 use etchd_store::mvcc::ScannedSegment;
 
-/// Why a life did not begin.
+/// Why a process did not start.
 pub(super) enum NotStarted {
-    /// The disk failed, or the power: try again.
+    /// The disk or the power failed. The start is retried.
     Disk,
-    /// The data was refused: why.
+    /// The data was rejected, for this reason.
     Rejected(String),
 }
 
-/// A folder of the simulated disk as recovery sees it.
+/// A directory of the simulated disk as recovery sees it.
 #[derive(Clone, Copy)]
 pub(super) struct Store<'a> {
     pub(super) world: &'a RefCell<World>,
     pub(super) member: usize,
-    /// What the names of its files begin with: nothing where the member's own data is.
+    /// The prefix of its file names, which is empty for the member's own data.
     pub(super) directory: &'static str,
 }
 
 impl Store<'_> {
-    /// A step of recovery; it may fail, or the power before it.
+    /// Runs a step of recovery. The step may fail, or the process may die before it.
     pub(super) fn step<T>(
         &self,
         body: impl FnOnce(&mut Machine) -> Result<T, DiskError>,
@@ -154,7 +154,7 @@ impl DataStore for Store<'_> {
 
     fn memory(&self) -> Option<MemoryUse> {
         let world = self.world.borrow();
-        // Without limits, a small one only makes the start read few segments at a time.
+        // In a run without limits, a small limit here only makes the start read few segments at a time.
         world
             .measure(self.member, None)
             .or_else(|| Some(MemoryUse::within(128 << 10, 0, Some(world.plan.memory_budget?))))
@@ -238,7 +238,7 @@ pub(super) fn wal_config(world: &World) -> wal::Config {
     }
 }
 
-/// What the wall clock shows when a run begins: far enough from 1970 to jump back.
+/// The wall clock at the start of a run: far enough from 1970 to jump back.
 const EPOCH: Time = 1_700_000_000 * SECOND;
 
 /// The members of the new cluster, as each knows them from the outset.
@@ -256,7 +256,7 @@ pub(super) fn first_members(count: usize) -> Vec<Member> {
     (0..count).map(member).collect()
 }
 
-/// Starts a member's process; the cores that it has.
+/// Starts a member's process, and returns its cores.
 pub(super) fn start(
     world: &Rc<RefCell<World>>,
     number: usize,
@@ -265,7 +265,7 @@ pub(super) fn start(
     let (config, mut seeds, plan) = {
         let mut world = world.borrow_mut();
         let cut = world.plan.cut_recovery && world.has_faults() && world.prng.chance(1, 3);
-        // Another member's state takes more steps.
+        // Installing a received snapshot takes more steps.
         let steps = if world.machines[number].is_marked() { 60 } else { 12 };
         // A step that fails ends the process, as does being killed there.
         let death = if world.prng.chance(1, 3) { Death::Kill } else { Death::PowerCut };
@@ -303,8 +303,8 @@ pub(super) fn start(
     let (flags, election_timeout) = (plan.flags_of(number), Duration::from_nanos(plan.election));
     let avoids_leading = flags.avoids_leading && options.injected_bug != Some(InjectedBug::M43);
     let seed = seeds.next_u64();
-    // Some starts are like the first one after an upgrade. With two learners that are away, such a start
-    // would wait for them.
+    // Some starts are like the first one after an upgrade. With two unreachable learners, such a start would wait
+    // for them.
     let doubts_members =
         seed.is_multiple_of(4) && log.may_have_wrong_members() && plan.spares < 2 && marker.is_none();
     let standard = raft::Config::standard(MemberId(identity.member_id), seed);
@@ -326,7 +326,7 @@ pub(super) fn start(
         true if joins => log.join_raft(raft_config),
         true => recovery::bootstrap_raft(raft_config, &member_config.cluster),
     };
-    // What a new log begins with is on its way to the disk.
+    // The initial entries of a new log are not on disk yet.
     let on_disk = if is_new && !joins { (0, 0) } else { (raft.term().0, raft.last_index().0) };
     world.borrow_mut().machines[number].on_disk = on_disk;
     let wall = {
@@ -385,7 +385,7 @@ pub(super) fn start(
     let mut cores = Cores::new(world, number, assemble(log, raft, node_config, front, wiring));
     for front in cores.fronts() {
         if plan.guest().is_some() {
-            // Listeners for members don't count there.
+            // These listener numbers don't count the peer listener.
             front.name_clients(0, ROOT);
             front.name_clients(1, GUEST);
         }
@@ -445,7 +445,7 @@ pub(super) fn start(
     Ok(cores)
 }
 
-/// To the other members.
+/// Creates the links to the other members.
 fn links(
     identity: Identity,
     number: usize,

@@ -14,7 +14,8 @@ use etchd_stdx::limits::pinned::WATCH_STALL_SECONDS;
 /// A client that got nothing for this long may have seemed stalled to its member, which sees it with a delay.
 pub(super) const PAUSE_MIN: Time = WATCH_STALL_SECONDS * SECOND / 2;
 
-/// What members have ended. It is judged after the run, because some excuses become known only later.
+/// The streams and watches that members have ended. They are checked after the run, because some justifications
+/// become known only later.
 #[derive(Default)]
 pub(super) struct Streams {
     ends: Vec<StreamEnd>,

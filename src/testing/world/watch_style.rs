@@ -36,7 +36,7 @@ impl WatchStyle {
         }
     }
 
-    /// Gives a watch up, and returns the request that continues it.
+    /// Abandons a watch, and returns the request that resumes it.
     pub(super) fn resume(self, watch: &mut Watch) -> WatchCreateRequest {
         let trusts_headers = !matches!(self, WatchStyle::Go | WatchStyle::Sleeper);
         let start = match (watch.request.start_revision, watch.created) {

@@ -25,7 +25,7 @@ pub(super) enum ServerEvent {
     Ended { stream: u32, code: u32, text: String },
     /// The stream was reset.
     Reset { stream: u32 },
-    /// The stream was refused before the server processed any of it.
+    /// The stream was reset with REFUSED_STREAM, before the server processed any of it.
     Rejected { stream: u32 },
     /// The server accepts no further streams, and has not processed any above `last`.
     GoAway { last: u32 },

@@ -15,7 +15,7 @@ use etchd_stdx::prng::Prng;
 
 /// The lease ids of a client begin at its number times this.
 const LEASES_PER_CLIENT: i64 = 1_000_000;
-/// The largest number of floods in a run. Their answers are kept until the checkers have judged them.
+/// The maximum number of floods in a run. Their responses are kept until the checkers have run.
 const FLOODS_MAX: u64 = 4;
 /// The largest number of watches that a client keeps open.
 const WATCHES_MAX: usize = 6;
@@ -48,7 +48,7 @@ impl Client {
         self.value_of(plan.value_bytes)
     }
 
-    /// Such a value, which is filled up to fewer than so many bytes.
+    /// A unique value, padded to a random length below `bytes`.
     pub(super) fn value_of(&mut self, bytes: u64) -> Bytes {
         self.next_value += 1;
         let mut value = format!("{}-{}.", self.id, self.next_value).into_bytes();
@@ -128,7 +128,7 @@ impl Client {
         TxnRequest { compare, success: self.ops(plan), failure: self.ops(plan) }
     }
 
-    /// A read that needs a value before it knows what to answer, so that it may wait for the disk halfway.
+    /// A read whose branch depends on a value, so that it may have to wait for the disk halfway.
     fn conditional_read(&mut self, plan: &Plan) -> TxnRequest {
         let compare =
             Compare { target: 3, operand: CompareOperand::Value(Bytes::new()), ..self.compare(plan) };
