@@ -1,14 +1,14 @@
-//! Tests of the built server as a separate process: it is killed or told to stop, and its disk is full, gone,
-//! damaged or without power.
+//! Tests of the built server as a separate process: it is killed or stopped, and its disk fills up, disappears, is
+//! corrupted or loses power.
 //!
 //!     cargo test --test crash
 //!     ETCHD_TEST_IO=contained cargo test --test crash
 //!
-//! The second command runs every server under a filter of system calls like that of container runtimes, which
-//! forbids io_uring. The values `uring` and `epoll` are passed on as `--io`.
+//! The second command runs every server under a seccomp filter like that of container runtimes, which forbids
+//! io_uring. The values `uring` and `epoll` are passed on as `--io`.
 //!
-//! Some tests need root and a loop device, because they make a file system of their own. Without these they
-//! report that they were skipped.
+//! Some tests need root and a loop device, because they create their own file system. Without these they report
+//! that they were skipped.
 
 #![allow(clippy::disallowed_methods, reason = "a test outside of the server has a clock of its own")]
 

@@ -7,10 +7,10 @@
 //! `tests/compat/run --only h2spec` builds this program, runs the strict cases of h2spec against `codec`, and
 //! lists those that contradict RFC 9113.
 //!
-//! `codec` answers every request with 1 KiB and advertises 100 streams, as h2spec expects. `session` has the
+//! `codec` responds to every request with 1 KiB and advertises 100 streams, as h2spec expects. `session` has the
 //! service `/test.Echo/` with the methods Unary (returns the request), Sized (returns as many bytes as the
-//! text of the request says), Silent (never answers), Down (sends five messages) and Both (returns a stream).
-//! Over HTTP/1 it answers every request with its path.
+//! request's text specifies), Silent (never responds), Down (sends five messages) and Both (returns a stream).
+//! Over HTTP/1 it responds to every request with its path.
 
 #![expect(clippy::disallowed_methods, reason = "nothing here is simulated")]
 
@@ -147,7 +147,7 @@ fn respond(session: &mut Session, now: Monotonic, event: SessionEvent) {
 
 fn session(mut socket: TcpStream) {
     let start = Instant::now();
-    // Stands for SIGTERM: after DRAIN_AFTER_MS every connection drains.
+    // Simulates SIGTERM: after `DRAIN_AFTER_MS` every connection drains.
     let drain_after = std::env::var("DRAIN_AFTER_MS").ok().and_then(|text| text.parse().ok());
     let drain_at = drain_after.map(Duration::from_millis);
     let mut drained = false;

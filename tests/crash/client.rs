@@ -19,7 +19,7 @@ use etchd_state::api::requests::{
     WatchCreateRequest, WatchRequest,
 };
 
-/// The longest wait in any test. Even on a busy machine an answer arrives within this time.
+/// The longest wait in any test. Even on a busy machine a response arrives within this time.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// gRPC's code for a full store.
@@ -56,7 +56,7 @@ pub(crate) enum Event {
     GoAway(u32),
 }
 
-/// The reason why a unary call has no answer.
+/// Why a unary call returned no response.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// The server returned an error.
@@ -232,7 +232,7 @@ impl Client {
         }
     }
 
-    /// Makes a unary call and returns its answer.
+    /// Makes a unary call and returns its response.
     pub(crate) fn unary(&mut self, path: &str, message: &impl Encode) -> Result<Vec<u8>, Failure> {
         let stream = self.call(path, message).map_err(Failure::Connection)?;
         let mut response = Vec::new();
@@ -371,17 +371,17 @@ pub(crate) fn nested(message: &[u8], number: u32) -> Vec<&[u8]> {
     found
 }
 
-/// A field in the header of an answer: 1 is the cluster id, 2 the member id, 3 the revision, 4 the term.
+/// A field of a response header: 1 is the cluster id, 2 the member id, 3 the revision, 4 the term.
 pub(crate) fn header(response: &[u8], number: u32) -> i64 {
     nested(response, 1).first().map_or(0, |header| integer(header, number))
 }
 
-/// The revision in the header of an answer.
+/// The revision in a response header.
 pub(crate) fn revision(response: &[u8]) -> i64 {
     header(response, 3)
 }
 
-/// A key with its value, as an answer contains it.
+/// A key-value pair from a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyValue {
     /// The name of the key.
@@ -447,12 +447,12 @@ pub(crate) fn watch_everything() -> WatchRequest {
     })
 }
 
-/// The keys in the answer to a range.
+/// The keys in a range response.
 pub(crate) fn keys(response: &[u8]) -> Vec<KeyValue> {
     nested(response, 2).into_iter().map(KeyValue::decode).collect()
 }
 
-/// The index and the term of the log, from the server's status.
+/// The Raft index and term, from the server's status.
 pub(crate) fn raft_position(client: &mut Client) -> (i64, i64) {
     let status = client.unary(path::STATUS, &EmptyRequest).expect("the server says its status");
     (integer(&status, 5), integer(&status, 6))
@@ -464,17 +464,17 @@ pub(crate) fn grant(client: &mut Client, ttl: i64) -> i64 {
     integer(&response, 2)
 }
 
-/// A compaction that is answered only when the space is free.
+/// A physical compaction, which returns only after the space is freed.
 pub(crate) fn compaction(revision: i64) -> CompactionRequest {
     CompactionRequest { revision, physical: true }
 }
 
-/// Asks for a path over HTTP/1 and returns the whole answer.
+/// Sends an HTTP/1 GET and returns the whole response.
 pub(crate) fn send_request(port: u16, path: &str) -> String {
     exchange(port, &format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"))
 }
 
-/// Sends a request over HTTP/1, which has to ask for the end of the connection, and returns the whole answer.
+/// Sends an HTTP/1 request, which must make the server close the connection, and returns the whole response.
 pub(crate) fn exchange(port: u16, request: &str) -> String {
     let mut socket = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
     socket.set_read_timeout(Some(WAIT_MAX)).expect("is set");

@@ -1,5 +1,4 @@
-//! Runs a program, given by the first argument, under a filter of system calls like the default one of
-//! container runtimes.
+//! Runs the program in the first argument under a seccomp filter like the default of container runtimes.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;

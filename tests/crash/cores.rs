@@ -141,8 +141,7 @@ fn truth(server: &Server, requested: &BTreeMap<i64, Time>, upto: i64) -> GroundT
     truth
 }
 
-/// Changes one read so that it returns an older state than it may. A shard with an old view would answer like
-/// this.
+/// Rewrites one read to return stale state, as a shard with an outdated view would.
 fn with_a_stale_read(history: &History, truth: &GroundTruth) -> Option<History> {
     let (replay, _) = replay::replay(history, truth);
     let is_late = |call: &Call, revision: i64| {
@@ -166,9 +165,8 @@ fn with_a_stale_read(history: &History, truth: &GroundTruth) -> Option<History> 
     Some(history)
 }
 
-/// One client sends each request when the one before is answered, on connections of different shards. Its
-/// requests are linearizable together with those of all other clients. The test also shows that the checker
-/// finds a single stale read.
+/// A client sends its requests sequentially, on connections to different shards. They are linearizable together
+/// with those of all other clients. The test also shows that the checker finds a single stale read.
 #[test]
 fn one_client_on_several_shards_sees_one_order() {
     for shards in [2, 4] {
@@ -227,7 +225,7 @@ fn a_shard_that_polls_serves_without_sleeping_and_stops() {
     server.stop();
 }
 
-/// Counts events until it is told to stop. It fails if an event is missing or comes twice.
+/// Reads events until it reaches the revision that is set in `upto`. Fails on a missing or duplicate event.
 fn watch(mut watcher: Client, stream: u32, upto: Arc<Mutex<Option<i64>>>) -> i64 {
     let mut last = 1;
     loop {

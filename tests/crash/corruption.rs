@@ -1,4 +1,4 @@
-//! Tests with flipped bits in the log on disk.
+//! Tests with flipped bits in the WAL.
 
 use std::fs;
 use std::ops::{Range, RangeInclusive};
@@ -14,7 +14,7 @@ fn key(count: usize) -> Vec<u8> {
     format!("key/{count}").into_bytes()
 }
 
-/// The log segments of a data directory, oldest first.
+/// The WAL segments of a data directory, oldest first.
 fn segments(data: &Path) -> Vec<PathBuf> {
     let listing = fs::read_dir(data.join("member/etchd/log")).expect("lists the log");
     let mut paths: Vec<PathBuf> = listing.map(|entry| entry.expect("lists the log").path()).collect();
@@ -23,19 +23,19 @@ fn segments(data: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// A batch of the log, as `schema/disk/wal.md` describes it.
+/// A WAL batch, as `schema/disk/wal.md` describes it.
 struct Batch {
     /// The index of its segment in the list.
     segment: usize,
     /// The range of the file that the batch uses.
     place: Range<u64>,
-    /// True if a later segment contains the same part of the log again.
+    /// True if a later segment contains the same part of the WAL again.
     overridden: bool,
     /// True if something else on disk proves that the batch was durable.
     proven: bool,
 }
 
-/// All batches of a log.
+/// All batches of a WAL.
 fn batches(segments: &[PathBuf]) -> Vec<Batch> {
     let images: Vec<Vec<u8>> = segments.iter().map(|path| fs::read(path).expect("reads a segment")).collect();
     let short = |image: &[u8], at: usize| {
@@ -87,8 +87,8 @@ fn check(server: &Server) {
     }
 }
 
-/// If the damage is in a part that was proven durable, the server refuses to start, names the file and the
-/// offset, and changes nothing. If it is behind the end of the data, nothing is lost or refused.
+/// If the corruption is in a part that was proven durable, the server fails to start, names the file and the
+/// offset, and changes nothing. If it is past the end of the data, the server starts and loses nothing.
 #[test]
 fn a_flipped_bit_is_found_before_it_is_served() {
     let (scratch, port) = (Scratch::new("damage"), free_port());
@@ -103,7 +103,7 @@ fn a_flipped_bit_is_found_before_it_is_served() {
     }
     drop(client);
     server.stop();
-    // The second start writes the few entries of the first one into a new segment, which proves all of them.
+    // The second start rewrites the first run's few entries into a new segment, which proves them all durable.
     Server::start(&whole, port).stop();
     let logs = segments(&whole);
     assert_eq!(logs.len(), 1, "what is not needed any more is gone");
@@ -140,7 +140,7 @@ fn a_flipped_bit_is_found_before_it_is_served() {
     assert!(code == Some(1) && verdict.contains("has no data"), "{verdict}");
     for batch in [below[0], below[below.len() / 2], below[below.len() - 1]] {
         let Batch { segment, ref place, .. } = *batch;
-        // These offsets are in the batch's header, in its frames, and in the padding behind them.
+        // These offsets are in the batch's header, in its frames, and in the padding after them.
         let padding = place.end.next_multiple_of(4_096) - 1;
         for offset in [place.start, place.start + 40, place.end - 1, padding] {
             with_copy(&|logs| flip(&logs[segment], offset), &|logs| {
@@ -150,8 +150,8 @@ fn a_flipped_bit_is_found_before_it_is_served() {
     }
     let last = logs.len() - 1;
     with_copy(&|logs| flip(&logs[last], 20), &|logs| is_rejected(logs, None));
-    // Cutting a segment removes batches together with what they prove, but not what the header of the segment
-    // proves.
+    // Truncating a segment removes batches and their proofs of durability, but not the proof in the segment
+    // header.
     let at = below[below.len() / 2].place.start;
     let cut = |logs: &[PathBuf]| {
         let file = fs::OpenOptions::new().write(true).open(&logs[last]).expect("opens a segment");

@@ -20,7 +20,7 @@ use super::load::{Expected, Load};
 use super::server::{Server, on, rejected};
 use super::system::{FileSystem, free_port, reject_calls};
 
-/// Room for some segments of the log, but not for two generations of record files.
+/// Enough for a few WAL segments, but not for two generations of record files.
 const DISK_BYTES: u64 = 112 << 20;
 
 fn is_full(failure: &Failure) -> bool {
@@ -49,7 +49,7 @@ fn take_the_rest(disk: &FileSystem) {
     }
 }
 
-/// Puts until there has been no room for so long that everything that could free some has run. Returns the
+/// Puts until the disk has been full long enough for everything that could free space to have run. Returns the
 /// keys that were written.
 fn fill(client: &mut Client, first: usize, value: &[u8]) -> Vec<(usize, i64)> {
     let (mut taken, mut rejected_since) = (Vec::new(), None);
@@ -128,14 +128,14 @@ fn a_log_on_a_full_btrfs_has_the_space_that_was_reserved() {
     server.stop();
 }
 
-/// Whether the status, the metrics, the list of alarms and `/health` say that a disk is full.
+/// Whether the status, the metrics, the alarm list and `/health` report a full disk.
 fn reported_of(client: &mut Client, port: u16) -> [bool; 4] {
     let status = client.unary(path::STATUS, &EmptyRequest).expect("the server says its status");
     let errors = nested(&status, 8);
     let metrics = send_request(port, "/metrics");
     let full = metrics.lines().filter(|line| line.starts_with("etchd_disk_full{") && line.ends_with(" 1"));
     let alarms = client.unary(path::ALARM, &AlarmRequest::default()).expect("the server lists its alarms");
-    // As with an alarm of the quota, so that etcd's runbooks and alerts work.
+    // It is reported like a quota alarm, so that etcd's runbooks and alerts work.
     let alarm = nested(&alarms, 2).iter().any(|alarm| integer(alarm, 2) == 1);
     let is_listed = errors.iter().any(|error| error.ends_with(b"alarm:NOSPACE")) && alarm;
     let is_unhealthy =
@@ -147,8 +147,8 @@ fn reported_of(client: &mut Client, port: u16) -> [bool; 4] {
     [is_reported, full.count() == 1, is_listed, is_unhealthy]
 }
 
-/// On a full disk the server refuses every request that adds data, however little. It accepts requests that
-/// free space, so that deletes and a compaction make room again. It can also be restarted in between.
+/// On a full disk the server rejects every request that adds data, however little. It accepts deletes and
+/// compactions, which free space. It can also be restarted in between.
 #[test]
 fn a_full_disk_rejects_writes_until_there_is_space() {
     let mut disk = match FileSystem::new("full", DISK_BYTES) {
@@ -208,7 +208,7 @@ fn a_full_disk_rejects_writes_until_there_is_space() {
     check(&mut server.connect(), &kept, &value);
     server.stop();
 
-    // There is not even room for the first start of a new member, which has to say so.
+    // There is no space even for a new member's first start, which has to report that.
     take_the_rest(&disk);
     let (code, log) = rejected(&mut on(&disk.path.join("other"), port));
     assert_eq!(code, Some(1), "{log}");
@@ -281,7 +281,7 @@ fn a_failed_writeback_ends_the_process_before_the_checkpoint_counts() {
     disk.unmount();
 }
 
-/// The exit code reports a failed log on every machine, also where no disk can be made to fail.
+/// Checks the exit code for a failed WAL write on every machine, even where no disk can be made to fail.
 #[test]
 fn a_failed_log_has_its_own_exit_code() {
     let arguments = ["etchd", "--data-dir", "nowhere"].map(Into::into).to_vec();

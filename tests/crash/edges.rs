@@ -29,8 +29,7 @@ fn serves(command: &dyn Fn() -> Command, port: u16) -> String {
     log
 }
 
-/// The one log line that names the implementation of I/O: its name, the fast paths in use, and those that are
-/// not.
+/// Parses the one log line that announces the I/O backend: its name, the fast paths in use, and those not in use.
 fn announced(log: &str) -> (String, Vec<String>, Vec<String>) {
     let mut lines = log.lines().filter(|line| line.contains("kernel fast paths"));
     let line: serde_json::Value = serde_json::from_str(lines.next().expect("is told")).expect("JSON");
@@ -51,8 +50,8 @@ fn with(mut command: Command, arguments: &[&str]) -> Command {
     command
 }
 
-/// If the kernel refuses io_uring for any reason, epoll serves, and one log line gives the reason and the
-/// remedy. With `--io uring` the server refuses to start with the same words.
+/// If io_uring is unavailable for any reason, the server falls back to epoll and logs the reason and the remedy
+/// once. With `--io uring` it fails to start with the same message.
 #[test]
 fn without_io_uring_epoll_serves_and_says_why() {
     for (number, reason, fix) in [
@@ -112,8 +111,7 @@ fn a_hardened_unit_serves() {
     serves(&start, port);
 }
 
-/// Without the permission to lock memory, the server works without the features that the kernel refuses, or
-/// with epoll.
+/// Without permission to lock memory, the server works without the features that the kernel denies, or with epoll.
 #[test]
 fn without_locked_memory_it_serves() {
     if !is_root() {
@@ -123,10 +121,10 @@ fn without_locked_memory_it_serves() {
     let mut kinds = Vec::new();
     for locked_bytes in [0, 64 << 10, 256 << 10, 512 << 10, 1 << 20] {
         let (scratch, port) = (Scratch::new("locked"), free_port());
-        // The program has to be in a place where every user may run it.
+        // The program has to be in a directory where every user may run it.
         let program = scratch.0.join("etchd");
-        // Another process copies the file. A file descriptor that is open for writing in this process would
-        // be inherited by every child, and the kernel would then refuse to run the program.
+        // Another process copies the file. Every child would inherit a descriptor that this process has open for
+        // writing, and executing the program would then fail with `ETXTBSY`.
         let copied = Command::new("cp").arg(bare_program().get_program()).arg(&program).status();
         assert!(copied.expect("there is a cp").success());
         let home = scratch.0.join("home");
@@ -173,7 +171,7 @@ fn the_fast_paths_are_named_at_the_start() {
     }
 }
 
-/// On a file system that refuses O_DIRECT, both implementations write through the page cache.
+/// On a file system without `O_DIRECT`, both backends write through the page cache.
 #[test]
 fn a_file_system_without_direct_writes_is_served() {
     let mut disk = match FileSystem::without_direct("ramfs") {

@@ -24,19 +24,19 @@ pub(crate) type Tally = BTreeMap<&'static str, u64>;
 pub(crate) struct Cluster<'a> {
     etcds: &'a mut RawNodes,
     members: BTreeMap<u64, Member>,
-    /// The messages under way, in the order in which they were sent.
+    /// The messages in flight, in send order.
     network: VecDeque<Letter>,
     /// Members that neither receive nor send anything.
     isolated: BTreeSet<u64>,
-    /// The reads that were asked for, by their contexts.
+    /// The requested reads, by context.
     reads: BTreeMap<u64, Read>,
     seed: u64,
     /// The last number that was used for a payload or a read.
     number: u64,
-    /// True if some messages are changed on their way.
+    /// True if some messages are mutated in transit.
     is_noisy: bool,
     pub tally: Tally,
-    /// Gets a line for each event, if it is set.
+    /// If set, receives a line for each event.
     story: Option<&'a mut Vec<String>>,
 }
 
@@ -99,8 +99,7 @@ impl<'a> Cluster<'a> {
         *self.tally.entry(what).or_default() += times as u64;
     }
 
-    /// Lets one event happen. Everything about it is drawn from its own seed, so that it stays much the same
-    /// when other events are left out.
+    /// Runs one random event. It has its own seed, so that it stays much the same when other events are removed.
     pub(crate) fn event(&mut self, seed: u64) -> Result<(), String> {
         let mut prng = Prng::new(seed);
         let nth = prng.below(self.members.len() as u64) as usize;
@@ -109,8 +108,7 @@ impl<'a> Cluster<'a> {
         self.count("events", 1);
         match prng.below(1_000) {
             0..700 if !self.network.is_empty() => self.deliver(&mut prng),
-            // No election timeout and no dead leader may coincide with an open write, so the disk continues
-            // first.
+            // No election timeout or leader death may coincide with a pending write, so the disk resumes first.
             _ if is_held => self.hold(id),
             700..715 => self.hold(id),
             0..720 => self.tick(id),
@@ -132,8 +130,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Lets both sides do everything that follows from an event, and reports a difference. `theirs` is what
-    /// etcd's side has done.
+    /// Runs both sides to quiescence after an event, and reports any difference. `theirs` is the outcome on etcd's
+    /// side.
     fn compare(&mut self, id: u64, event: &str, theirs: Result<Outcome, String>) -> Result<(), String> {
         let ours = self.member(id).settle();
         if let Some(story) = &mut self.story {
@@ -170,7 +168,7 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// Delivers one of the oldest messages, loses it, or delivers it and keeps it for a second delivery.
+    /// Delivers, drops or duplicates one of the oldest messages.
     fn deliver(&mut self, prng: &mut Prng) -> Result<(), String> {
         let near = self.network.len().min(8) as u64;
         let mut letter = self.network.remove(prng.below(near) as usize).expect("it is below their number");
@@ -183,7 +181,7 @@ impl<'a> Cluster<'a> {
             self.network.push_back(letter);
             return Ok(());
         }
-        // An etcd asks again with the same context when a read is not answered soon.
+        // etcd retries a read with the same context if the response is slow.
         let repeats = if kind == MessageKind::ReadIndex { 4 } else { 1 };
         if prng.chance(repeats, 40) {
             if kind == MessageKind::ReadIndex {
@@ -193,7 +191,7 @@ impl<'a> Cluster<'a> {
             }
             self.network.push_back(letter.clone());
         }
-        // Answers to reads are never changed, because they are compared with the answers to other members.
+        // Read responses are never mutated, because they are compared with the responses to other members.
         let is_mutated = self.is_noisy && kind != MessageKind::ReadIndexResponse && prng.chance(1, 10);
         if is_mutated {
             self.count("mutations", 1);
@@ -205,7 +203,7 @@ impl<'a> Cluster<'a> {
         self.transfer(letter)
     }
 
-    /// A message arrives.
+    /// Delivers a message to both sides.
     fn transfer(&mut self, letter: Letter) -> Result<(), String> {
         let Message { from: MemberId(from), to: MemberId(to), kind, .. } = letter.ours;
         let event = format!("gets {}", differences::show(&letter.ours));
@@ -222,9 +220,9 @@ impl<'a> Cluster<'a> {
         if kind == MessageKind::Snapshot { self.report_snapshot(from, to, taken.is_ok()) } else { Ok(()) }
     }
 
-    /// A leader is paused while the others elect a new one. When it continues, it receives old messages: a
-    /// request for a read that was answered long ago, and an answer to a heartbeat of that time. Random
-    /// events hardly ever lead to this case.
+    /// A leader is paused while the others elect a new one. When it resumes, it receives stale messages: a request
+    /// for a read that completed long ago, and a heartbeat response from that time. Random events hardly ever
+    /// reach this case.
     pub(crate) fn respond_late(etcds: &mut RawNodes) -> Result<(), String> {
         let mut cluster = Cluster::of(etcds, 1, 3, false, None)?;
         let arrive_all = |cluster: &mut Cluster| {
@@ -260,11 +258,11 @@ impl<'a> Cluster<'a> {
         arrive_all(&mut cluster)?;
         cluster.read(1)?;
         cluster.transfer(request)?;
-        // If this confirmed the first member's own read, that would be answered below what is committed.
+        // If this confirmed the first member's own read, its index would be below the commit index.
         cluster.transfer(late)
     }
 
-    /// Loses a message, and tells its sender.
+    /// Drops a message, and notifies its sender.
     fn lose(&mut self, from: u64, to: u64, kind: MessageKind) -> Result<(), String> {
         if kind == MessageKind::Snapshot {
             return self.report_snapshot(from, to, false);
@@ -281,7 +279,7 @@ impl<'a> Cluster<'a> {
         self.compare(from, &format!("hears that the snapshot for {to} is {what}"), theirs)
     }
 
-    /// Lets a disk hang, or continue.
+    /// Stalls or resumes a member's disk.
     fn hold(&mut self, id: u64) -> Result<(), String> {
         let member = self.member(id);
         member.is_held = !member.is_held && member.raft.conf_state().voters.len() > 1;
@@ -303,7 +301,7 @@ impl<'a> Cluster<'a> {
         self.compare(id, "ticks", Ok(theirs))
     }
 
-    /// Tells a member that the process of its leader is dead.
+    /// Notifies a member that its leader's process is dead.
     fn lose_leader(&mut self, id: u64) -> Result<(), String> {
         let raft = self.raft(id);
         let Some(leader) = raft.leader().filter(|_| raft.role() == Role::Follower) else { return Ok(()) };
@@ -387,8 +385,7 @@ impl<'a> Cluster<'a> {
         self.compare(id, &format!("transfers leadership to {}", target.0), theirs)
     }
 
-    /// Restarts both sides with what etcd's side has on disk, which is the same as on ours. An open write is
-    /// lost.
+    /// Restarts both sides from the persisted state of etcd's side, which equals ours. A pending write is lost.
     fn restart(&mut self, id: u64, compacts: bool) -> Result<(), String> {
         let to = if compacts { self.raft(id).applied().0 } else { 0 };
         let mut theirs = self.etcds.command("restart", id, to, &[])?;
@@ -398,7 +395,7 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// True if the member campaigns on its own initiative, and not because it was told to or was promised votes.
+/// True if the member campaigns on its own initiative, not because of a leadership transfer or a won pre-vote.
 fn begins_campaign(outcome: &Outcome) -> bool {
     outcome.sent.iter().any(|message| match message.kind {
         MessageKind::PreVote => true,

@@ -8,11 +8,11 @@
 //! | has its own clock for elections, and no random timeout as the last voter | etcd's campaigns when ours does |
 //! | forgets a silent leader even if it cannot campaign | etcd's forgets its leader when ours does |
 //! | steps down when it is removed, and does not wait for a leader that was removed | `rawnodes` makes etcd's do so |
-//! | keeps the proposals of other members while there is no leader | such a proposal is lost on its way |
+//! | keeps the proposals of other members while there is no leader | such a proposal is dropped in transit |
 //! | keeps no log while it is the only member | `rawnodes` discards the log of etcd's |
-//! | learns the commit index from the answer to a read | the answer waits until an append has brought the index |
-//! | with an open write does not campaign, and does not lead for long | no time passes for it |
-//! | as the last voter wins before its vote is on disk, but sends nothing before | its disk does not hang |
+//! | learns the commit index from a read response | the response waits until an append has delivered the index |
+//! | with a pending write does not campaign, and does not lead for long | no time passes for it |
+//! | as the last voter wins before its vote is on disk, but sends nothing before | its disk does not stall |
 
 use std::collections::BTreeMap;
 
@@ -28,15 +28,15 @@ pub(crate) struct Letter {
     pub etcds: Message,
 }
 
-/// A linearizable read that some member has asked for.
+/// A linearizable read that some member has requested.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Read {
-    /// The highest index that was committed on any member when the read began: no answer may be below it. It
-    /// is 0 when messages are changed on their way, because then anything may count as committed.
+    /// The highest commit index of any member when the read began. No response may be below it. It is 0 when
+    /// messages are mutated, because then anything may count as committed.
     pub floor: u64,
-    /// True if the request was delivered twice: it may be answered twice, the second time at a later index.
+    /// True if the request was delivered twice, so it may get a second response with a later index.
     pub is_repeated: bool,
-    /// The index of the first answer.
+    /// The index in the first response.
     pub index: Option<u64>,
 }
 
@@ -53,15 +53,15 @@ impl Read {
     }
 }
 
-/// True if etcd's side gets the message too. It does not get some messages that our side refuses and etcd's
-/// would accept.
+/// True if etcd's side gets the message too. Some messages that our side rejects are withheld from etcd's, which
+/// would accept them.
 pub(crate) fn is_for_etcd(taken: Result<(), MessageRejected>) -> bool {
     match taken {
         // etcd's side would stop the process, or accept the message as true.
         Err(MessageRejected::Impossible(_) | MessageRejected::LogLost) => false,
         // etcd's side would append an empty entry instead of the change.
         Err(MessageRejected::ConfChangePending) => false,
-        // etcd's side would campaign with an open write.
+        // etcd's side would campaign with a pending write.
         Err(MessageRejected::NotReady) => false,
         // etcd's side would follow, vote, or respond with its term.
         Err(MessageRejected::SoleVoter) => false,
@@ -69,8 +69,8 @@ pub(crate) fn is_for_etcd(taken: Result<(), MessageRejected>) -> bool {
     }
 }
 
-/// Compares what both sides did after one event. Returns the messages that travel, and the number of
-/// important messages that only one side has sent.
+/// Compares what both sides did after one event. Returns the messages to deliver, and the number of significant
+/// messages that only one side has sent.
 ///
 /// `reads` has all reads by their contexts.
 ///
@@ -108,7 +108,7 @@ fn compare_messages(ours: &[Message], theirs: &[Message]) -> Result<(Vec<Letter>
     for message in ours {
         let found = theirs.iter().position(|other| common(other) == common(message));
         let (ours, etcds) = match (found.map(|nth| theirs.remove(nth).clone()), message.kind) {
-            // From a refusal of our side, our side would learn the commit index, and etcd's side would not.
+            // Our side would learn the commit index from our own vote rejection, and etcd's side would not.
             (Some(other), MessageKind::VoteResponse | MessageKind::PreVoteResponse) => (other.clone(), other),
             (Some(other), _) => (message.clone(), other),
             (None, _) if is_own_time(message) => {
@@ -119,10 +119,9 @@ fn compare_messages(ours: &[Message], theirs: &[Message]) -> Result<(Vec<Letter>
         };
         letters.push(Letter { ours, etcds });
     }
-    // Messages that only etcd's side sends are lost on their way.
+    // Messages that only etcd's side sends are dropped.
     for message in theirs {
-        // After it lost the leadership and leads again, etcd's side still knows the reads that it could not
-        // answer before.
+        // After losing and regaining leadership, etcd's side still has the reads that it could not confirm before.
         let is_late_read = message.kind == MessageKind::Heartbeat && !message.context.is_empty();
         if !is_own_time(message) && !is_late_read {
             return Err(format!("only etcd's sends {}", show(message)));
@@ -132,16 +131,15 @@ fn compare_messages(ours: &[Message], theirs: &[Message]) -> Result<(Vec<Letter>
     Ok((letters, apart))
 }
 
-/// True for messages that a leader may send at different times. Both sides have sent them at the latest after
-/// the answer to the next heartbeat.
+/// True for messages that the two leaders may send at different times. Both have sent them by the next heartbeat
+/// response at the latest.
 ///
-/// - For a leader of etcd, an acknowledgement without new information ends the probing of a member. It
-///   continues to send entries, and sends `TimeoutNow` again. It sends the commit index at once to members
-///   that may lack it, and sends a new member its snapshot without being asked. Ours sends an append whenever
-///   it has waited for the member that answers.
-/// - Ours counts only the answers to the heartbeats of each read, while etcd's also counts the answers to
-///   later heartbeats. When a member is removed, ours checks at once whether enough of the others have
-///   answered.
+/// - An etcd leader stops probing a member after an acknowledgement without new information. It resumes sending
+///   entries, and resends `TimeoutNow`. It sends the commit index immediately to members that may lack it, and
+///   sends a new member its snapshot unprompted. Ours sends an append whenever it was waiting for the member that
+///   responds.
+/// - Ours counts only the responses to each read's own heartbeats, while etcd's also counts responses to later
+///   ones. When a member is removed, ours checks immediately whether the remaining responses form a quorum.
 fn is_own_time(message: &Message) -> bool {
     let Message { kind, .. } = message;
     matches!(
@@ -182,7 +180,7 @@ fn common_entry(entry: &Entry) -> Entry {
     Entry { payload, ..entry.clone() }
 }
 
-/// Names the read that a message asks for or answers.
+/// The context that identifies the read in a ReadIndex request or response.
 pub(crate) fn context(message: &Message) -> u64 {
     u64::from_be_bytes(message.entries[0].payload[..].try_into().expect("a read's context is a number"))
 }

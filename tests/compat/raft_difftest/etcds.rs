@@ -37,7 +37,7 @@ impl RawNodes {
     /// Sends a member a command of `rawnodes`.
     ///
     /// # Errors
-    /// The state that etcd's Raft considered impossible when it stopped.
+    /// The impossible state that made etcd's Raft stop.
     pub(crate) fn command(
         &mut self,
         verb: &str,

@@ -38,7 +38,7 @@ fn play(
     catch_unwind(AssertUnwindSafe(play)).unwrap_or_else(|_| Err("ours panics".to_owned()))
 }
 
-/// Leaves out events as long as the difference remains.
+/// Shrinks the event sequence by removing events as long as the difference remains.
 fn shorten(etcds: &mut RawNodes, seed: u64, mut events: Vec<u64>) -> Vec<u64> {
     let mut size = events.len() / 2;
     while size > 0 {
@@ -57,13 +57,13 @@ fn shorten(etcds: &mut RawNodes, seed: u64, mut events: Vec<u64>) -> Vec<u64> {
     events
 }
 
-/// Checks the counts of the whole run, and says what makes its result worthless.
+/// Checks the counts of the whole run, and returns the reason if they make its result meaningless.
 fn complaint(tally: &Tally) -> Option<String> {
     let count = |what| tally.get(what).copied().unwrap_or(0);
     if let Some((what, _)) = tally.iter().find(|(_, count)| **count == 0) {
         return Some(format!("there were no {what}"));
     }
-    // Each side may send messages at its own time, but most messages have to match.
+    // The sides may send some messages at different times, but most have to match.
     if count("messages") < 10 * count("messages of one side") {
         return Some("too many messages are sent by one side only".to_owned());
     }

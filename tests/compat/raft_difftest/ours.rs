@@ -9,9 +9,9 @@ use crate::outcome::Outcome;
 
 pub(crate) struct Member {
     pub raft: Raft,
-    /// True while its disk hangs.
+    /// True while its disk is stalled.
     pub is_held: bool,
-    /// Effects that the member has asked for and that were not carried out yet.
+    /// Effects that the member has requested and that were not executed yet.
     ready: Vec<Effect>,
     /// The term and the index of the last entry on disk.
     last: (Term, LogIndex),
@@ -28,8 +28,8 @@ impl Member {
         Member { last, ..Member::new(raft) }
     }
 
-    /// Carries out everything that the member asks for. While its disk hangs, only the first set of effects
-    /// is taken and kept, as etcd's side does with a `Ready`.
+    /// Executes all effects that the member requests. While its disk is stalled, only the first set of effects is
+    /// taken and kept, as etcd's side does with a `Ready`.
     pub(crate) fn settle(&mut self) -> Outcome {
         let mut outcome = Outcome::default();
         loop {

@@ -13,9 +13,9 @@ pub(crate) struct Outcome {
     pub appended: Vec<Entry>,
     /// The messages that it sent, in order.
     pub sent: Vec<Message>,
-    /// The reads that may be answered: the index and the context of each.
+    /// The reads that may be served: the index and the context of each.
     pub reads: Vec<(u64, u64)>,
-    /// Why it refused the event.
+    /// Why it rejected the event.
     pub rejected: Option<String>,
     /// The state from which it started, if the event was a start.
     pub start: Start,

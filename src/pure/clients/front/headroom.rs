@@ -1,8 +1,7 @@
-//! Gives up an answer that is about to take the last memory of the process, because the kernel would kill the
-//! member for it.
+//! Aborts a response that is about to exhaust the process's memory, before the kernel OOM-kills the member.
 //!
-//! Two kinds of answers grow with the data before their first byte is sent: a list, and the events of one
-//! revision. The memory is measured only while such an answer is large.
+//! Two kinds of response grow with the data before their first byte is sent: a list, and the events of one
+//! revision. Memory is measured only while such a response is large.
 
 use std::time::Duration;
 
@@ -12,10 +11,10 @@ use etchd_stdx::limits::memory::{GROWTH_BYTES_PER_NANOSECOND_MAX, LARGE_RESPONSE
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
-/// The longest time for which a measurement holds.
+/// The longest time for which a measurement is trusted.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// The schedule of a shard's measurements.
+/// Schedules a shard's memory measurements.
 #[derive(Default)]
 pub(super) struct Headroom {
     /// The memory that was free at the last measurement lasts at least until this time.
@@ -23,7 +22,7 @@ pub(super) struct Headroom {
 }
 
 impl Headroom {
-    /// The calls that have to end. `measure` gives the bytes that answers may still take.
+    /// The calls to abort. `measure` returns the bytes still available to responses.
     #[inline]
     pub(crate) fn calls_to_end(
         &mut self,
@@ -45,7 +44,7 @@ impl Headroom {
             now + Duration::from_nanos(left / GROWTH_BYTES_PER_NANOSECOND_MAX).min(INTERVAL_MAX);
         match list {
             _ if left > 0 => Vec::new(),
-            // A list goes first, because its client can ask for it in pages.
+            // Abort a list first, because its client can retry with pagination.
             Some(list) => vec![list],
             None => {
                 let streams = hub.streams_awaiting(LARGE_RESPONSE_BYTES_MIN);

@@ -1,21 +1,21 @@
-//! A shard's clients: everything that is decided for them.
+//! The state machine that serves a shard's clients.
 //!
-//! Owns: its parts, each of which keeps its own promises:
+//! Owns: these parts, each with its own invariants:
 //!
-//! - `connections`: which there are, when each is woken, who sends next;
-//! - `context`: what requests use, such as `calls`, `sequencer` and `watches`;
-//! - `schedule`: who the clients are, whose events are next, and how much each may do while others wait;
-//! - `record`: the counters, the figures of `etchd top`, the access log and the spans;
+//! - `connections`: the open connections, their timers, and the order in which they send;
+//! - `context`: the state that requests use, such as `calls`, `sequencer` and `watches`;
+//! - `schedule`: client identities, whose events run next, and each client's share under contention;
+//! - `record`: the counters, the statistics of `etchd top`, the access log and the spans;
 //! - `request`: a request as a value, which is admitted (`identity`, `admission`) before it does anything;
 //! - `services`: the handlers of the RPCs, one file for each service, except that `locks` has Lock and
 //!   Election.
 //!
-//! Takes: bytes of connections, replies of the sequencer, views, times. Gives: bytes to send, requests to the
-//! sequencer, HTTP requests, the least revision that reads still need.
-//! Always true: an event of a client goes from its session by `events` and `run` to the handler of its RPC,
-//! which answers, asks the sequencer, or leaves a call that reads (`reads`); a long read holds no view
-//! between turns, and only pins its revision.
-//! Not here: sockets, the log, what other shards do.
+//! Takes: connection input, sequencer replies, views, times. Gives: bytes to send, sequencer requests, HTTP
+//! requests, the oldest revision that reads still need.
+//! Always true: a client event passes from its session through `events` and `run` to its RPC's handler, which
+//! responds, sends a request to the sequencer, or starts a long read (`reads`). A long read holds no view between
+//! turns, and only pins its revision.
+//! Not here: sockets, the WAL, other shards.
 
 mod abandoned;
 mod admission;
@@ -95,44 +95,44 @@ pub use record::meter::REPORT_INTERVAL;
 pub use record::slow_log::SlowRequests;
 pub use record::{Records, Warning};
 
-/// Units that one long read may use before the next one has its turn.
+/// Units that one long read may use before it yields to the next.
 const RANGE_QUANTUM_UNITS: u32 = 128;
 
 /// The clients of one shard.
 ///
-/// The loop reports events with `handle_*`, and then asks with `poll_*` what has to be done. It calls
-/// [`Front::turn`] once in each of its turns, and [`Front::read`] after the short answers were sent.
+/// The event loop reports events with `handle_*`, and then collects the resulting actions with `poll_*`. It calls
+/// [`Front::turn`] once per turn, and [`Front::read`] after the short responses have been sent.
 pub struct Front {
     context: Context,
     connections: Connections,
     output: Output,
     headroom: Headroom,
     pinned: Pinned,
-    /// It is there from the beginning of a stop on.
+    /// Set once a graceful stop has begun.
     drain: Option<Drain>,
-    /// The common names that the clients of some listeners have without certificates, for tests.
+    /// For tests: the common name assigned, without certificates, to the clients of each of these listeners.
     #[cfg(any(test, feature = "testing"))]
     client_names: std::collections::BTreeMap<usize, std::sync::Arc<str>>,
 }
 
-/// The current numbers of a shard.
+/// A shard's current gauge values.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Gauges {
     /// Bytes that the sessions hold for their clients.
     pub held_bytes: usize,
-    /// Requests that the sequencer has not answered yet.
+    /// Requests that await the sequencer's reply.
     pub outstanding: usize,
     /// The numbers of watches and of their events.
     pub watch: watch::Counts,
-    /// The sum of the pauses that greedy clients have made.
+    /// The total time for which greedy clients were throttled.
     pub paused: Duration,
 }
 
-/// The lengths of a shard's queues. Of each kind, this is the longest one.
+/// The lengths of a shard's queues. Each field reports the longest queue of its kind.
 #[cfg(any(test, feature = "testing"))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Queues {
-    /// Requests that the sequencer has not answered yet.
+    /// Requests that await the sequencer's reply.
     pub requests: usize,
     /// Bytes of their payloads.
     pub request_bytes: usize,
@@ -166,9 +166,9 @@ impl Front {
         self.context.scheduler.set_time(now);
     }
 
-    /// Lets the shard read the wall clock's seconds since 1970, the CPU time of its thread, the thread's
-    /// waits for a processor, and the bytes of memory that answers may still take. It reads the first only if
-    /// signed tokens are accepted, and the others only now and then. Calls end whose answers do not fit.
+    /// Samples the Unix time in seconds, the thread's CPU time, its run-queue waits, and the bytes of memory still
+    /// available to responses. The Unix time is read only if signed tokens are accepted, and the others only
+    /// occasionally. Aborts calls whose responses do not fit in memory.
     pub fn read_machine(
         &mut self,
         unix_seconds: impl FnOnce() -> u64,
@@ -189,8 +189,7 @@ impl Front {
         }
     }
 
-    /// Does one turn: timers, the delivery of watch events, and input that waits. Returns true if more of it
-    /// is left.
+    /// Runs one turn: timers, watch event delivery, and queued input. Returns true if work remains.
     pub fn turn(&mut self, view: &View, now: Monotonic) -> bool {
         self.set_time(now);
         self.follow(view);
@@ -290,14 +289,14 @@ impl Front {
         }
     }
 
-    /// Drops a response that holds too much memory or disk space.
+    /// Aborts a response that pins too much memory or disk space.
     fn abort(&mut self, victim: Victim) {
         let (Victim::Snapshot(key, _) | Victim::Stream(key, _) | Victim::Connection(key)) = victim;
         let Some(connection) = self.connections.get_mut(key) else { return };
         self.context.recorder.aborted(connection);
         match victim {
             Victim::Snapshot(_, call) => self.end_streams(vec![call], &status::SNAPSHOT_TOO_SLOW),
-            // No status can follow half a message. After this code, etcd's client resumes its watches.
+            // No status can follow a partial message. etcd's client resumes its watches after this reset code.
             Victim::Stream(_, stream) => self.visit(key, |context, connection| {
                 connection.session.reset(stream, ResetCode::Internal);
                 if let Some(call) = connection.calls.remove(&stream) {
@@ -308,8 +307,8 @@ impl Front {
         }
     }
 
-    /// Finds new events, and gives some connections their messages. `request_units` is the work for requests
-    /// since the last call.
+    /// Finds new events and delivers queued messages to some connections. `request_units` is the work spent on
+    /// requests since the last call.
     fn serve_watches(&mut self, view: &View, request_units: u32) {
         let Context { watches, calls, config, now, .. } = &mut self.context;
         if watches.permitted.is_behind(&view.auth) {
@@ -337,15 +336,13 @@ impl Front {
         self.context.calls.is_reading(|reader| self.context.scheduler.may_read(reader))
     }
 
-    /// Decides whether the rest of this turn belongs to long sends and to requests that wait, or to the long
-    /// reads.
+    /// Returns true if the rest of this turn goes to bulk sends and queued requests instead of long reads.
     pub fn gives_way_to_bulk(&mut self) -> bool {
         let (is_reading, has_bulk) = (self.is_reading(), self.has_bulk());
         self.context.scheduler.gives_way_to_bulk(is_reading, has_bulk)
     }
 
-    /// Does one turn of the long reads. Each gets a slice, one after the other, until the turn's work is used
-    /// up.
+    /// Runs one turn of long reads. They get slices round-robin until the turn's work budget is used up.
     pub fn read(&mut self, view: &View) {
         self.follow(view);
         let mut left = self.context.scheduler.take_read_units();
@@ -385,16 +382,15 @@ impl Front {
         self.context.calls.oldest_pinned().into_iter().chain(self.context.watches.hub.pinned()).min()
     }
 
-    /// True until an HTTP request is answered, or its client has reset it or has closed its side of the
-    /// connection.
+    /// True until an HTTP request gets its response, or its client resets it or half-closes the connection.
     pub fn is_awaited(&mut self, origin: HttpOrigin) -> bool {
         let connection = self.connections.get_mut(origin.connection);
         connection
             .is_some_and(|connection| !connection.ended && connection.session.is_outstanding(origin.stream))
     }
 
-    /// Begins a graceful stop: open requests are finished, and no new ones begin. A member that `is_alone`
-    /// waits less long.
+    /// Begins a graceful stop: open requests finish, and no new ones start. The timeout is shorter if the member
+    /// `is_alone` in its cluster.
     pub fn drain(&mut self, is_alone: bool, now: Monotonic) {
         let Drain { timeout, .. } = *self.drain.insert(Drain::new(is_alone, now));
         self.context.is_draining = true;
@@ -408,13 +404,13 @@ impl Front {
         self.end_streams(streams, &status::STOPPED);
     }
 
-    /// True when no connection is left, and nothing that has to be done for those that were there.
+    /// True when no connection is left, and no work remains for closed ones.
     pub fn is_empty(&self) -> bool {
         self.connections.len() == 0 && self.context.steps.is_empty()
     }
 
-    /// Handles a new client, whose TLS handshake is done if there was one. During a stop it is served, and
-    /// sent away like the others.
+    /// Handles a new client, after its TLS handshake if any. During a stop, it is served and drained like the
+    /// others.
     pub fn handle_accepted(&mut self, key: Key, listener: usize, peer: Peer, now: Monotonic) {
         #[cfg(any(test, feature = "testing"))]
         let peer = match self.client_names.get(&listener) {
@@ -434,7 +430,7 @@ impl Front {
         }
     }
 
-    /// Handles bytes of a client.
+    /// Handles input from a client.
     pub fn handle_bytes(&mut self, key: Key, bytes: &[u8], view: &View, now: Monotonic) {
         self.set_time(now);
         self.follow(view);
@@ -451,8 +447,8 @@ impl Front {
         });
     }
 
-    /// Handles the end of a client's data, or with `at_once` a broken connection. If this returns true, the
-    /// connection has to be closed now. Otherwise [`Outgoing::Close`] follows.
+    /// Handles EOF from a client, or a broken connection if `at_once` is set. If this returns true, the connection
+    /// has to be closed now. Otherwise [`Outgoing::Close`] follows.
     pub fn handle_closed(&mut self, key: Key, at_once: bool, view: &View, now: Monotonic) -> bool {
         self.set_time(now);
         self.follow(view);
@@ -469,7 +465,7 @@ impl Front {
         close
     }
 
-    /// Handles the end of a send.
+    /// Handles the completion of a send.
     pub fn handle_sent(&mut self, key: Key, view: &View, now: Monotonic) {
         self.set_time(now);
         self.follow(view);
@@ -477,12 +473,12 @@ impl Front {
         self.visit(key, |context, connection| {
             connection.is_sending = false;
             connection.oversized_send = 0;
-            // Below this bound the pressure holds no call back.
+            // Below this limit, memory pressure blocks no call.
             if connection.held_bytes > limits::account::RESPONSES_BYTES_MAX {
                 context.set_pressure(connection, shared, view);
             }
             context.recorder.sent(connection, now);
-            // There may be room for more answers, and for events that were held back.
+            // There may be space for more responses, and for events that were held back.
             events::take(&mut ConnectionScope { context, connection, view }, now);
         });
         if let Some(connection) = self.connections.get_mut(key) {
@@ -490,8 +486,8 @@ impl Front {
         }
     }
 
-    /// Handles replies of the sequencer, each with a view that shows its effect. Successive replies for one
-    /// connection are one visit of it.
+    /// Handles sequencer replies, each with a view that reflects its effect. Consecutive replies for one
+    /// connection share one `visit`.
     pub fn handle_replies<'v>(&mut self, replies: impl Iterator<Item = (FromSequencer, &'v View)>) {
         let mut visited = None;
         for (message, view) in replies {
@@ -533,21 +529,21 @@ impl Front {
         self.set_time(now);
         self.follow(view);
         self.context.credential_jobs.done(job, &result);
-        // The client may have gone meanwhile.
+        // The client may have abandoned the call meanwhile.
         let Some(call) = self.context.calls.remove(Key::from_u64(job)) else { return };
         self.visit(call.origin.connection, |context, connection| {
             run::handle_job_done(&mut ConnectionScope { context, connection, view }, call, result);
         });
     }
 
-    /// The next request for the sequencer. Beyond the credits, there are at most one notice and the results of
-    /// the credential jobs that were running.
+    /// The next request for the sequencer. The credits can be exceeded only by one notice, and by the results of
+    /// credential jobs that were already running.
     pub fn poll_request(&mut self) -> Option<ToSequencer> {
         let Context { sequencer, authenticator, .. } = &mut self.context;
         sequencer.poll(&mut authenticator.tokens_used)
     }
 
-    /// The next job for [`Front::handle_credential_done`], with its name.
+    /// The next job for [`Front::handle_credential_done`], with its id.
     pub fn poll_credential_job(&mut self) -> Option<(u64, CredentialJob)> {
         let Context { calls, credential_jobs, sequencer, .. } = &mut self.context;
         // A finished job proposes without a credit. Waiting for a free one would let other requests starve it.
@@ -568,11 +564,10 @@ impl Front {
             .or_else(|| self.pinned.fetch.take())
     }
 
-    /// The next thing to do for a connection. The bytes to send are put into `transmit`, which has to be
-    /// empty.
+    /// The next I/O action for a connection. Bytes to send are put into `transmit`, which has to be empty.
     ///
-    /// Connections with little to send come first. Those with much share `budget`, the number of bytes that
-    /// the turn has for them (see [`Front::has_bulk`]).
+    /// Connections with little to send go first. Bulk senders share `budget`, the turn's byte allowance for them
+    /// (see [`Front::has_bulk`]).
     pub fn poll_outgoing(&mut self, transmit: &mut Transmit, budget: &mut usize) -> Option<Outgoing> {
         let Front { connections, context, output, .. } = self;
         let outgoing = output.poll(connections, &mut context.scheduler, transmit, budget);
@@ -594,8 +589,7 @@ impl Front {
         outgoing
     }
 
-    /// True if the next turn has something to do for connections: they have much to send, or input or calls
-    /// that wait.
+    /// True if connections have work for the next turn: bulk sends, queued input or queued calls.
     pub fn has_bulk(&self) -> bool {
         let Context { scheduler, sequencer, steps, .. } = &self.context;
         self.output.has_bulk()
@@ -603,12 +597,12 @@ impl Front {
             || scheduler.has_input(sequencer)
     }
 
-    /// The next HTTP request. The answer goes to [`Front::respond_http`].
+    /// The next HTTP request. Pass its response to [`Front::respond_http`].
     pub fn poll_http(&mut self) -> Option<(HttpOrigin, HttpRequest)> {
         self.context.http.pop_front()
     }
 
-    /// Answers an HTTP request.
+    /// Responds to an HTTP request.
     pub fn respond_http(
         &mut self,
         origin: HttpOrigin,
@@ -632,13 +626,12 @@ impl Front {
         access.check(request, from.serves, from.is_encrypted, *has_gateway)
     }
 
-    /// True if an HTTP request is for the gateway, and there is one (`--enable-grpc-gateway`).
+    /// True if the gateway is enabled (`--enable-grpc-gateway`) and an HTTP request is addressed to it.
     pub fn is_for_gateway(&self, request: &HttpRequest) -> bool {
         self.context.config.has_gateway && crate::gateway::is_path(&request.path)
     }
 
-    /// Begins a request for the gateway that came from [`Front::poll_http`], or refuses it. `fields` are
-    /// header lines for every answer.
+    /// Starts or rejects a gateway request from [`Front::poll_http`]. `fields` are headers for every response.
     pub fn begin_json(
         &mut self,
         origin: HttpOrigin,
@@ -652,15 +645,15 @@ impl Front {
             let scope = &mut ConnectionScope { context, connection, view };
             gateway::begin(scope, origin.stream, request, fields, now);
             events::take(scope, now);
-            // The end of the client's data may have come together with its request.
+            // The client's EOF may have arrived together with its request.
             if scope.connection.ended {
                 end_input(scope, now);
             }
         });
     }
 
-    /// Begins to wait for the time when the view shows everything that any client was told before this call.
-    /// [`Front::poll_read_index`] returns the result.
+    /// Starts a ReadIndex, which completes when the view reflects everything that any client observed before this
+    /// call. [`Front::poll_read_index`] returns the result.
     pub fn begin_read_index(&mut self) {
         self.context.sequencer.begin_read_index();
     }
@@ -680,17 +673,17 @@ impl Front {
         self.context.watches.hub.has_watchers()
     }
 
-    /// Sets the number of watches on the member's other shards. They count for the bound of the member.
+    /// Sets the number of watches on the member's other shards. They count towards the member's limit.
     pub fn set_watches_elsewhere(&mut self, watches: usize) {
         self.context.watches.hub.set_watches_elsewhere(watches);
     }
 
-    /// What the shard has counted since its start.
+    /// The shard's counters since startup.
     pub fn counters(&self) -> &Counters {
         &self.context.recorder.counters
     }
 
-    /// The current numbers of the shard.
+    /// The shard's current gauge values.
     pub fn gauges(&self) -> Gauges {
         Gauges {
             held_bytes: self.connections.held_bytes(),
@@ -700,7 +693,7 @@ impl Front {
         }
     }
 
-    /// What has to be logged or exported about the requests that have ended since the last call.
+    /// The records to log or export for the requests that have ended since the last call.
     pub fn take_records(&mut self, now: Monotonic) -> Records {
         self.context.recorder.take_records(now)
     }
@@ -712,9 +705,9 @@ impl Front {
         denied.or_else(|| self.context.recorder.warnings.pop())
     }
 
-    /// Adds what the shard has counted to the member's board, and adapts the shares to what the other shards
-    /// and members see. `cpu` and `log` are what the core and the log have done since the last call, which
-    /// should be [`REPORT_INTERVAL`] ago.
+    /// Adds the shard's usage to the member's statistics, and adapts the shares to the contention on other shards
+    /// and members. `cpu` and `log` are the core's CPU time and the WAL's load since the last call, which should
+    /// be [`REPORT_INTERVAL`] ago.
     pub fn report_usage(&mut self, core: usize, cpu: Duration, log: LogLoad, view: &View, now: Monotonic) {
         let Context { recorder: Recorder { meter, .. }, scheduler: Scheduler { shares, .. }, config, .. } =
             &mut self.context;
@@ -732,8 +725,8 @@ impl Front {
         shares.adapt(competition.for_cores > now, competition.for_log > now || others_write);
     }
 
-    /// Serves a connection, and then notes whether it has more input, has something to send, should be read,
-    /// and when it has to be woken.
+    /// Runs `serve` on a connection, and then updates its scheduling state: queued input, pending output, whether
+    /// to read from it, and its timer.
     fn visit(&mut self, key: Key, serve: impl FnOnce(&mut Context, &mut Connection)) {
         let Some(mut connection) = self.connections.take(key) else { return };
         serve(&mut self.context, &mut connection);
@@ -753,7 +746,7 @@ impl Front {
         }
     }
 
-    /// Closes a connection, perhaps because its client has reached a bound.
+    /// Closes a connection. `reached` is the limit that its client hit, if that is the reason.
     fn close(&mut self, key: Key, reached: Option<Bound>) {
         if let Some(bound) = reached {
             self.context.recorder.counters.bounds_reached[bound as usize] += 1;
@@ -762,7 +755,7 @@ impl Front {
         self.output.close(key);
     }
 
-    /// Removes a connection. Only its calls that the sequencer still has to answer remain.
+    /// Removes a connection. Only its calls that await a sequencer reply remain.
     fn forget(&mut self, key: Key) {
         let Some(mut connection) = self.connections.remove(key) else { return };
         self.context.has_abandoned = true;
@@ -776,13 +769,13 @@ impl Front {
     /// Gives the shard fewer credits than the server has, so that tests can use them up.
     ///
     /// # Panics
-    /// Panics if there are more credits than the mailboxes have room for.
+    /// Panics if the credits exceed the capacity of the mailboxes.
     #[cfg(any(test, feature = "testing"))]
     pub fn set_credits(&mut self, credits: usize) {
         self.context.sequencer.set_credits(credits);
     }
 
-    /// Lets the clients of a listener be known by this common name, without encryption.
+    /// Assigns this common name to the clients of a listener, without TLS.
     #[cfg(any(test, feature = "testing"))]
     pub fn name_clients(&mut self, listener: usize, name: &str) {
         self.client_names.insert(listener, name.into());
@@ -807,7 +800,7 @@ impl Front {
         self.context.calls.fetch_bug = of_fetches;
     }
 
-    /// The RPCs of the calls that wait for something else than their clients.
+    /// The RPCs of the calls that wait for something other than their clients.
     #[cfg(any(test, feature = "testing"))]
     pub fn waiting_calls(&self) -> Vec<etchd_state::api::rpcs::Rpc> {
         let is_stream =
@@ -820,7 +813,7 @@ impl Front {
             .collect()
     }
 
-    /// How full the queues are now, for the checker of bounded memory.
+    /// The current queue lengths, for the bounded-memory checker.
     #[cfg(any(test, feature = "testing"))]
     pub fn queues(&self) -> Queues {
         let mut fullest = etchd_protocol::session::Queues::default();
@@ -840,7 +833,7 @@ impl Front {
     }
 }
 
-/// Ends the calls that a client can't want any more, because it has closed its side of the connection.
+/// Ends the calls that a client no longer wants, because it has half-closed the connection.
 fn end_input(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     scope.connection.session.handle_disconnect();
     if !scope.connection.session.is_closed() {

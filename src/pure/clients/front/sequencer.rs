@@ -1,10 +1,9 @@
 //! The shard's link to the sequencer.
 //!
-//! Owns: requests on their way to the sequencer, the credits that bound them, and ReadIndex requests of
-//! HTTP/1.
-//! Always true: a request is outstanding from when it is sent until it is answered. No client's request is
+//! Owns: requests queued for the sequencer, the credits that limit them, and ReadIndex requests for HTTP/1.
+//! Always true: a request is outstanding from when it is sent until its reply arrives. No client request is
 //! decoded without a credit.
-//! Not here: the calls that wait for replies (`calls`), and how replies become answers (`services`).
+//! Not here: the calls that wait for replies (`calls`), and how replies become responses (`services`).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -39,19 +38,19 @@ impl Outstanding {
 pub(super) struct SequencerLink {
     shard: u16,
     requests: VecDeque<ToSequencer>,
-    /// The requests that were not answered yet.
+    /// The requests that await a reply.
     outstanding: Outstanding,
     /// The bytes that are reserved for their responses.
     reserved_bytes: usize,
-    /// The most requests that may be outstanding.
+    /// The maximum number of outstanding requests.
     credits: usize,
-    /// The most bytes that they may have, including the reserved ones.
+    /// The maximum outstanding bytes, including reserved ones.
     bytes_max: usize,
-    /// True while a notice was not answered yet. The next one waits for that.
+    /// True while a notice awaits its reply. The next notice is sent only after that.
     is_notifying: bool,
-    /// The requests whose clients have gone, for the next notice.
+    /// Requests that their clients have abandoned, for the next notice.
     given_up: Vec<Ticket>,
-    /// Results of [`SequencerLink::begin_read_index`], in the order in which they were asked for.
+    /// Results of [`SequencerLink::begin_read_index`], in request order.
     read_indexes: VecDeque<Result<(), Rejection>>,
 }
 
@@ -71,8 +70,8 @@ impl SequencerLink {
         }
     }
 
-    /// Sends a request for a call, whose key becomes the ticket. Returns the number of bytes that are
-    /// outstanding until the reply comes.
+    /// Sends a request for a call, whose key becomes the ticket. Returns the bytes that stay outstanding until the
+    /// reply arrives.
     pub(super) fn send_request(&mut self, call: Key, request: SequencerRequest) -> usize {
         let bytes = match &request {
             SequencerRequest::Propose(proposal) => proposal.payload.len(),
@@ -94,8 +93,8 @@ impl SequencerLink {
         self.requests.push_back(ToSequencer { ticket, request });
     }
 
-    /// Begins to wait for the time when the published view shows everything that any client was told before
-    /// this call.
+    /// Starts a ReadIndex, which completes when the published view reflects everything that any client observed
+    /// before this call.
     pub(super) fn begin_read_index(&mut self) {
         self.send_detached(SequencerRequest::ReadIndex);
     }
@@ -105,14 +104,14 @@ impl SequencerLink {
         self.read_indexes.pop_front()
     }
 
-    /// Notes that the client of this call's proposal, keepalive or change of members has gone.
+    /// Records that the client has abandoned this call's proposal, keepalive or membership change.
     pub(super) fn give_up(&mut self, call: Key) {
         self.given_up.push(self.ticket(call));
     }
 
-    /// The next request for the sequencer. Notices are among them, one at a time. They report requests that
-    /// were given up, and tokens that were used recently, which are taken from `tokens_used`. The former need
-    /// no credit, because those requests may hold all of them.
+    /// The next request for the sequencer. This includes notices, one at a time, which report abandoned requests
+    /// or recently used tokens (taken from `tokens_used`). A notice of abandoned requests needs no credit, because
+    /// those requests may hold all the credits.
     pub(super) fn poll(&mut self, tokens_used: &mut Vec<Arc<str>>) -> Option<ToSequencer> {
         if !self.is_notifying {
             let notice = if !self.given_up.is_empty() {
@@ -145,7 +144,7 @@ impl SequencerLink {
         }
     }
 
-    /// Notes that a request with a payload of this many bytes was answered.
+    /// Records the reply to a request with a payload of this many bytes.
     pub(super) fn note_response(&mut self, bytes: usize) {
         self.outstanding.remove(bytes);
     }
@@ -160,7 +159,7 @@ impl SequencerLink {
         self.reserved_bytes -= bytes;
     }
 
-    /// Sets the bytes of requests for which the memory has room.
+    /// Sets the memory budget for outstanding requests, in bytes.
     pub(super) fn set_space(&mut self, bytes: usize) {
         self.bytes_max = bytes.min(PROPOSAL_BYTES_OUTSTANDING_MAX);
     }
@@ -184,12 +183,12 @@ impl SequencerLink {
         }
     }
 
-    /// Number of requests that are not answered yet.
+    /// The number of requests that await a reply.
     pub(super) fn outstanding(&self) -> usize {
         self.outstanding.requests
     }
 
-    /// Bytes of the payloads of requests that are not answered yet.
+    /// The payload bytes of requests that await a reply.
     pub(super) fn outstanding_bytes(&self) -> usize {
         self.outstanding.bytes
     }

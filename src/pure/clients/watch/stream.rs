@@ -1,11 +1,11 @@
 //! One watch stream, with its watches by id and its ordered queue.
 //!
-//! Owns: the ids, the queue, and the watchers that wait for room in it.
+//! Owns: the ids, the queue, and the watchers that wait for space in it.
 //! Takes: messages, in the order in which the client has to get them.
 //! Gives: the next message.
-//! Always true: the queue is never larger than the bound that held when the last event was added ([`WatchQueueBudget`]),
-//! except for one oversized revision and for answers to the client's own requests. While the stream is
-//! congested, no event is queued.
+//! Always true: the queue never exceeds the limit that applied when the last event was added
+//! ([`WatchQueueBudget`]), except for one oversized revision and for responses to the client's own requests. While
+//! the stream is congested, no event is queued.
 //! Not here: which events match, and when a watcher catches up.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -33,24 +33,24 @@ pub(super) struct Stream {
     queue: VecDeque<Queued>,
     /// True if the stream is in the hub's list of ready streams.
     pub is_ready: bool,
-    /// True if all queued messages may wait while other streams are served.
+    /// True if all queued messages may be delayed while other streams are served.
     pub may_wait: bool,
-    /// The number of pieces that were read, of the queued batches that had unread ones.
+    /// The number of pieces already fetched from disk, in the queued batches that had unread pieces.
     pub read_pieces: usize,
     /// True if the stream is in the hub's list of streams whose first message has unread pieces.
     pub is_being_read: bool,
-    /// True if the client had no room for the queued messages. This ends when it has taken all of them.
+    /// True if the client could not accept the queued messages. Cleared when the queue is empty.
     pub is_stalled: bool,
     /// The number of messages that were taken from the queue.
     pub sent_messages: u64,
     /// The size of everything that is queued, or that sweeps have gathered for this stream, in bytes.
     queued_bytes: usize,
-    /// True after an event found no room, until the queue has drained to `resume_bytes`.
+    /// True from when an event did not fit until the queue has drained to `resume_bytes`.
     congested: bool,
     resume_bytes: usize,
-    /// The watchers that fell behind because there was no room.
+    /// The watchers that fell behind because the queue was full.
     pub blocked: Vec<u32>,
-    /// The revision that the cleaner keeps for them, unless the pin was released.
+    /// The revision pinned against cleaning for the `blocked` watchers, unless the pin was released.
     pub pin: Option<Revision>,
     /// The number of watchers that are behind, including blocked and held ones.
     pub behind: usize,
@@ -60,15 +60,15 @@ pub(super) struct Stream {
     pub future: BTreeSet<(Revision, u32)>,
     /// A progress request that waits until everything up to this revision is delivered.
     pub progress: Option<Revision>,
-    /// True if the stream is in the hub's list of streams whose progress request may be answered.
+    /// True if the stream is in the hub's list of streams whose progress response may be sent.
     pub is_progress_due: bool,
     /// Watchers that want periodic progress notifications, with their serial numbers. Some may be gone.
     pub notified: Vec<(u32, u32)>,
     /// The number of watchers in `notified` that still exist.
     pub notified_count: usize,
-    /// The position in `notified` that the present tick has reached.
+    /// The position in `notified` that the current tick has reached.
     pub tick_at: usize,
-    /// The time between two ticks, including the random part.
+    /// The time between two ticks, including jitter.
     pub tick_period: Duration,
     /// The time of the next tick.
     pub tick_time: Monotonic,
@@ -91,14 +91,14 @@ pub(super) enum Queued {
 /// How much the streams of a shard may queue at the moment.
 #[derive(Clone, Copy)]
 pub(super) struct WatchQueueBudget {
-    /// The bytes for one turn on a stream whose client has taken everything before.
+    /// The bytes that one turn may queue on a stream whose client has read everything so far.
     pub open_bytes: usize,
-    /// The bytes on a stream whose client has not. Each watch adds to this.
+    /// The base byte limit of a stalled stream. Each watch adds to it.
     pub stalled_bytes: usize,
-    /// The messages that such a stream may hold beyond its bytes, while less than half of `all_bytes` is
-    /// used.
+    /// The messages that a stalled stream may hold even above its byte limit, while less than half of `all_bytes`
+    /// is used.
     pub stalled_messages: usize,
-    /// The bytes that are left for all streams together, and those that they have in all.
+    /// The remaining and the total byte budget of all streams together.
     pub left_bytes: usize,
     pub all_bytes: usize,
 }
@@ -111,12 +111,12 @@ impl WatchQueueBudget {
         self.stalled_bytes.saturating_add(more).min(self.open_bytes)
     }
 
-    /// The bytes that may wait for a stream's client as copies; at least one.
+    /// The bytes of copied messages that may wait for a stream's client; at least one.
     pub(crate) fn copied(&self, stream: &Stream) -> usize {
         (self.share(stream) / 2).max(1)
     }
 
-    /// The bytes that the head may have queued on a stream.
+    /// The bytes that the `head` flow, which serves synced watchers, may have queued on a stream.
     pub(crate) fn of(&self, stream: &Stream) -> usize {
         if !stream.is_stalled {
             return self.open_bytes;
@@ -126,8 +126,8 @@ impl WatchQueueBudget {
         self.share(stream).min(self.left_bytes / QUEUES_PARTS).max(spare)
     }
 
-    /// The bytes that a sweep may have queued on a stream. This is no more than the client may leave unread,
-    /// because it was slow before.
+    /// The bytes that a sweep may have queued on a stream. The client has been slow before, so this is capped at
+    /// what it may leave unread.
     pub(crate) fn of_sweep(&self, stream: &Stream) -> usize {
         self.share(stream).min(self.of(stream))
     }
@@ -164,20 +164,20 @@ impl Stream {
         }
     }
 
-    /// True if events of this size may be added, because the queue is empty or has room.
+    /// True if events of this size may be added: the stream is not congested, and they fit or the queue is empty.
     pub(crate) fn admits(&self, bytes: usize, bytes_max: usize) -> bool {
         !self.congested && (self.queued_bytes == 0 || self.queued_bytes + bytes <= bytes_max)
     }
 
-    /// Records that events of this size were refused. No more events are accepted until most of the queue has
-    /// drained and these events fit. Watchers that fell behind then catch up with many events at once.
+    /// Records that events of this size did not fit. No more events are accepted until most of the queue has
+    /// drained and these events fit. Watchers that fell behind then catch up in large batches.
     pub(crate) fn congest(&mut self, bytes: usize, bytes_max: usize) {
         let resume_bytes = (bytes_max / 8).min(bytes_max.saturating_sub(bytes));
         self.resume_bytes = if self.congested { self.resume_bytes.min(resume_bytes) } else { resume_bytes };
         self.congested = true;
     }
 
-    /// True while events are refused until the queue has drained.
+    /// True while events are rejected until the queue has drained.
     pub(crate) fn is_congested(&self) -> bool {
         self.congested
     }
@@ -187,13 +187,13 @@ impl Stream {
         self.queued_bytes += bytes;
     }
 
-    /// Takes back bytes that [`Stream::reserve`] has counted.
+    /// Undoes [`Stream::reserve`].
     pub(crate) fn unreserve(&mut self, bytes: usize) {
         self.queued_bytes -= bytes;
     }
 
-    /// Appends a message. True if this makes the stream ready, because the queue was empty before, or because
-    /// its messages may wait no longer.
+    /// Appends a message. True if this makes the stream ready, because the queue was empty or its messages may no
+    /// longer be delayed.
     #[inline]
     pub(crate) fn push(&mut self, message: Queued, may_wait: bool) -> bool {
         self.queued_bytes += message.cost();
@@ -205,7 +205,7 @@ impl Stream {
         !std::mem::replace(&mut self.is_ready, true)
     }
 
-    /// Puts a message before all others, which only an injected bug does.
+    /// Puts a message at the front of the queue. Only an injected bug does this.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn push_first(&mut self, message: Queued) -> bool {
         self.queued_bytes += message.cost();
@@ -219,12 +219,12 @@ impl Stream {
         self.queue.front().is_some_and(|message| message.unread_pieces().len() > self.read_pieces)
     }
 
-    /// The next pieces that may have to be read from the disk, of the first messages.
+    /// The next pieces of the first queued messages that may have to be fetched from disk.
     pub(crate) fn unread_pieces(&self) -> impl Iterator<Item = &Piece> {
         self.queue.iter().take(RECORDS_MAX).flat_map(Queued::unread_pieces).skip(self.read_pieces)
     }
 
-    /// Takes the first message, which must not be unread.
+    /// Takes the first message, whose pieces must all have been fetched.
     #[inline]
     pub(crate) fn pop(&mut self) -> Option<Queued> {
         let message = self.queue.pop_front()?;
@@ -250,7 +250,7 @@ impl Stream {
         self.queued_bytes
     }
 
-    /// The number of bytes that the stream holds, without the answers to the client's own requests.
+    /// The bytes that the stream holds, excluding responses to the client's own requests.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn event_bytes(&self) -> usize {
         let responses = self.queue.iter().filter(|queued| queued.events() == 0).map(Queued::cost);
@@ -282,7 +282,7 @@ impl Stream {
 }
 
 impl Queued {
-    /// All its pieces if some of them were unread when it was made, and none otherwise.
+    /// All its pieces if any was unread when the message was built, and none otherwise.
     #[inline]
     fn unread_pieces(&self) -> &[Piece] {
         match self {
@@ -305,7 +305,7 @@ impl Queued {
         }
     }
 
-    /// The size that the message counts for, in bytes.
+    /// The bytes charged for the message.
     pub(crate) fn cost(&self) -> usize {
         MESSAGE_OVERHEAD_BYTES
             + match self {
@@ -320,7 +320,7 @@ impl Queued {
             }
     }
 
-    /// The complete message.
+    /// Expands the compact form into a full message.
     pub(crate) fn into_message(self) -> WatchMessage {
         let empty = WatchMessage {
             watch_id: -1,
@@ -360,5 +360,5 @@ impl Queued {
     }
 }
 
-/// The number of slots whose memory an empty queue keeps.
+/// The capacity, in slots, that an empty queue keeps.
 const QUEUE_SLOTS_KEPT: usize = 16;

@@ -1,4 +1,4 @@
-//! What one client has on all shards of a member together, and the optional limits for it.
+//! One client's usage across all shards of a member, and the optional limits on it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -9,14 +9,14 @@ use etchd_stdx::time::Monotonic;
 
 const SECOND_NANOSECONDS: u64 = 1_000_000_000;
 
-/// The limits for each client of a member. `None` sets no limit, and no limit is zero.
+/// The limits for each client of a member. `None` means unlimited, and a limit is never zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientLimits {
-    /// `--client-max-requests-per-second`. A client that was quiet may send as many at once.
+    /// `--client-max-requests-per-second`. This is also the burst size for a client that was idle.
     pub requests_per_second: Option<u64>,
     /// `--client-max-watches`: the watches that are open at the same time.
     pub watches: Option<u64>,
-    /// `--client-max-bytes`: the memory that requests in progress and unread answers take.
+    /// `--client-max-bytes`: the memory used by requests in progress and unread responses.
     pub bytes: Option<u64>,
 }
 
@@ -25,7 +25,7 @@ impl ClientLimits {
     pub const NONE: ClientLimits = ClientLimits { requests_per_second: None, watches: None, bytes: None };
 }
 
-/// What a client keeps until it gives it back.
+/// A resource that a client holds until it releases it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Held {
     /// Open watches.
@@ -34,7 +34,7 @@ pub enum Held {
     Bytes,
 }
 
-/// One client of a member. Shards that count at the same time may together exceed a limit by one each.
+/// One client's totals on a member. Shards that admit concurrently may each overshoot a limit by one.
 #[derive(Debug)]
 pub struct ClientTotals {
     name: Arc<[u8]>,
@@ -43,7 +43,7 @@ pub struct ClientTotals {
     paid_until: AtomicU64,
     held: [AtomicU64; 2],
     writing_shards: AtomicUsize,
-    /// The client uses more of some core than its part.
+    /// Set while the client uses more than its share of some core.
     pub greedy: ExpiringFlag,
 }
 
@@ -68,12 +68,12 @@ impl ClientTotals {
         self.held[what as usize].load(Ordering::Relaxed)
     }
 
-    /// The number of shards on which the client has proposals under way.
+    /// The number of shards on which the client has proposals in flight.
     pub fn writing_shards(&self) -> usize {
         self.writing_shards.load(Ordering::Relaxed)
     }
 
-    /// Notes that the client's first proposal on a shard is under way, or that its last one is no more.
+    /// Records that the client now has proposals in flight on a shard, or no longer has any there.
     pub fn note_writing(&self, is_writing: bool) {
         if is_writing {
             self.writing_shards.fetch_add(1, Ordering::Relaxed);
@@ -82,12 +82,12 @@ impl ClientTotals {
         }
     }
 
-    /// True if recent requests still count for the client's rate, so that it must not be forgotten.
+    /// True if recent requests still count against the client's rate limit, so its entry must be kept.
     pub(super) fn has_debts(&self, now: Monotonic) -> bool {
         self.paid_until.load(Ordering::Relaxed) > now.0
     }
 
-    /// Counts a request, unless a limit refuses it.
+    /// Counts a request, unless a limit rejects it.
     ///
     /// # Errors
     /// Returns a status that names the limit.
@@ -106,7 +106,7 @@ impl ClientTotals {
         }
     }
 
-    /// Counts the request for a watch, unless a limit refuses it.
+    /// Counts a request to create a watch, unless a limit rejects it.
     ///
     /// # Errors
     /// Returns a status that names the limit.
@@ -122,7 +122,7 @@ fn rejection(reason: &str, limit: &str, value: u64) -> Status {
     Status::with(Code::ResourceExhausted, format!("etchd: {reason} (--client-max-{limit}={value})"))
 }
 
-/// The part of a client's total that one connection or stream holds. Dropping it gives that part back.
+/// The part of a client's total that one connection or stream holds. Dropping it releases that part.
 #[derive(Debug)]
 pub struct Holding {
     client: Arc<ClientTotals>,
@@ -131,7 +131,7 @@ pub struct Holding {
 }
 
 impl Holding {
-    /// Begins to hold nothing.
+    /// Creates a holding of zero.
     pub fn new(client: Arc<ClientTotals>, what: Held) -> Holding {
         Holding { client, what, amount: 0 }
     }

@@ -1,11 +1,11 @@
-//! Limits how many long answers of one connection are made at once. Other requests wait for their turn.
+//! Limits how many long responses one connection builds concurrently. Further requests are queued.
 //!
-//! An answer with many records keeps a reference to each record until the client has read it, and a client
-//! that reads nothing may request any number of such answers. etcd makes all of them. Here the answers of a
-//! connection are made one after the other once they keep much memory, and requests that come meanwhile wait
-//! without being decoded.
+//! A response with many records holds a reference to each record until the client has read it, and a client that
+//! reads nothing may request any number of such responses. etcd builds all of them. Here, once a connection's
+//! responses hold much memory, they are built one at a time, and requests that arrive meanwhile wait without being
+//! decoded.
 //!
-//! Short answers are made at once, even if others wait.
+//! Short responses are built immediately, even while others wait.
 
 use std::collections::VecDeque;
 
@@ -14,42 +14,41 @@ use etchd_stdx::limits::account::LONG_RESPONSES_MAX;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
-/// A client that reads its answers gets additional memory for long answers: one byte for this many bytes
-/// that it was sent in the last seconds. So a client that lists a gigabyte can have its other lists made
-/// once a part of the gigabyte has left.
+/// A client that reads its responses earns extra budget for long ones: the bytes sent to it in the last few
+/// seconds, divided by this. So a client that lists a gigabyte can get its other lists built once part of the
+/// gigabyte is sent.
 const READER_BONUS_DIVISOR: u64 = 8;
-/// Bytes that a client gets in this way at most.
+/// The maximum extra budget in bytes.
 const READER_BONUS_BYTES_MAX: u64 = 64 << 20;
 
-/// The number of bytes that a client may be sent without reading them, because the buffers of its socket hold
-/// so much.
+/// Bytes that socket buffers can absorb, so that sending them does not prove that the client reads.
 const SOCKET_BYTES: u64 = 8 << 20;
 
-/// The long answers of one connection.
+/// The long responses of one connection.
 #[derive(Default)]
 pub(crate) struct LongResponses {
-    /// The sum of the weights of the answers that are being made.
+    /// The total weight of the responses being built.
     pub weight: u32,
-    /// The last call whose answer the sequencer makes in one piece. The other requests wait for it until this
-    /// time.
+    /// The latest call whose response the sequencer builds in one piece, and the deadline until which other
+    /// requests wait for it.
     pub alone: Option<(Key, Monotonic)>,
-    /// Calls that wait for their turn, in the order in which they came. Some may have ended.
+    /// Queued calls, in arrival order. Some may have ended.
     pub waiting: VecDeque<Key>,
 }
 
 impl LongResponses {
-    /// True while answers are being made. If nothing is sent then, this is not the client's fault.
+    /// True while responses are being built. If nothing is sent meanwhile, the client is not stalled.
     pub(crate) fn is_making(&self) -> bool {
         self.weight > 0
     }
 
-    /// The time at which the other requests have waited long enough for such an answer.
+    /// When the queued requests stop waiting for the call in `alone`.
     pub(crate) fn next_timeout(&self) -> Option<Monotonic> {
         self.alone.filter(|_| !self.waiting.is_empty()).map(|(_, until)| until)
     }
 
-    /// True if another answer of this weight may be made for a client that was recently sent this many bytes.
-    /// A client that reads may have more answers at once.
+    /// True if another response of this weight may be built. `sent` is the bytes recently sent to the client: a
+    /// client that reads may have more responses in progress.
     pub(crate) fn has_space(&self, weight: u32, account: &Account, sent: u64) -> bool {
         self.weight + weight <= LONG_RESPONSES_MAX && has_space(account, sent)
     }

@@ -1,7 +1,7 @@
-//! The list of connections, the memory that they hold together, and the times at which they have to be woken.
+//! A shard's connections, their total memory, and their timers.
 //!
-//! Sums and timers use what was last noted about each connection. While a connection is being served, it is
-//! taken out of its slot.
+//! Totals and timers reflect the state that [`Connections::note`] last recorded for each connection. A connection
+//! is taken out of its slot while it is being served.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -15,20 +15,19 @@ use etchd_stdx::limits::shard::{
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
-/// The number of connections that one turn checks for being stalled.
+/// The number of connections that one turn checks for stalls.
 const STALLED_LOOKS_PER_TURN: usize = 1_024;
-/// The time for which a connection is safe from being closed to make room for others.
+/// The grace period during which a connection is not closed in favour of others.
 const GRACE: Duration = Duration::from_millis(HANDSHAKE_GRACE_MILLISECONDS);
 
 /// The connections of the shard.
 pub(crate) struct Connections {
     slots: Vec<Option<Box<Connection>>>,
     live: usize,
-    /// The shard's part of the descriptors for clients, and the number of connections above which they run
-    /// low.
+    /// The shard's share of the client descriptors, and the connection count above which descriptors are scarce.
     live_max: usize,
     live_plenty: usize,
-    /// The silent connections, by the time since which they are.
+    /// The silent connections, ordered by when they fell silent.
     silent: BTreeSet<(Monotonic, Key)>,
     timers: BTreeSet<(Monotonic, Key)>,
     /// Connections with the times at which they began their handshake, oldest first. Some have finished it
@@ -91,7 +90,7 @@ impl Connections {
         self.slots.get_mut(key.slot())?.take_if(|connection| connection.key == key)
     }
 
-    /// Puts a connection back that [`Connections::take`] gave.
+    /// Puts back a connection from [`Connections::take`].
     pub(crate) fn put_back(&mut self, connection: Box<Connection>) {
         let slot = connection.key.slot();
         self.slots[slot] = Some(connection);
@@ -112,7 +111,7 @@ impl Connections {
         Some(connection)
     }
 
-    /// Notes what has changed about a connection.
+    /// Updates the totals and timers from a connection's current state.
     pub(crate) fn note(&mut self, connection: &mut Connection) {
         let is_silent = connection.session.is_silent() && !connection.is_sending;
         let is_in_handshake = connection.session.is_in_handshake();
@@ -157,7 +156,7 @@ impl Connections {
         self.slots.iter_mut().filter_map(|slot| slot.as_deref_mut())
     }
 
-    /// The connection in the first used slot from `slot` on.
+    /// The connection in the first used slot at or after `slot`.
     pub(crate) fn at_or_after(&self, slot: usize) -> Option<&Connection> {
         self.slots.get(slot..)?.iter().find_map(|slot| slot.as_deref())
     }
@@ -167,19 +166,18 @@ impl Connections {
         self.held_bytes
     }
 
-    /// Sets the bytes that all connections may hold before memory counts as short.
+    /// Sets the total bytes that connections may hold before the shard is under memory pressure.
     pub(crate) fn set_held_bytes_max(&mut self, bytes: usize) {
         self.held_bytes_max = bytes;
     }
 
-    /// The bytes that all connections may hold together when memory is short, and `None` otherwise. Clients
-    /// get equal parts of them. Connections that hold less than their parts are still served, and together
-    /// they hold at most that much again.
+    /// The byte budget that clients share equally under memory pressure, or `None` without pressure. Connections
+    /// below their share are still served, and together add at most this much on top.
     pub(crate) fn shared_bytes(&self) -> Option<usize> {
         (self.held_bytes > self.held_bytes_max).then_some(self.held_bytes_max / 2)
     }
 
-    /// When the next connection has to be woken or looked at.
+    /// When the next connection timer or check is due.
     pub(crate) fn next_timeout(&self) -> Option<Monotonic> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let timer = timer.into_iter().chain((self.live > 0).then_some(self.stalled_look_at)).min();
@@ -194,9 +192,9 @@ impl Connections {
         if self.live > self.live_plenty { self.silent.first().copied() } else { None }
     }
 
-    /// Returns a silent connection that has to be closed because descriptors run low. After a restart all
-    /// clients connect at once, so a young one goes only if the next client would be turned away, and the
-    /// only one never.
+    /// Returns a silent connection to close because descriptors are scarce. All clients connect at once after a
+    /// restart, so a connection within its grace period is closed only if the next client would be rejected, and
+    /// never if it is the only silent one.
     #[inline]
     pub(crate) fn poll_silent(&self, now: Monotonic) -> Option<Key> {
         let (since, key) = self.next_to_make_space()?;
@@ -221,8 +219,8 @@ impl Connections {
         self.timers.insert((next, connection.key));
     }
 
-    /// The connections whose time has come, each of them once. A session that wants to be woken in the past
-    /// must not block all others.
+    /// The connections whose timers are due, each once, so that a session whose timeout stays in the past cannot
+    /// starve the others.
     pub(crate) fn take_due(&mut self, now: Monotonic) -> Vec<Key> {
         let mut due = Vec::new();
         while let Some((_, key)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
@@ -233,8 +231,7 @@ impl Connections {
         due
     }
 
-    /// If too many connections have not finished their handshake, returns the oldest of them, but only after
-    /// it had its time.
+    /// If too many handshakes are unfinished, returns the oldest, but only after its grace period.
     pub(crate) fn poll_late_handshake(&mut self, now: Monotonic) -> Option<Key> {
         // Most connections in the queue finished their handshake long ago.
         if self.handshakes.len() > 2 * self.handshakes_live + HANDSHAKES_MAX {
@@ -260,7 +257,7 @@ impl Connections {
         self.get_mut(key).is_some_and(|connection| connection.is_in_handshake)
     }
 
-    /// Checks at intervals for stalled connections, a part of them in each turn.
+    /// Checks periodically for stalled connections, one batch of slots per turn.
     pub(crate) fn take_stalled(&mut self, shares: &Shares, now: Monotonic) -> Vec<Key> {
         let mut stalled = Vec::new();
         if self.stalled_look_at > now {

@@ -1,4 +1,4 @@
-//! Which response keeps which memory and files alive, and which responses are aborted when that is too much.
+//! Tracks which memory and files each response pins, and picks the responses to abort when over budget.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,19 +11,19 @@ use etchd_stdx::orphans::Orphan;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
-/// An orphan is sparse if copies for all its references take at most one part in this many of it.
+/// An orphan is sparse if copies for all its references take at most its size divided by this.
 const SPARSE_PARTS: u64 = 4;
 /// Watchers share buffers of at least this many bytes, which therefore count only once.
 const SHARED_BUFFER_BYTES_MIN: usize = 64 * 1024;
 
-/// What has to be dropped. Each begins with the key of its connection.
+/// What to abort. The first field of each variant is the key of its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Victim {
     /// The call of a snapshot download.
     Snapshot(Key, Key),
     /// A stream with everything that is queued for it.
     Stream(Key, StreamId),
-    /// A connection whose socket takes nothing. A send in flight ends only with its socket.
+    /// A connection whose socket accepts no data. A send in flight can be aborted only by closing the socket.
     Connection(Key),
 }
 
@@ -31,11 +31,11 @@ pub(crate) enum Victim {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Holder {
     Stream(Key, StreamId),
-    /// A send in flight, named by the bytes that the connection has sent with it.
+    /// A send in flight, identified by the connection's total sent bytes including this send.
     Send(Key, u64),
 }
 
-/// What one scan has found.
+/// The result of one scan.
 #[derive(Default)]
 pub(super) struct Ledger {
     blocks: BTreeMap<BlockId, Block>,
@@ -56,7 +56,7 @@ enum BlockId {
 struct Block {
     bytes: u64,
     is_file: bool,
-    /// The bytes of an orphan's records, once for each reference.
+    /// The bytes of an orphan's referenced records, counted once per reference.
     referenced: u64,
     /// True if it is sparse and no scan has tried to copy its records yet.
     awaits_copy: bool,
@@ -65,11 +65,11 @@ struct Block {
 #[derive(Default)]
 struct Holding {
     blocks: BTreeSet<BlockId>,
-    /// Changes when the client reads. `None` if the response does not wait for its client.
+    /// Changes when the client reads. `None` if the response is not waiting for its client.
     progress: Option<u64>,
-    /// The first of the successive scans that have found this progress.
+    /// The time of the first of the consecutive scans that saw this `progress`.
     stalled_since: Monotonic,
-    /// The first of the successive scans that have found an orphan among the blocks.
+    /// The time of the first of the consecutive scans that found an orphan in `blocks`.
     pinning_since: Option<Monotonic>,
 }
 
@@ -87,30 +87,30 @@ pub(super) enum Resource {
 pub(super) struct Budget {
     resource: Resource,
     limit: u64,
-    /// What the orphans of all shards take.
+    /// The total size of the orphans of all shards.
     orphans: u64,
     shards: u64,
     /// The time after which a client that reads nothing counts as stalled.
     timeout: Duration,
-    /// True if clients that do read have to give up their orphans, too.
+    /// True if clients that are still reading can also be aborted for pinning orphans.
     includes_readers: bool,
 }
 
 impl Budget {
     pub(super) fn of(view: &View, resource: Resource, shards: usize) -> Budget {
         let limit = match resource {
-            // Responses may hold as much as they leave, which is half of what there would be without them.
+            // Responses may hold as much as they leave free, which is half of what would be free without them.
             Resource::Memory => view.spare_memory.max(view.request_budget as u64),
             Resource::OrphansInFiles if view.full_disk.is_some() => 0,
-            // A single response pins no more than the store had.
+            // A single response pins no more than the store's size at the time.
             _ => view.settings.quota_bytes.unwrap_or(view.db_bytes.max(QUOTA_BYTES_DEFAULT)),
         };
-        // A member without data waits for this space before it loads its snapshot.
+        // A member that has dropped its data waits for this space before it loads a snapshot.
         let beside_load =
             view.memory.filter(|_| view.install == Install::NoData && resource != Resource::Memory);
         let limit = beside_load.map_or(limit, |memory| memory.orphans_beside_load() / 2);
         let is_tight = view.spare_memory < view.request_budget as u64 || beside_load.is_some();
-        // The member is not full yet if the memory has gone only just now.
+        // If memory has only just run out, the member is not marked as full yet.
         let timeout = match is_tight && view.full_memory.is_none() {
             true => Duration::from_millis(URGENT_GRACE_MILLISECONDS),
             false => Duration::from_secs(GRACE_SECONDS),
@@ -125,7 +125,7 @@ impl Budget {
         }
     }
 
-    /// What this shard may add without getting a response aborted.
+    /// The bytes that this shard may copy without causing a response to be aborted.
     pub(super) fn copy_space(self) -> u64 {
         (self.limit / 2).saturating_sub(self.orphans) / self.shards
     }
@@ -174,7 +174,7 @@ impl Ledger {
         self.blocks.entry(id).or_default()
     }
 
-    /// Completes the result of a scan with what the one before knew.
+    /// Carries the stall, pin and sparseness state over from the previous scan.
     pub(super) fn following(mut self, before: &Ledger, now: Monotonic) -> Ledger {
         for (holder, holding) in &mut self.holders {
             let before = before.holders.get(holder);
@@ -200,7 +200,7 @@ impl Ledger {
         self.blocks.values().any(|block| block.awaits_copy)
     }
 
-    /// Removes holders until the budget is kept: stalled ones first, and among those the largest.
+    /// Removes holders until the budget is met: stalled ones first, then largest first.
     pub(super) fn take_victims(&mut self, budget: Budget, now: Monotonic) -> Vec<Victim> {
         let size = |id: &BlockId| {
             let block = &self.blocks[id];
@@ -224,8 +224,8 @@ impl Ledger {
                 blocked.insert(*connection);
             }
         }
-        // A shard may exceed its part while the member keeps the limit. It can't see the buffers of other
-        // shards, and takes them for as large as its own.
+        // A shard may exceed its share while the member is within the limit. It cannot see the buffers of other
+        // shards, so it assumes that they are as large as its own.
         let buffers = holders_of.keys().filter(|id| !id.is_orphan()).map(size).sum::<u64>();
         let of_member = (budget.orphans + buffers * budget.shards).saturating_sub(budget.limit);
         let of_shard = holders_of.keys().map(size).sum::<u64>().saturating_sub(budget.limit / budget.shards);

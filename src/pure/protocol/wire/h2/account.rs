@@ -1,31 +1,31 @@
 //! Counts the memory that a connection holds for its client.
 //!
-//! Owns: the sums for each purpose, and their bounds. All parts of the connection, from the frame reader up
-//! to the application, report what they hold and release.
-//! Always true: each sum is what is held for its purpose at this moment. What was charged is released when it
-//! is freed.
-//! Not here: what happens when there is no room (see `limits::account`).
+//! Owns: the byte total and the limit for each purpose. Every layer of the connection, from the frame reader up to
+//! the application, reports what it holds and releases.
+//! Always true: each total equals the bytes currently held for its purpose. Charged memory is released when it is
+//! freed.
+//! Not here: what happens when a limit is reached (see `limits::account`).
 
 use super::error::Bound;
 use etchd_stdx::limits::account::{REQUESTS_BYTES_MAX, RESPONSES_BYTES_MAX, UNFINISHED_BYTES_FREE};
 
-/// How short memory is beyond one connection.
+/// Memory pressure from outside one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pressure {
-    /// True if the shard's sessions together hold too much, and this one more than its share.
+    /// True if the shard's sessions are over their combined limit, and this one is over its share.
     pub is_shard_full: bool,
     /// The bytes by which all connections of the client together exceed `--client-max-bytes`.
     pub client_excess: usize,
 }
 
 impl Pressure {
-    /// The text for a request that is refused because of [`Bound::ClientBytes`].
+    /// The error text for a request that is rejected because of [`Bound::ClientBytes`].
     pub const CLIENT_TEXT: &str =
         "etchd: the member is buffering too many bytes for this client (--client-max-bytes)";
 
-    /// The bound that refuses an unfinished request which has just grown to `own` bytes, while all unfinished
-    /// requests of its connection hold `unfinished`. The client's limit is none for a single request, so the
-    /// others have to exceed it.
+    /// The limit, if any, that rejects an unfinished request which has just grown to `own` bytes. `unfinished` is
+    /// the total of its connection's unfinished requests. The per-client limit does not cap a single request, so
+    /// it applies only if the client is over it without this one.
     pub fn rejects(self, own: usize, unfinished: usize) -> Option<Bound> {
         if self.is_shard_full {
             return Some(Bound::Memory);
@@ -39,21 +39,21 @@ impl Pressure {
 pub enum MemoryPurpose {
     /// Live streams.
     Streams,
-    /// Incomplete messages and header blocks, input on streams whose requests wait, and metadata that the
+    /// Incomplete messages and header blocks, input on streams whose requests are waiting, and metadata that the
     /// application has not taken yet.
     Messages,
-    /// Heads of requests that are no gRPC, and complete messages that wait for the end of their requests.
+    /// Headers of non-gRPC requests, and complete messages that wait for the end of their requests.
     Requests,
     /// Requests that wait to be handled, and input that arrived in the meantime.
     Events,
-    /// Answers that wait to be sent, without the parts that others hold anyway.
+    /// Unsent responses, excluding data that is held elsewhere anyway.
     Responses,
-    /// What lasts as long as a stream: watch events, whose producers have bounds of their own, and long
+    /// Memory that lives as long as a stream: watch events, whose producers have their own limits, and long
     /// metadata that the application has taken.
     Watches,
-    /// What long answers hold until they are made.
+    /// Memory that long responses hold while they are being built.
     LongResponses,
-    /// Requests that wait until long answers have released some memory.
+    /// Requests that wait until long responses have released some memory.
     LongRequests,
 }
 
@@ -73,7 +73,7 @@ impl Default for Account {
 }
 
 impl Account {
-    /// An empty account, with a bound for answers that replaces `RESPONSES_BYTES_MAX`.
+    /// An empty account whose response limit replaces `RESPONSES_BYTES_MAX`.
     pub fn new(responses_bytes_max: usize) -> Account {
         Account { bytes: [0; PURPOSES], responses_bytes_max }
     }
@@ -91,7 +91,7 @@ impl Account {
         *held = held.checked_sub(bytes).expect("what is released was charged");
     }
 
-    /// Replaces the bytes that something held before by those that it holds now.
+    /// Replaces a charge of `before` bytes with one of `after` bytes.
     #[inline]
     pub fn change(&mut self, purpose: MemoryPurpose, before: usize, after: usize) {
         self.release(purpose, before);
@@ -103,7 +103,7 @@ impl Account {
         self.bytes[purpose as usize]
     }
 
-    /// Bytes that are held in all.
+    /// Bytes held for all purposes together.
     pub fn total(&self) -> usize {
         self.bytes.iter().sum()
     }
@@ -121,7 +121,7 @@ impl Account {
     /// Bytes that may be held for a purpose.
     pub fn bytes_max(&self, purpose: MemoryPurpose) -> usize {
         match purpose {
-            // The number of streams, the window of the connection and the producers set the limits for these.
+            // These are limited by the stream count, the connection window and the producers, respectively.
             MemoryPurpose::Streams | MemoryPurpose::Events | MemoryPurpose::Watches => usize::MAX,
             // Only the pressure of the shard and of the client limits these.
             MemoryPurpose::Messages => usize::MAX,
