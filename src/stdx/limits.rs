@@ -892,7 +892,7 @@ pub mod keys {
     /// Maximum bytes of a value from standard input, far more than a server accepts by default. A longer value is
     /// an error.
     pub const VALUE_BYTES_MAX: usize = 256 << 20;
-    /// Milliseconds between attempts to reach a server that refuses connections or is unavailable.
+    /// Milliseconds between retries after "connection refused" or an Unavailable status.
     pub const CONNECT_PAUSE_MILLISECONDS: u64 = 50;
     /// Seconds without a message after which a watch pings its server. Proxies often close connections after
     /// a minute of silence, and servers by default allow a ping every five seconds.

@@ -81,8 +81,6 @@ fn check(client: &mut Client, expected: &[(usize, i64)], value: &[u8]) {
     }
 }
 
-/// btrfs copies on write, so space that was reserved for a file is of no use unless that is turned off for
-/// the file.
 #[test]
 fn root_can_use_the_reserved_blocks() {
     let disk = match FileSystem::with_root_reserve("reserve", 400 << 20) {
@@ -110,6 +108,7 @@ fn the_volume_can_be_unmounted_right_after_a_clean_stop() {
     }
 }
 
+/// On btrfs, preallocated space is useless unless copy-on-write is disabled for the file.
 #[test]
 fn a_log_on_a_full_btrfs_has_the_space_that_was_reserved() {
     let disk = match FileSystem::btrfs("btrfs", 512 << 20) {

@@ -1,4 +1,4 @@
-//! A failed log write within the process of the test, for machines on which no disk can be made to fail.
+//! Injects a failed WAL write in-process, for machines on which no disk can be made to fail.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -67,8 +67,8 @@ fn address() -> std::net::SocketAddr {
     listener.local_addr().expect("is bound")
 }
 
-/// A log write that fails, or is only partly done, is final. The event loop ends, and neither this write nor
-/// any later one is acknowledged.
+/// A failed or short WAL write is fatal. The event loop ends, and neither this write nor any later one is
+/// acknowledged.
 #[test]
 fn nothing_is_acknowledged_after_a_failed_log_write() {
     end_by_failed_writes::<Ring>();
@@ -101,7 +101,7 @@ fn end_by_failed_writes<I: HostIo + Faults>() {
             let counts = operation == Operation::LogWrite && is_armed.load(Ordering::SeqCst);
             if counts && good.fetch_sub(1, Ordering::SeqCst) <= 0 { corruption(result) } else { result }
         })));
-        // Puts are sent one at a time, so that each is one log write.
+        // Puts are sent one at a time, so that each is one WAL write.
         let waker = core.io().waker();
         let client = std::thread::spawn(move || {
             let mut client = Client::connect(&Endpoint::Tcp(address.port())).expect("connects");
@@ -120,7 +120,7 @@ fn end_by_failed_writes<I: HostIo + Faults>() {
         let stopped = core.run();
         assert!(matches!(stopped, Stopped::LogFailed(_)), "{name}: {stopped:?}");
         drop(core);
-        // The count is lower if the client was so slow that the log wrote a block of its own in between.
+        // The count is lower if the client was so slow that the WAL wrote a block of its own in between.
         let acknowledged = client.join().expect("the client");
         assert!((1..=GOOD).contains(&acknowledged), "{name}: {acknowledged}");
     }

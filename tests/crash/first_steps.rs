@@ -1,5 +1,4 @@
-//! What a newcomer meets: a start in a terminal, the first mistakes, and `etchd get`, `put`, `del` and
-//! `watch`.
+//! The first-run experience: a start in a terminal, common mistakes, and `etchd get`, `put`, `del` and `watch`.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -22,7 +21,7 @@ use etchd_state::api::requests::{
     WatchCreateRequest, WatchRequest,
 };
 
-/// Starts a program whose outputs are a terminal. Its log is what the terminal shows.
+/// Starts a program with stdout and stderr on a pseudoterminal, whose output becomes its log.
 fn in_terminal(mut command: Command) -> Server {
     let screen =
         File::options().read(true).write(true).custom_flags(libc::O_NOCTTY).open("/dev/ptmx").unwrap();
@@ -39,8 +38,8 @@ fn in_terminal(mut command: Command) -> Server {
     Server::control(child, Endpoint::Tcp(0))
 }
 
-/// Runs a program in a terminal until it ends. Returns its exit code and what it has shown, all of which fits
-/// 80 columns.
+/// Runs a program in a terminal until it exits. Returns its exit code and its output, which has to fit into 80
+/// columns.
 fn shown(command: Command) -> (Option<i32>, String) {
     let mut program = in_terminal(command);
     let (code, text) = (program.wait_exit().code(), program.log());
@@ -60,7 +59,7 @@ fn client(port: u16, line: &str) -> Command {
     command
 }
 
-/// The output of a program that has to succeed without a complaint.
+/// The stdout of a program that has to succeed with nothing on stderr.
 fn output(command: &mut Command) -> Vec<u8> {
     let output = command.output().unwrap();
     assert_eq!(
@@ -71,7 +70,7 @@ fn output(command: &mut Command) -> Vec<u8> {
     output.stdout
 }
 
-/// The complaint of a program that has to fail with exit code 1 and without output.
+/// The stderr of a program that has to fail with exit code 1 and nothing on stdout.
 fn complaint(command: &mut Command) -> String {
     let output = command.output().unwrap();
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(1), &b""[..]), "{command:?}");
@@ -124,7 +123,7 @@ fn the_log_keeps_its_form_for_whoever_may_depend_on_it() {
         fs::write(scratch.0.join(name), text).unwrap();
         etchd(&format!("--config-file {}", scratch.0.join(name).display()))
     };
-    // Each of these starts is refused, at different steps.
+    // Each of these starts fails, at different steps.
     let (mut as_etcd, mut with_variable) = (etchd("--shards 1025"), etchd("tpo"));
     as_etcd.arg0("/usr/bin/etcd");
     with_variable.env("ETCD_LOG_LEVEL", "info");
@@ -196,8 +195,7 @@ fn keys_are_written_read_and_deleted_as_with_etcdctl() {
     assert_eq!(output(&mut client(port, "get odd")), [b"odd\n", hostile.as_bytes(), b"\n"].concat());
     assert_eq!(shown(client(port, "get odd")), (Some(0), "odd\n\\x1b[2J\\xff\\nü".to_owned()));
 
-    // Each value is longer than the first window of HTTP/2, and all together are longer than that of the
-    // client.
+    // Each value exceeds the initial HTTP/2 window, and together they exceed the client's window.
     let value: Vec<u8> = (0..1_400_000_u32).map(|number| (number % 251) as u8).collect();
     for number in 0..4 {
         let mut command = client(port, &format!("put long/{number}"));
@@ -229,14 +227,14 @@ fn a_health_check_fails_unless_a_server_responds() {
     assert!(complaint(&mut client(dead, "get health")).contains("Start a server with etchd"));
     let server = Server::start(&scratch.0.join("data"), port);
     assert_eq!(output(&mut etchd(&format!("get health --endpoints 127.0.0.1:{dead},127.0.0.1:{port}"))), b"");
-    // A server that takes connections and never answers.
+    // A server that accepts connections and never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let (first, timeout) = (silent.local_addr().unwrap(), "--command-timeout 200ms");
     assert!(
         complaint(&mut etchd(&format!("get health --endpoints {first} {timeout}")))
             .contains("timed out waiting for a response")
     );
-    // This one greets its client with the settings of HTTP/2, so that it gets the request.
+    // This one sends HTTP/2 SETTINGS, so that the client sends it the request.
     let polite = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let second = polite.local_addr().unwrap();
     let greeter = std::thread::spawn(move || {
@@ -295,7 +293,7 @@ fn a_watch_prints_changes_and_says_why_it_ends() {
     assert!(text.contains("the watch has ended") && text.contains("--rev=6"), "{text}");
 }
 
-/// The times of `etchd watch` are too long for a test, so this one uses its connection.
+/// The timeouts of `etchd watch` are too long for a test, so this drives its `Connection` directly.
 #[test]
 fn a_stream_outlives_idle_times_but_not_a_silent_server() {
     const QUIET: Duration = Duration::from_millis(10);

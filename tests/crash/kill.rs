@@ -20,14 +20,14 @@ fn what_was_acknowledged_outlives_kills() {
     for round in 0..ROUNDS {
         // In half of the rounds a checkpoint is always being written.
         let entries = if round % 2 == 0 { "200" } else { "1000000" };
-        // In half of both, each segment is mapped as soon as it has a file.
+        // In half of each kind, every segment is mapped as soon as it has a file.
         let memory = if round % 4 < 2 { "0" } else { "1" };
         let mut server = Server::start_with(
             on(&data, port).args(["--snapshot-count", entries, "--memory-bytes", memory]),
             port,
         );
         expected.check(&mut server.connect());
-        // Long values in some rounds fill log segments, so that new ones begin.
+        // In some rounds, long values fill WAL segments and force new ones.
         let value_bytes = if round % 3 == 2 { 16 * 1024 } else { 200 };
         let load = Load::start(&server.endpoint, &format!("{round}"), value_bytes);
         load.wait_for(1 + random.next_u64() % 3_000);

@@ -48,7 +48,7 @@ fn leases_expire_at_once_and_restart_in_full() {
     // The four puts before it have the revisions 2 to 5.
     assert!(deleted.iter().all(|kv| kv.mod_revision == 6), "one revision: {deleted:?}");
 
-    // As long as the short lease lived, the time of the long one has passed too.
+    // The long lease has aged by the short lease's lifetime.
     let left = LONG_SECONDS - SHORT_SECONDS as i64;
     assert!(remaining(&mut client, long) <= left);
     server.kill();

@@ -1,4 +1,4 @@
-//! Tests of a server in a control group that limits its memory.
+//! Tests of a server in a cgroup with a memory limit.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,10 +15,10 @@ use super::client::{
 use super::server::{Server, directed, is_contained, on, program_path};
 use super::system::{Scratch, free_port};
 
-/// The client sends only messages that fit into the first window of a stream.
+/// The client sends only messages that fit into a stream's initial window.
 const VALUES_PER_MIB: usize = 32;
 
-/// A control group of version 1 or 2, which is removed when it is dropped.
+/// A cgroup (v1 or v2), which is removed on drop.
 struct Group(PathBuf);
 
 impl Group {
@@ -29,13 +29,13 @@ impl Group {
         fs::create_dir(&directory).map(|()| Group(directory))
     }
 
-    /// Makes a group with this limit, or reports that the test can't run.
+    /// Creates a cgroup with this limit, or reports that the test is skipped.
     fn with_limit(name: &str, bytes: u64) -> Option<Group> {
         let group = Group::new(name).and_then(|group| group.limit(bytes).map(|()| group));
         group.inspect_err(|error| skip(&format!("no control group can be made here: {error}"))).ok()
     }
 
-    /// Sets the limit, or lowers it. Swap space would add to it.
+    /// Sets or lowers the limit. Swap is disabled, because it would add to the limit.
     fn limit(&self, bytes: u64) -> std::io::Result<()> {
         let write = |name: &str, bytes: u64| fs::write(self.0.join(name), bytes.to_string());
         let (memory, swap) = if self.0.join("memory.max").exists() {
@@ -47,7 +47,7 @@ impl Group {
         if self.0.join(swap.0).exists() { write(swap.0, swap.1) } else { Ok(()) }
     }
 
-    /// The program without arguments, inside this group.
+    /// The program without arguments, inside this cgroup.
     fn program(&self) -> Command {
         let mut command = Command::new("sh");
         command.args(["-c", r#"echo $$ > "$0" && exec "$@""#]).arg(self.0.join("cgroup.procs"));
@@ -143,7 +143,7 @@ fn writes_are_rejected_before_the_keys_fill_the_memory() {
     let errors = client.unary(path::STATUS, &EmptyRequest).expect("the server says its status");
     assert!(nested(&errors, 8).iter().any(|error| error.starts_with(b"no space in memory")));
 
-    // No copy of all keys fits.
+    // A copy of all keys does not fit in memory.
     std::thread::scope(|scope| {
         let list =
             |mut client: Client| client.unary(path::RANGE, &RangeRequest { keys_only: true, ..everything() });
@@ -203,7 +203,7 @@ fn a_follower_that_stopped_for_lack_of_memory_survives_restarts() {
     let mut client = large[0].connect();
     assert!((0..900).all(|round| put_long_keys(&mut client, round)), "{}", large[0].log());
 
-    // A new process has smaller buffers, which must not tempt it to accept too much.
+    // A fresh process has smaller buffers, but must not use that slack to accept too much.
     for _ in 0..3 {
         assert!(small.wait_line(STOPPED).contains("replace"));
         small.stop();

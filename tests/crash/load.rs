@@ -1,4 +1,4 @@
-//! Writers with many calls under way, and what a server has to contain afterwards.
+//! Writers with many calls in flight, and the state that a server has to contain afterwards.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Condvar, Mutex};
@@ -9,7 +9,7 @@ use etchd_stdx::prng::Prng;
 
 use super::client::{Client, Endpoint, Event, everything, get, keys, path, put, puts, revision};
 
-/// The number of calls that a writer has under way.
+/// The number of calls that a writer keeps in flight.
 const DEPTH: usize = 32;
 
 /// One write. No other write has the same keys.
@@ -27,7 +27,7 @@ pub(crate) struct Report {
     pub acknowledged: Vec<(Write, i64)>,
     /// The writes whose result is unknown.
     pub unknown: Vec<Write>,
-    /// The number of calls without an answer that the server had accepted according to its GOAWAY.
+    /// The number of calls that the server had accepted according to its GOAWAY, but never responded to.
     pub dropped: usize,
     /// True if a GOAWAY has arrived.
     pub is_sent_away: bool,
@@ -57,7 +57,7 @@ impl Count {
     }
 }
 
-/// Writers that work on connections of their own until these end.
+/// Writers that each use their own connection until it closes.
 pub(crate) struct Load {
     writers: Vec<JoinHandle<Report>>,
     reader: JoinHandle<i64>,

@@ -1,5 +1,4 @@
-//! Tests of a server whose segments lie in mapped files that the disk damages, or that it may not ask the
-//! kernel about.
+//! Tests of a server whose mapped segment files get corrupted, or that may not call `mincore` on them.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -13,7 +12,7 @@ use super::client::{Client, WAIT_MAX, get, keys, path, put, send_request};
 use super::server::{Server, on};
 use super::system::{Scratch, free_port, kill_at_calls};
 
-/// Half of it is more than a page of 64 KiB, so that a cut in its middle takes a whole page away.
+/// Half of it exceeds a 64 KiB page, so that truncating in its middle removes a whole page.
 static VALUE: [u8; 200_000] = [b'v'; 200_000];
 
 /// Starts a server, and has it move the keys `a` and `b` to a file.
@@ -30,7 +29,7 @@ fn with_mapped_keys(command: &mut Command, port: u16) -> (Server, Client) {
     (server, client)
 }
 
-/// Damages the file behind a second key. The server has to end when it reads that key, and not before.
+/// Corrupts the file within the second key's value. The server has to exit when it reads that key, and not before.
 /// Returns its log.
 fn ends_at(name: &str, corruption: impl FnOnce(&File, u64)) -> String {
     let (scratch, port) = (Scratch::new(name), free_port());

@@ -1,4 +1,4 @@
-//! Tests of the steps with which runbooks for etcd copy, replace and delete the folder `member`.
+//! Tests of the steps with which etcd runbooks copy, replace and delete the `member` directory.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -11,7 +11,7 @@ use super::client::{get, keys, path, put};
 use super::server::{Server, on, rejected};
 use super::system::{FileSystem, Scratch, free_port};
 
-/// Starts a server, and returns the value of the key and the log. Then the key gets the next value.
+/// Starts a server, reads the key, and sets it to `next`. Returns the old value and the log.
 fn serve(data: &Path, next: &str) -> (String, String) {
     let server = Server::start(data, free_port());
     let mut client = server.connect();
@@ -59,14 +59,14 @@ fn the_dir_member_is_the_data() {
         .expect("moves it to a new disk");
     assert_eq!(serve(&copy, "friday").0, "thursday");
 
-    // A backup of the folder etchd that was made under an earlier release comes back without member.
+    // Restores a backup of the `etchd` directory from an earlier release, which has no `member`.
     unmove(&copy);
     fs::remove_dir_all(copy.join("member")).expect("deletes it");
     let (found, log) = serve(&copy, "saturday");
     assert!(found == "friday" && log.contains("the member directory is missing"), "{found}: {log}");
 }
 
-/// Units and charts spell out the place where etcd has its log anyway.
+/// systemd units and Helm charts set `--wal-dir` explicitly to etcd's default location.
 #[test]
 fn a_wal_dir_in_member_is_the_usual_place() {
     let (scratch, port) = (Scratch::new("member-wal"), free_port());

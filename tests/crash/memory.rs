@@ -1,4 +1,4 @@
-//! Tests that live data bounds the memory and the files of the server, however much was ever written.
+//! Tests that the server's memory and disk use are bounded by live data, however much was ever written.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use super::system::{Scratch, free_port};
 const KEYS: usize = 20_000;
 const VALUE_BYTES: usize = 1_024;
 const ROUNDS: usize = 20;
-/// The number of calls under way.
+/// The number of calls in flight.
 const DEPTH: usize = 256;
 
 /// Overwrites every key and returns the last revision.
@@ -60,12 +60,12 @@ fn resident_memory_is_bounded_by_live_data() {
     let mebibytes: Vec<u64> = resident.iter().map(|bytes| bytes >> 20).collect();
     println!("resident MiB after each round: {mebibytes:?}, at most {}", server.resident_bytes_peak() >> 20);
     let live = (KEYS * (VALUE_BYTES + 64)) as u64;
-    // A checkpoint under way keeps the data that it writes, so a single round proves little.
+    // A checkpoint in progress pins the data that it writes, so a single round proves little.
     let most = |rounds: &[u64]| rounds.iter().copied().max().expect("there are some");
     let (first, last) = (most(&resident[..ROUNDS / 2]), most(&resident[ROUNDS / 2..]));
     assert!(last <= 4 * live + (64 << 20), "live {} MiB, resident MiB {mebibytes:?}", live >> 20);
     assert!(last <= first + first / 4, "it grows: resident MiB {mebibytes:?}");
-    // Two checkpoints may exist at the same time, and the log has its segments.
+    // Two checkpoints may exist at the same time, plus the WAL segments.
     let disk_mebibytes: Vec<u64> = on_disk.iter().map(|bytes| bytes >> 20).collect();
     println!("MiB on the disk after each round: {disk_mebibytes:?}");
     assert!(on_disk[ROUNDS - 1] <= 4 * live + (160 << 20), "MiB on the disk {disk_mebibytes:?}");
@@ -86,7 +86,7 @@ fn resident_memory_is_bounded_by_live_data() {
     server.stop();
 }
 
-/// A start loads a large checkpoint on several threads, into mappings that are cut from larger ones. Cleaning
+/// Startup loads a large checkpoint on several threads, into mappings that are split from larger ones. Cleaning
 /// then unmaps them one by one.
 #[test]
 fn a_large_checkpoint_is_loaded_whole_and_its_memory_comes_back() {
@@ -126,7 +126,7 @@ fn files(directory: &Path) -> Vec<(PathBuf, u64)> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory).expect("can be listed") {
         let entry = entry.expect("can be read");
-        // A file may be removed while the folder is read.
+        // A file may be removed while the directory is read.
         let Ok(metadata) = entry.metadata() else { continue };
         if metadata.is_dir() {
             found.extend(files(&entry.path()));

@@ -85,7 +85,7 @@ fn help_goes_to_standard_output() {
     assert_eq!(String::from_utf8(output.stderr).as_deref(), Ok(""));
 }
 
-/// `--listen-client-http-urls` and `--listen-metrics-urls`: each address serves only what it is for.
+/// `--listen-client-http-urls` and `--listen-metrics-urls`: each listener serves only its own kind of request.
 #[test]
 fn addresses_serve_whom_they_are_for() {
     let (scratch, port) = (Scratch::new("addresses"), free_port());
@@ -182,8 +182,8 @@ fn history_is_compacted_by_itself() {
     server.stop();
 }
 
-/// etcd's procedure for a reached quota: after the alarm, compact, defragment and disarm. The numbers are
-/// those of etcd's own test.
+/// etcd's procedure for an exceeded quota: after the alarm, compact, defragment and disarm. The numbers are from
+/// etcd's own test.
 #[test]
 fn a_full_quota_is_ended_as_etcd_documents_it() {
     let (scratch, port) = (Scratch::new("quota"), free_port());
@@ -219,8 +219,7 @@ fn a_full_quota_is_ended_as_etcd_documents_it() {
     server.stop();
 }
 
-/// `--config-file` with the content of etcd's own sample. Flags and environment variables beside it are
-/// ignored.
+/// `--config-file` with the content of etcd's own sample. Other flags and environment variables are ignored.
 #[test]
 fn a_configuration_file_stands_alone() {
     let (scratch, port) = (Scratch::new("file"), free_port());
@@ -289,8 +288,8 @@ fn requests_are_timed_and_their_ends_are_counted() {
     server.stop();
 }
 
-/// `etchd set` changes a running server. The server writes debug lines from then on, and refuses what the new
-/// quota has no room for.
+/// `etchd set` reconfigures a running server. It then writes debug lines, and rejects writes that exceed the new
+/// quota.
 #[test]
 fn settings_change_while_the_server_runs() {
     let (scratch, port) = (Scratch::new("set"), free_port());

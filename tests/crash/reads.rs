@@ -24,7 +24,7 @@ fn set_all(client: &mut Client, value: &str) -> usize {
     count
 }
 
-/// Reads answers until `count` calls have succeeded. Returns the answer of `stream`, and the newest revision.
+/// Reads responses until `count` calls have succeeded. Returns the response on `stream`, and the newest revision.
 fn finish(client: &mut Client, count: usize, stream: u32) -> (Vec<u8>, i64) {
     let (mut ended, mut newest, mut response) = (0, 0, Vec::new());
     while ended < count {
@@ -68,8 +68,8 @@ fn a_long_range_is_one_instant_under_a_compaction() {
     }
 }
 
-/// Streams of a connection, and connections of a shard, take turns by bytes. A small read that is sent after
-/// large lists is answered long before the lists end, on the same connection and on another one.
+/// Sending is byte-fair among a connection's streams and among a shard's connections. A small read sent after
+/// large lists completes long before them, on the same connection and on another one.
 #[test]
 fn a_small_read_overtakes_large_ones() {
     const LISTS: usize = 8;

@@ -1,4 +1,4 @@
-//! Tests of data and addresses with which the server refuses to start.
+//! Tests of data and addresses that make startup fail.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -37,7 +37,7 @@ fn corrupt_data_of_etcd_is_rejected_unchanged() {
     assert_eq!(fs::read(data.join("member/snap/db")).expect("reads"), b"bolt");
 }
 
-/// A log in an unknown format is refused, and the message has the number of the format.
+/// A WAL in an unknown format is rejected, and the message names the format number.
 #[test]
 fn a_newer_format_is_rejected() {
     let (scratch, port) = (Scratch::new("newer"), free_port());

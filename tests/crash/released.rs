@@ -1,7 +1,7 @@
 //! Data directories that released versions have written. Each one opens, and has the content that its release
 //! reported.
 //!
-//! `released/make.py` makes these fixtures, and its header says how. The directory of f66e28b is the
+//! `released/make.py` generates these fixtures, and its header says how. The directory of f66e28b is the
 //! exception, because that version had no JSON gateway.
 
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/crash/released")
 }
 
-/// Sends a request to the JSON gateway and returns the answer.
+/// Sends a request to the JSON gateway and returns the response.
 fn send_request(port: u16, path: &str, body: &Value, token: Option<&str>) -> Value {
     let (body, token) = (body.to_string(), token.map(|token| format!("Authorization: {token}\r\n")));
     let length = body.len();
@@ -32,8 +32,8 @@ fn send_request(port: u16, path: &str, body: &Value, token: Option<&str>) -> Val
     serde_json::from_str(response).unwrap_or_else(|error| panic!("{path}: {error} in {response}"))
 }
 
-/// The part of an answer that stays the same after a restart. Terms, remaining times of leases and client
-/// URLs are left out. Of an error, the code and the message remain.
+/// The part of a response that is stable across restarts. Terms, remaining lease TTLs and client URLs are removed.
+/// An error keeps its code and message.
 fn lasting(response: &Value) -> Value {
     match response {
         Value::Object(fields) => {

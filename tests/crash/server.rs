@@ -32,10 +32,10 @@ pub(crate) struct Server {
     pub endpoint: Endpoint,
 }
 
-/// The environment variable that selects the implementation of I/O for the servers of all tests.
+/// The environment variable that selects the I/O backend for the servers of all tests.
 const IO: &str = "ETCHD_TEST_IO";
 
-/// True if the servers run under a filter of system calls.
+/// True if the servers run under a seccomp filter.
 pub(crate) fn is_contained() -> bool {
     std::env::var(IO).is_ok_and(|kind| kind == "contained")
 }
@@ -45,8 +45,8 @@ pub(crate) fn program_path() -> PathBuf {
     std::env::var_os("ETCHD_TEST_SERVER").map_or(env!("CARGO_BIN_EXE_etchd").into(), PathBuf::from)
 }
 
-/// The program without arguments and without the caller's `ETCD_` variables, with the implementation of I/O
-/// that [`IO`] selects.
+/// The program without arguments and without the caller's `ETCD_` variables, with the I/O backend that [`IO`]
+/// selects.
 pub(crate) fn program() -> Command {
     let mut command = bare_program();
     match std::env::var(IO).as_deref() {
@@ -185,15 +185,15 @@ impl Server {
         self.child.wait().expect("waits for the child")
     }
 
-    /// Asks the server to stop and waits for its end. All data is then on disk.
+    /// Sends SIGTERM and waits for the server to exit. All data is then on disk.
     pub(crate) fn stop(mut self) {
         self.signal(libc::SIGTERM);
         let status = self.wait_exit();
         assert_eq!(status.signal(), Some(libc::SIGTERM), "{status}:\n{}", self.log());
     }
 
-    /// What each thread waits for in the kernel, how long it ran, and how long it waited for a processor.
-    /// This shows whether a slow server is the fault of a busy machine.
+    /// Each thread's wait channel, CPU time and run-queue wait. This shows whether a busy machine made the server
+    /// slow.
     fn threads(&self) -> String {
         let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).into_iter().flatten();
         let waits = tasks.flatten().map(|task| {
@@ -252,7 +252,7 @@ impl Drop for Server {
     }
 }
 
-/// Starts a server that has to refuse its start. Returns its exit code and its log.
+/// Starts a server that is expected to fail at startup. Returns its exit code and its log.
 pub(crate) fn rejected(command: &mut Command) -> (Option<i32>, String) {
     let mut server = Server::spawn(command, Endpoint::Tcp(0));
     let status = server.wait_exit_unless(READY);

@@ -49,7 +49,7 @@ fn two_starts(scratch: &Scratch, command: &dyn Fn() -> Command, port: u16) {
     server.stop();
 }
 
-/// The directory, the ids and the positions in the log are those of etcd.
+/// The directory, the ids and the Raft positions match etcd's.
 #[test]
 fn a_start_with_defaults_is_like_that_of_etcd() {
     let (scratch, port) = (Scratch::new("defaults"), free_port());
@@ -75,8 +75,8 @@ fn a_start_without_flags() {
     two_starts(&scratch, &program, 2379);
 }
 
-/// The short hash of a revision. `None` if it does not exist, or if git does not tell, for example because
-/// the clone belongs to another user.
+/// The short hash of a revision. `None` if it does not exist, or if git fails, for example because the clone
+/// belongs to another user.
 fn short_hash(revision: &str) -> Option<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let requested = Command::new("git").args(["rev-parse", "--verify", revision]).current_dir(root).output();
@@ -108,7 +108,7 @@ fn responses_and_exit_codes_without_a_server() {
     assert!(log.contains("--shards must be <=1024"), "{log}");
 }
 
-/// The command for a server after this call of `ulimit`, without a filter of system calls.
+/// The command for a server that runs after this `ulimit` call, without a seccomp filter.
 fn limited(limits: &str, data: &Path, port: u16) -> Command {
     let server = on(data, port);
     let mut command = Command::new("/bin/sh");
@@ -117,7 +117,7 @@ fn limited(limits: &str, data: &Path, port: u16) -> Command {
     command
 }
 
-/// The log says so if files may not become as long as the server needs them.
+/// The log reports a file size limit that is too low for the server.
 #[test]
 fn a_limit_on_the_size_of_files_is_named() {
     let (scratch, port) = (Scratch::new("file-size"), free_port());
@@ -126,7 +126,7 @@ fn a_limit_on_the_size_of_files_is_named() {
     assert!(log.contains("file too large"), "{log}");
 }
 
-/// If the limit of open files leaves none for clients, the server refuses to start, in etcd's words.
+/// If the open file limit leaves no descriptors for clients, startup fails with etcd's message.
 #[test]
 fn a_limit_of_open_files_without_space_for_clients_is_rejected() {
     for limit in [64, 150] {
@@ -154,14 +154,14 @@ fn a_soft_limit_of_open_files_is_raised() {
     server.stop();
 }
 
-/// If the limit of open files makes the server turn clients away, the log says so.
+/// The log reports clients that are rejected because of the open file limit.
 #[test]
 fn clients_beyond_the_limit_of_open_files_are_notified_of() {
     let (scratch, port) = (Scratch::new("many"), free_port());
     let server = Server::start_with(&mut limited("ulimit -n 152", &scratch.0.join("data"), port), port);
     let served = [server.connect(), server.connect()];
     for _ in 0..20 {
-        // The server closes the connection at once, with the end of the stream or with a reset.
+        // The server closes the connection at once, with a FIN or a reset.
         let mut client = TcpStream::connect(("127.0.0.1", port)).expect("the kernel takes it");
         assert_eq!(client.read(&mut [0; 1]).unwrap_or(0), 0, "it is not served");
     }
@@ -174,8 +174,8 @@ fn clients_beyond_the_limit_of_open_files_are_notified_of() {
     server.stop();
 }
 
-/// If there are too many shards for the limit of open files, the advice has to fit epoll: there is no other
-/// implementation to recommend.
+/// If there are too many shards for the open file limit, the advice has to suit epoll: there is no other backend
+/// to recommend.
 #[test]
 fn epoll_without_descriptors_is_rejected_with_advice_that_fits() {
     let scratch = Scratch::new("queues");
@@ -187,8 +187,8 @@ fn epoll_without_descriptors_is_rejected_with_advice_that_fits() {
     assert!(!line.contains("--io=epoll"), "{line}");
 }
 
-/// The filter allows io_uring to be set up and refuses one of its other calls. Epoll serves, and one log line
-/// gives the reason and the remedy. With `--io uring` the server refuses to start with the same words.
+/// The filter allows `io_uring_setup` but denies another io_uring call. The server falls back to epoll and logs
+/// the reason and the remedy once. With `--io uring` it fails to start with the same message.
 #[test]
 fn a_rejected_call_of_io_uring_is_like_io_uring_rejected() {
     const ALLOW: &str = "seccomp profile that allows io_uring_setup, io_uring_enter and io_uring_register";
@@ -254,7 +254,7 @@ fn a_unix_socket_is_served() {
     server.stop();
 }
 
-/// Answers the questions of a member that joins, each after a pause.
+/// Responds to the queries of a joining member, each after a delay.
 fn respond_slowly(listener: &TcpListener, members: &str) {
     for stream in listener.incoming() {
         let mut stream = stream.expect("a member connects");
@@ -273,8 +273,7 @@ fn respond_slowly(listener: &TcpListener, members: &str) {
     }
 }
 
-/// The kernel interrupts the wait for an answer when it cleans up the ring with which the start has tried
-/// io_uring.
+/// The kernel interrupts the wait for a response when it tears down the ring with which startup probed io_uring.
 #[test]
 fn a_new_member_waits_for_the_responses_of_a_distant_one() {
     let scratch = Scratch::new("distant");
@@ -287,7 +286,7 @@ fn a_new_member_waits_for_the_responses_of_a_distant_one() {
     let mut command = on(&scratch.0.join("data"), free_port());
     command.args(["--name=b", "--initial-cluster-state=existing", "--initial-advertise-peer-urls", own]);
     let (_, log) = rejected(command.arg(format!("--initial-cluster=a={other},b={own}")));
-    // Only the answer to its last question tells it this.
+    // It learns this only from the response to its last query.
     assert!(log.contains("the cluster is being downgraded"), "{log}");
 }
 

@@ -13,8 +13,8 @@ use super::system::{Scratch, free_port};
 /// The server drains its connections for at most 5 s. The rest is for a busy machine.
 const DRAIN_AT_MOST: Duration = Duration::from_secs(20);
 
-/// Calls under way are answered, clients are told to reconnect elsewhere, and streams that never end by
-/// themselves are ended. The process then ends by the signal itself, so that a shell shows 143 or 130.
+/// Calls in flight complete, clients get a GOAWAY, and endless streams are closed. The process then dies from the
+/// signal itself, so that a shell shows 143 or 130.
 #[test]
 fn a_signal_stops_it_gracefully() {
     let (scratch, port) = (Scratch::new("stop"), free_port());

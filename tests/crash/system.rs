@@ -1,4 +1,4 @@
-//! What the tests need of the operating system: signals, file systems, and a filter of system calls.
+//! Operating system helpers for the tests: signals, file systems, and seccomp filters.
 
 use std::ffi::CString;
 use std::fs::{self, File};
@@ -15,7 +15,7 @@ use std::time::Duration;
 pub(crate) struct Scratch(pub PathBuf);
 
 impl Scratch {
-    /// Creates a directory below the one for temporary files.
+    /// Creates a directory in the system's temporary directory.
     pub(crate) fn new(name: &str) -> Scratch {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -35,8 +35,7 @@ impl Drop for Scratch {
     }
 }
 
-/// A free port. It is outside of the range from which the kernel assigns ports, so that it is still free when
-/// a server restarts.
+/// A free port outside the kernel's ephemeral range, so that it is still free when a server restarts.
 pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let first = 12_000 + (std::process::id() % 190) as u16 * 100;
@@ -59,8 +58,8 @@ pub(crate) fn signal(child: &std::process::Child, signal: i32) {
 const IO_URING: [libc::c_long; 3] =
     [libc::SYS_io_uring_setup, libc::SYS_io_uring_enter, libc::SYS_io_uring_register];
 
-/// The system calls that a server and the unit tests may use under a container runtime. They are a part of
-/// what the default profiles of these runtimes allow.
+/// The system calls that a server and the unit tests may use under a container runtime: a subset of what the
+/// runtimes' default profiles allow.
 const CONTAINED: &[libc::c_long] = &[
     // Files.
     libc::SYS_read,
@@ -199,7 +198,7 @@ const CONTAINED_OLD: &[libc::c_long] = &[
 #[cfg(not(target_arch = "x86_64"))]
 const CONTAINED_OLD: &[libc::c_long] = &[libc::SYS_renameat];
 
-/// A filter of system calls under construction.
+/// A seccomp filter under construction.
 struct Filter(Vec<libc::sock_filter>);
 
 impl Filter {
@@ -215,14 +214,14 @@ impl Filter {
         self.0.push(libc::sock_filter { code, jt: 0, jf, k });
     }
 
-    /// Makes calls with this number end with `action`.
+    /// Applies `action` to this system call.
     fn on(&mut self, call: libc::c_long, action: u32) {
         let number = u32::try_from(call).expect("numbers are small");
         self.add(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, number, 1);
         self.add(libc::BPF_RET | libc::BPF_K, action, 0);
     }
 
-    /// Makes all other calls end with `action`.
+    /// Applies `action` to all other system calls.
     fn otherwise(&mut self, action: u32) {
         self.add(libc::BPF_RET | libc::BPF_K, action, 0);
     }
@@ -296,8 +295,8 @@ pub(crate) fn contain(command: &mut Command) {
     let mut filter = Filter::new();
     let allowed = CONTAINED.iter().chain(CONTAINED_OLD);
     allowed.for_each(|call| filter.on(*call, libc::SECCOMP_RET_ALLOW));
-    // The flags of clone3 are in memory, which a filter can't read. If it does not exist, C libraries use the
-    // older call.
+    // The flags of `clone3` are in memory, which a filter can't read. On `ENOSYS`, C libraries fall back to
+    // `clone`.
     filter.on(libc::SYS_clone3, error(libc::ENOSYS));
     let clone = u32::try_from(libc::SYS_clone).expect("numbers are small");
     filter.add(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, clone, 4);
@@ -310,8 +309,7 @@ pub(crate) fn contain(command: &mut Command) {
     filter.install(command);
 }
 
-/// Runs the program of `command` as the user nobody, with this limit of locked memory in bytes. Only root can
-/// do this.
+/// Runs the program of `command` as the user `nobody`, with this locked memory limit in bytes. Requires root.
 pub(crate) fn as_nobody(command: &mut Command, locked_bytes: u64) {
     let limit = libc::rlimit { rlim_cur: locked_bytes, rlim_max: locked_bytes };
     let set = move || {
@@ -400,7 +398,7 @@ impl FileSystem {
         Ok(system)
     }
 
-    /// Mounts a file system in memory that refuses O_DIRECT.
+    /// Mounts a ramfs, which does not support `O_DIRECT`.
     ///
     /// # Errors
     /// The reason why this machine or user can't do it.

@@ -26,7 +26,7 @@ fn member_of(urls: &[String], number: usize, data: &Path, port: u16) -> Command 
     command
 }
 
-/// Sends a request to an address for monitoring as soon as something listens there.
+/// Sends a request to a metrics port as soon as it is listening.
 fn request_when_bound(port: u16, path: &str) -> String {
     let deadline = Instant::now() + WAIT_MAX;
     while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
@@ -36,8 +36,8 @@ fn request_when_bound(port: u16, path: &str) -> String {
     send_request(port, path)
 }
 
-/// `--listen-metrics-urls` answers probes and Prometheus while a member waits for a quorum, on its first
-/// start and on a later one, and while it waits for a discovery service.
+/// `--listen-metrics-urls` responds to probes and Prometheus while a member waits for a quorum, on its first start
+/// and on a later one, and while it waits for a discovery service.
 #[test]
 fn monitoring_gets_a_response_before_the_member_serves() {
     let (scratch, port) = (Scratch::new("waiting"), free_port());
@@ -51,12 +51,11 @@ fn monitoring_gets_a_response_before_the_member_serves() {
         (first_of_three(&data, port), quorum),
         (discovering, "retry connecting to discovery service"),
     ] {
-        // The kernel may hold the former server's address a little longer than the process.
+        // The kernel may keep the previous server's address briefly after the process exits.
         let metrics = free_port();
         command.arg(format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"));
         let server = Server::spawn(&mut command, Endpoint::Tcp(port));
-        // The answers have to come from the first moment on, and also after the member has waited for a
-        // while.
+        // It has to respond immediately, and also after the member has waited for a while.
         for moment in ["at once", "later"] {
             for (path, code, text) in [
                 ("/livez", 200, "ok\n"),
@@ -74,7 +73,7 @@ fn monitoring_gets_a_response_before_the_member_serves() {
     }
 }
 
-/// systemd ends a start that sends no message for 90 s, so a member that waits has to send some.
+/// systemd aborts a start that sends no notification for 90 s, so a waiting member has to send some.
 #[test]
 fn systemd_is_notified_that_the_start_goes_on() {
     let (scratch, port) = (Scratch::new("systemd"), free_port());
@@ -97,7 +96,7 @@ fn systemd_is_notified_that_the_start_goes_on() {
     }
 }
 
-/// The kernel ignores signals for process 1 that have no handler, and a server in a container is process 1.
+/// The kernel ignores signals without a handler for PID 1, and a server in a container is PID 1.
 #[test]
 fn a_signal_ends_a_start_as_process_1() {
     let (scratch, port) = (Scratch::new("process-1"), free_port());

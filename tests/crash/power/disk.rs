@@ -1,8 +1,7 @@
 //! A disk that records everything that is written to it, and what it may contain after a power cut.
 //!
-//! The disk is a file in a file system of our own (FUSE), on which a loop device lies. The record has all
-//! writes and flushes in their order. One run therefore gives any number of power cuts, each with a known
-//! past.
+//! The disk is a file in our own FUSE file system, and backs a loop device. The record has all writes and flushes
+//! in order. One run therefore yields any number of power cuts, each with a known history.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -21,7 +20,7 @@ const SECTOR_BYTES: usize = 512;
 
 type Block = Arc<[u8; BLOCK_BYTES]>;
 
-/// New segments of the log consist of this block.
+/// A shared block of zeros, which new WAL segments consist of.
 static ZEROS: LazyLock<Block> = LazyLock::new(|| Arc::new([0; BLOCK_BYTES]));
 
 /// The content of a disk. Copies share their blocks.
@@ -97,9 +96,9 @@ impl Record {
         &self.last
     }
 
-    /// Draws a moment for a power cut. Each interval between two flushes is equally likely, however much was
-    /// written in it. Half of the moments are in intervals with more than one block, because these may reach
-    /// the disk in any order.
+    /// Picks a random moment for a power cut. Each interval between two flushes is equally likely, however much
+    /// was written in it. Half of the picks are restricted to intervals with more than one block, because these
+    /// may reach the disk in any order.
     pub(crate) fn moment(&self, random: &mut Prng) -> u64 {
         let mut begin = 0;
         let mut windows = Vec::new();
@@ -144,8 +143,7 @@ impl Record {
     }
 }
 
-/// True for blocks that ext4 itself expects to be written completely or not at all: its superblock and the
-/// blocks of its journal.
+/// True for blocks that ext4 itself expects to be written atomically: its superblock and its journal blocks.
 fn is_whole(number: u64, block: &Block) -> bool {
     const JOURNAL_MAGIC: [u8; 4] = 0xc03b_3998_u32.to_be_bytes();
     number == 0 || block.starts_with(&JOURNAL_MAGIC)
@@ -166,8 +164,8 @@ impl Recorder {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The present moment of the record. Everything that a client has heard until now depends on what was
-    /// flushed before this moment.
+    /// The current moment, as a position in the record. Every response that a client has received so far relies on
+    /// flushes before this moment.
     pub(crate) fn now(&self) -> u64 {
         self.state().ops.len() as u64
     }
@@ -205,7 +203,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Creates a disk with this content, as a file below `room`.
+    /// Creates a disk with this content, as a file below `space`.
     ///
     /// # Errors
     /// The reason why this machine or user can't do it.

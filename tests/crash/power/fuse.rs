@@ -1,8 +1,8 @@
 //! A file system with one file, whose content the caller provides. It implements only the part of the FUSE
 //! protocol that this needs.
 //!
-//! The kernel sends its requests as messages that are read from `/dev/fuse`, one at a time. All numbers have
-//! the byte order of the machine. The layouts are those of the kernel's header `fuse.h`, version 7.31.
+//! The kernel's requests are read from `/dev/fuse`, one message at a time. All numbers are in native byte order.
+//! The layouts are those of the kernel's header `fuse.h`, version 7.31.
 
 use std::ffi::CString;
 use std::fs::{File, OpenOptions};
@@ -18,7 +18,7 @@ use super::space::{leave_with, mount};
 
 /// The name of the file, as messages contain it.
 const NAME: &[u8] = b"image\0";
-/// The inode number of the file. The folder has the number 1.
+/// The inode number of the file. The root directory is inode 1.
 const FILE: u64 = 2;
 
 /// The largest write in bytes. The kernel's own limit is 256 pages.
@@ -28,7 +28,7 @@ const HEADS_BYTES: usize = 40 + 40;
 /// How long the kernel may cache attributes, in seconds.
 const VALID_SECONDS: u64 = 3_600;
 
-/// The numbers of the operations.
+/// The FUSE opcodes.
 mod operation {
     pub(crate) const LOOKUP: u32 = 1;
     pub(crate) const FORGET: u32 = 2;
@@ -45,7 +45,7 @@ mod operation {
     pub(crate) const BATCH_FORGET: u32 = 42;
 }
 
-/// The content of the file. The calls come one after the other, in the order of the kernel's requests.
+/// The content of the file. Calls are sequential, in the order of the kernel's requests.
 pub(crate) trait Content: Send + 'static {
     /// The size of the file in bytes, which never changes.
     const BYTES: u64;
@@ -64,7 +64,7 @@ pub(crate) struct OneFile {
 }
 
 impl OneFile {
-    /// Mounts the file system at this folder.
+    /// Mounts the file system at this directory.
     ///
     /// # Errors
     /// The reason why this machine or user can't do it.
@@ -102,7 +102,7 @@ impl Drop for OneFile {
         let unmounted = unmount(&self.directory);
         let server = self.server.take().expect("taken here only");
         match unmounted {
-            // The kernel has told the server to end.
+            // Unmounting makes the server thread exit.
             Ok(()) => {
                 let ended = server.join();
                 if !std::thread::panicking() {
@@ -136,7 +136,7 @@ impl Message {
 
     fn attributes(self, node: u64, size: u64) -> Message {
         let mode = if node == FILE { libc::S_IFREG | 0o600 } else { libc::S_IFDIR | 0o700 };
-        // The inode number, the size and the number of blocks; then three times, in seconds and in
+        // The inode number, the size and the number of blocks; then three timestamps, in seconds and in
         // nanoseconds.
         let times = self.u64(node).u64(size).u64(size / 512).u64(0).u64(0).u64(0).u32(0).u32(0).u32(0);
         // The mode, the number of links, the user, the group, the device, the preferred size of a read, and
@@ -153,13 +153,13 @@ fn u64_at(message: &[u8], at: usize) -> u64 {
     u64::from_ne_bytes(message[at..at + 8].try_into().expect("8 bytes"))
 }
 
-/// Answers requests until the file system is unmounted.
+/// Serves requests until the file system is unmounted.
 fn serve<C: Content>(mut device: &File, mut content: C) -> io::Result<()> {
     let mut buffer = vec![0; HEADS_BYTES + WRITE_BYTES_MAX];
     loop {
         let length = match device.read(&mut buffer) {
             Ok(length) => length,
-            // The process that made the request has given up before the request was read.
+            // The requesting process was interrupted before the request was read.
             Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::EINTR)) => continue,
             Err(error) if is_unmounted(&error) => return Ok(()),
             Err(error) => return Err(error),
@@ -173,7 +173,7 @@ fn serve<C: Content>(mut device: &File, mut content: C) -> io::Result<()> {
         };
         let head = Message::default().u32(16 + respond.len() as u32).u32(error.cast_unsigned()).u64(id);
         match device.write(&[head.0, respond].concat()) {
-            // No process waits for the answer any more.
+            // No process waits for the response any more.
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
             Err(error) if is_unmounted(&error) => return Ok(()),
             written => drop(written?),
@@ -181,13 +181,12 @@ fn serve<C: Content>(mut device: &File, mut content: C) -> io::Result<()> {
     }
 }
 
-/// The kernel has two errors for this. It returns the second one if a message was under way when the file
-/// system was unmounted.
+/// The kernel returns `ECONNABORTED` instead of `ENODEV` if a message was in flight during the unmount.
 fn is_unmounted(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENODEV | libc::ECONNABORTED))
 }
 
-/// The answer to a request. Some requests get none.
+/// The response to a request. Some requests get none.
 fn respond<C: Content>(
     operation: u32,
     node: u64,

@@ -1,4 +1,4 @@
-//! What clients did and which answers they got, and what a server may therefore contain after a power cut.
+//! The clients' requests and responses, and the states that they allow a server to have after a power cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,16 +10,16 @@ use super::super::client::{Client, Failure, KeyValue, everything, integer, keys,
 /// gRPC's code for a revision that is compacted.
 const OUT_OF_RANGE: u32 = 11;
 
-/// Something that an answer said, and the moment at which the answer had arrived.
+/// A value from a response, and the moment by which the response had arrived.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Heard {
     /// A revision, or the id of a lease.
     pub of: i64,
-    /// The moment at which the answer had arrived.
+    /// The moment by which the response had arrived.
     pub at: u64,
 }
 
-/// A change of one revision that a client requested. It may not have happened.
+/// A requested change that takes one revision. It may not have happened.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
     /// One key, or two that are put in one transaction.
@@ -28,7 +28,7 @@ pub(crate) struct Change {
     pub value: Option<Vec<u8>>,
     /// The id of the lease, or 0 for none.
     pub lease: i64,
-    /// The revision of the change; `None` if no answer arrived.
+    /// The revision of the change; `None` if no response arrived.
     pub heard: Option<Heard>,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct History {
     pub leases: Vec<Heard>,
 }
 
-/// The state that a server has shown.
+/// The state that was read from a server.
 pub(crate) struct Shown {
     /// The newest revision.
     pub revision: i64,
@@ -75,9 +75,8 @@ fn read(client: &mut Client, revision: i64) -> Result<Vec<u8>, Failure> {
 }
 
 impl History {
-    /// Compares the history with a server whose disk was cut off at this moment. Everything that an answer
-    /// had confirmed by then has to be there. Anything else may be there only if it was requested, completely
-    /// and in the right order.
+    /// Checks a server whose disk lost power at `moment` against the history. Everything acknowledged by then has
+    /// to be present. Anything else may be present only if it was requested, and only atomically and in order.
     ///
     /// # Errors
     /// A description of the first difference.
@@ -110,8 +109,7 @@ impl History {
         Ok(shown)
     }
 
-    /// Continues with the state that a server has shown after a power cut. From then on the result of every
-    /// earlier change is known.
+    /// Makes the state read after a power cut the new baseline. The outcome of every earlier change is then known.
     pub(crate) fn go_on_from(&mut self, shown: Shown) {
         self.first = shown.keys;
         self.first_revision = shown.revision;
@@ -125,7 +123,7 @@ impl History {
         heard.map(|heard| heard.of).max().unwrap_or(0).max(self.first_revision)
     }
 
-    /// The keys at this revision, as far as the answers tell.
+    /// The keys at this revision, as far as the responses determine them.
     fn known(&self, revision: i64) -> Result<BTreeMap<&[u8], Known<'_>>, String> {
         let first = self.first.iter().map(|(key, kv)| {
             let value = Some(&kv.value[..]);
@@ -156,7 +154,7 @@ impl History {
         Ok(keys)
     }
 
-    /// Compares an answer that contains all keys with the state at this revision.
+    /// Compares a range response over all keys with the expected state at this revision.
     fn compare(&self, response: &[u8], revision: i64) -> Result<Shown, String> {
         let found: BTreeMap<Vec<u8>, KeyValue> =
             keys(response).into_iter().map(|kv| (kv.key.clone(), kv)).collect();

@@ -3,7 +3,7 @@
 //! There are two kinds of cuts. In the first, mounted file systems are cut off from their devices at any
 //! time, and everything that had reached a device stays. In the second, all writes to a disk are recorded.
 //! Any moment of the run can then become a power cut, in which each unflushed sector may survive or not. In
-//! both kinds a second cut may come during the start after the first one.
+//! both kinds a second cut may hit the recovery from the first one.
 //!
 //!     ETCHD_TEST_CUTS=5000 cargo test --test crash power -- --nocapture
 //!
@@ -35,14 +35,13 @@ use super::client::{Client, Endpoint};
 use super::server::{Server, is_contained, on};
 use super::system::{FileSystem, free_port, make_ext4};
 
-/// The number of entries after which a checkpoint is made. The values differ so that recovery meets every
-/// state.
+/// Checkpoint intervals in entries. They vary so that recovery encounters every state.
 const CHECKPOINT_ENTRIES: [&str; 4] = ["150", "500", "1000000", "50"];
-/// The lengths of values in bytes. Long values fill segments of the log, so that segments are written again.
+/// Value lengths in bytes. Long values fill WAL segments, so that segments are recycled.
 const VALUE_BYTES: [u64; 3] = [300, 16 * 1024, 3_000];
 
-/// The numbers of the cuts that a test makes. By default there are `usually` cuts, or fewer if they take too
-/// long. `ETCHD_TEST_CUTS` sets another number.
+/// The indexes of a test's cuts. By default there are `usually` cuts, or fewer if they take too long.
+/// `ETCHD_TEST_CUTS` overrides the count.
 fn cuts(usually: u64) -> impl Iterator<Item = u64> {
     const SECONDS_MAX: u64 = 20;
     let requested = std::env::var("ETCHD_TEST_CUTS").ok();
@@ -51,10 +50,9 @@ fn cuts(usually: u64) -> impl Iterator<Item = u64> {
     (0..requested.unwrap_or(usually)).take_while(move |_| requested.is_some() || Instant::now() < end)
 }
 
-/// Runs a test with mounts of its own, or reports why this is not possible. Only the preparations return an
-/// error.
+/// Runs a test in its own mount namespace, or skips it with the reason. Only the setup returns an error.
 fn run(name: &str, test: impl FnOnce(&Path) -> Result<(), String> + Send) {
-    // These tests are part of the run without a filter of system calls.
+    // These tests run only in the pass without a seccomp filter.
     if !is_contained()
         && let Err(reason) = in_own_space(test)
     {
@@ -66,11 +64,11 @@ fn run(name: &str, test: impl FnOnce(&Path) -> Result<(), String> + Send) {
 fn server(mounted: &Path, port: u16, life: u64) -> Command {
     let mut command = on(&mounted.join("data"), port);
     command.args(["--snapshot-count", CHECKPOINT_ENTRIES[life as usize % CHECKPOINT_ENTRIES.len()]]);
-    // Some lives map each segment as soon as it has a file.
+    // Some lives (runs of the server) map each segment as soon as it has a file.
     if life % 5 < 2 {
         command.arg("--memory-bytes=1");
     }
-    // Epoll writes the log in its own way, so some lives use it.
+    // The epoll backend writes the WAL differently, so some lives use it.
     if life % 4 == 3 && std::env::var_os("ETCHD_TEST_IO").is_none() {
         command.args(["--io", "epoll"]);
     }
@@ -102,8 +100,8 @@ fn make_file_system(space: &Path, name: &str) -> Result<FileSystem, String> {
 /// After the file systems are cut off from their disks, under load or during a start, everything that was
 /// acknowledged is there and nothing else. Later revisions continue from there.
 ///
-/// The log has a file system of its own. On a single one, the journal of ext4 would guarantee an order for
-/// which the server is responsible.
+/// The WAL has its own file system. On a shared one, ext4's journal would guarantee an ordering that the server
+/// has to ensure itself.
 #[test]
 fn file_systems_that_are_cut_off_keep_what_was_acknowledged() {
     run("power cuts of mounted file systems", |space| {
@@ -130,7 +128,7 @@ fn file_systems_that_are_cut_off_keep_what_was_acknowledged() {
             made += 1;
             let first = random.below(2);
             if random.chance(1, 3) {
-                // A start writes too, and the next one may be cut off as well.
+                // Startup writes too, so it is also cut off, possibly several times in a row.
                 let early = Server::spawn(&mut server(&disks[0], life), Endpoint::Tcp(port));
                 std::thread::sleep(start_time.mul_f64(random.below(1_000) as f64 / 1_000.0));
                 cut(&mut disks, early, first);
@@ -157,7 +155,7 @@ fn file_systems_that_are_cut_off_keep_what_was_acknowledged() {
     });
 }
 
-/// What some lives of a server have written to a disk, and what the clients know.
+/// The disk writes of several lives of a server, and the clients' history.
 struct Run {
     record: Record,
     history: History,
@@ -174,8 +172,8 @@ fn format(space: &Path) -> Result<Medium, String> {
     Ok(disk.take_away().last().clone())
 }
 
-/// Runs servers on the disk, one after the other. Each makes its number of changes and is then killed. All but
-/// the first get the arguments.
+/// Runs servers on the disk in sequence. Each is killed after its count in `changes`. All but the first get
+/// `arguments`.
 fn record(space: &Path, medium: Medium, changes: &[u64], arguments: &[&str]) -> Run {
     let disk = Disk::new(space, medium).expect("as before");
     let mut files = FileSystem::of(disk.image(), make_mount_point(space, "mounted")).expect("as before");
@@ -196,14 +194,14 @@ fn record(space: &Path, medium: Medium, changes: &[u64], arguments: &[&str]) -> 
     Run { record: disk.take_away(), history, end }
 }
 
-/// The state that a start has shown, the moment at which it did, and what the start has written to the disk.
+/// The state read after a start, the moment at which it was read, and the start's disk writes.
 struct Start {
     shown: Shown,
     at: u64,
     record: Record,
 }
 
-/// A start that went wrong, and the content of the disk that it found.
+/// A failed start, and the disk content that it started from.
 struct Failure {
     wrong: String,
     found: Medium,

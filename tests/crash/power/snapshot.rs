@@ -43,7 +43,7 @@ fn fill(mounted: &Path, free_bytes: u64) {
     assert!(made.expect("runs").success());
 }
 
-/// Records an installation with these flags and so much free disk space, and checks that every cut leaves the
+/// Records a snapshot install with these flags and this much free disk space, and checks that every cut leaves the
 /// old state or the new one. Returns the follower's log, and the bytes that it wrote.
 fn install_and_cut(space: &Path, flags: &[&str], free_bytes: u64) -> Result<(String, u64), String> {
     let (disk, mut files) = mount(space, format(space)?);

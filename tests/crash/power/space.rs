@@ -11,12 +11,12 @@ use std::ptr;
 
 use super::super::system::is_root;
 
-/// The mount point. In the namespace of the test, a file system in memory hides what is there.
+/// The mount point. In the test's namespace, a tmpfs hides its content.
 const PLACE: &CStr = c"/dev/shm";
 
-/// Runs `work` on a thread with a mount namespace of its own, in an empty directory whose files are in
-/// memory. Everything that is mounted there, and the loop devices below it, disappear with the last process
-/// in the namespace, even if all processes are killed.
+/// Runs `work` on a thread with its own mount namespace, in an empty tmpfs directory. Everything mounted there,
+/// and the backing loop devices, disappear with the last process in the namespace, even if all processes are
+/// killed.
 ///
 /// # Errors
 /// The reason why this machine or user can't do it.
@@ -44,12 +44,12 @@ fn enter() -> io::Result<()> {
     mount(c"none", PLACE, Some(c"tmpfs"), 0, None)
 }
 
-/// Lets this thread leave the mount namespace. The thread keeps only this file descriptor, in a table of its
-/// own.
+/// Moves this thread out of the mount namespace. The thread keeps only this file descriptor, in a private
+/// descriptor table.
 ///
-/// A thread that serves a file system of the namespace has to leave it. When processes are killed, the last
-/// thread that ends also unmounts their file systems. If that thread held the device itself, it would wait
-/// for ever for answers from it.
+/// A thread that serves a FUSE file system in the namespace has to leave it. When processes are killed, the last
+/// thread to exit also unmounts their file systems. If that thread held the FUSE device itself, it would wait
+/// forever for its own responses.
 pub(crate) fn leave_with(descriptor: RawFd) -> io::Result<File> {
     const FIRST: u32 = 3;
     let number = descriptor.cast_unsigned();
@@ -91,8 +91,8 @@ fn check(result: i32) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Makes the program of `command` end together with the thread that starts it. A server that continued would
-/// keep the namespace and its mounts.
+/// Kills the program of `command` when the thread that spawned it exits. A surviving server would keep the
+/// namespace and its mounts alive.
 pub(crate) fn ends_with_us(command: &mut Command) -> &mut Command {
     // SAFETY: the call takes only numbers and allocates nothing.
     let request = || check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) });

@@ -1,4 +1,4 @@
-//! Clients that put, delete, compact and read, and record when each answer arrived.
+//! Clients that put, delete, compact and read, and record when each response arrived.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use super::super::client::{
 use super::super::load::Count;
 use super::history::{Change, Heard, History};
 
-/// The number of calls that each writer has under way. A writer that waits for each answer leaves the log in
-/// another state than one with many calls.
+/// The number of calls that each writer keeps in flight. A sequential writer leaves the WAL in a different state
+/// than a pipelining one.
 const DEPTHS: [usize; 4] = [1, 2, 8, 24];
 /// The number of keys that each writer overwrites again and again.
 const KEYS: u64 = 40;
@@ -29,7 +29,7 @@ const LEASE_SECONDS: i64 = 3_600;
 /// What the clients of one server do.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    /// A text that makes their values different from all others.
+    /// A prefix that makes their values unique.
     pub name: String,
     /// The upper bound for the length of values, in bytes.
     pub value_bytes: u64,
@@ -46,7 +46,7 @@ struct Shared {
     endpoint: Endpoint,
     plan: Plan,
     lease: i64,
-    /// Returns the present moment by the clock of the power cuts.
+    /// Returns the current moment on the timeline of the power cuts.
     now: Box<dyn Fn() -> u64 + Send + Sync>,
     is_over: AtomicBool,
     done: Count,
@@ -86,8 +86,7 @@ impl Traffic {
         self.shared.done.wait_for(changes, || self.writers.iter().all(JoinHandle::is_finished));
     }
 
-    /// Lets the clients wait for the answers under way and send nothing more, and adds what they have
-    /// recorded to `history`.
+    /// Stops sending, waits for the calls in flight, and adds the clients' observations to `history`.
     pub(crate) fn stop(self, history: &mut History) {
         self.shared.is_over.store(true, Ordering::Relaxed);
         for writer in self.writers {
@@ -135,7 +134,7 @@ fn send_request(client: &mut Client, change: &Change) -> std::io::Result<u32> {
     }
 }
 
-/// True if the answer says that the change had no effect, because there was nothing to delete.
+/// True if the response shows that the change had no effect, because there was nothing to delete.
 fn is_idle(change: &Change, response: &[u8]) -> bool {
     change.value.is_none() && integer(response, 2) == 0
 }
@@ -144,7 +143,7 @@ fn write(shared: &Shared, writer: usize, depth: usize) -> Vec<Change> {
     let seed = shared.plan.name.bytes().fold(writer as u64, |sum, byte| sum * 31 + u64::from(byte));
     let mut random = Prng::new(seed);
     let mut changes: Vec<Change> = Vec::new();
-    // The number of the change on each stream.
+    // Maps each stream to its index in `changes`.
     let mut in_flight: HashMap<u32, usize> = HashMap::new();
     let mut responses: HashMap<u32, Vec<u8>> = HashMap::new();
     let Ok(mut client) = Client::connect(&shared.endpoint) else { return changes };
@@ -164,8 +163,8 @@ fn write(shared: &Shared, writer: usize, depth: usize) -> Vec<Change> {
             Ok(Event::Message(stream, respond)) => drop(responses.insert(stream, respond)),
             Ok(Event::End(stream, status)) => {
                 let index = in_flight.remove(&stream).expect("an answer to something sent");
-                // After a refusal the change may still have happened, because a server whose disk has
-                // disappeared may return any error.
+                // A change that failed may still have happened, because a server whose disk has disappeared may
+                // return any error.
                 if let (Some(respond), 0) = (responses.remove(&stream), status.code) {
                     if is_idle(&changes[index], &respond) {
                         changes[index].keys.clear();
