@@ -1,4 +1,4 @@
-//! Fuzzing with a fixed effort: every decoder of foreign bytes gets mutations of valid inputs, from a fixed
+//! Fuzzing with a fixed effort: every decoder of untrusted input gets mutations of valid inputs, from a fixed
 //! seed.
 //!
 //!     cargo test --test fuzz                                         what CI runs
@@ -11,9 +11,9 @@
 //!     tests/fuzz/coverage/run TARGET SECONDS /tmp/seeds              finds more, and minimises them
 //!     ETCHD_FUZZ_PACK=/tmp/seeds cargo test --test fuzz TARGET       packs the shortest into found.gz
 //!
-//! A target must not panic, hang, or use more memory than its input justifies. An input that makes it do so
-//! is left in the folder for temporary files. When the fault is fixed, the input goes into
-//! tests/fuzz/corpus/TARGET/, with whose files each run begins.
+//! A target must not panic, hang, or use more memory than its input justifies. An input that makes it do so is
+//! saved in the temporary directory. When the bug is fixed, the input goes into tests/fuzz/corpus/TARGET/, whose
+//! files each run starts with.
 
 mod fuzz {
     mod certificates;

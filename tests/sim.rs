@@ -1,5 +1,5 @@
-//! The command line of the simulator. `cargo sim --help` lists its options. For `cargo test` it has a few
-//! tests, which are selected as those of any other program.
+//! The command line of the simulator. `cargo sim --help` lists its options. Under `cargo test` it exposes a few
+//! tests, which are selected by the usual filters.
 
 #![allow(clippy::disallowed_methods, reason = "it tells how long a run took")]
 
@@ -47,7 +47,7 @@ const SEEDS: u64 = 200;
 const SEEDS_QUICK: u64 = 100;
 /// The number of seeds for every commit in which members join and leave the cluster.
 const SEEDS_CHANGING: u64 = 70;
-/// The number of seeds for every commit in which members have small limits of memory.
+/// The number of seeds for every commit in which members have small memory limits.
 const SEEDS_LIMITED: u64 = 60;
 /// The number of seeds for every commit in which the operator makes mistakes.
 const SEEDS_MISTAKES: u64 = 40;
@@ -57,7 +57,7 @@ const SEEDS_CORRUPT: u64 = 150;
 const SEEDS_OF_BACKUPS: u64 = 300;
 /// Seeds that once found a bug, each with a note about it.
 const KNOWN: &str = include_str!("seeds.txt");
-/// The number of failures for which a shorter plan is searched. Further failures are only reported.
+/// The number of failures whose plans are shrunk. Further failures are only reported.
 const SHORTENED_MAX: usize = 2;
 /// Every injected bug has to be found within this number of seeds.
 const INJECTED_BUG_SEEDS: u64 = 40;
@@ -86,7 +86,7 @@ struct Arguments {
 
 type Test = fn(&mut Tally, &Arguments);
 
-/// The set of every commit.
+/// The tests that run for every commit.
 const TESTS: [(&str, Test); 9] = [
     ("sim::histories", |tally, _| unit_histories(tally)),
     ("sim::known_seeds", |tally, _| drop(seeds(tally, &known(), 0, u64::MAX))),
@@ -164,7 +164,7 @@ fn entropy() -> u64 {
 }
 
 thread_local! {
-    /// The message and the place of the last panic on this thread.
+    /// The message and location of the last panic on this thread.
     static PANIC: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
@@ -208,7 +208,7 @@ impl Tally {
         }
     }
 
-    /// Fails for events that no run has had, because they are not tested.
+    /// Fails if some kind of event occurred in no run, because it is then untested.
     fn expect_events(&mut self, totals: &BTreeMap<&str, u64>) {
         let never: Vec<_> = totals.iter().filter(|(_, times)| **times == 0).collect();
         self.count(never.is_empty());
@@ -248,15 +248,14 @@ fn show_plan(seed: u64, injected_bug: Option<InjectedBug>, without: u64) {
     println!("seed {seed}: {:?}", plan(seed, Options { injected_bug, without, ..Options::default() }));
 }
 
-/// The names of kinds of trouble, as `--without` takes them.
+/// The names of these fault kinds, as `--without` takes them.
 fn names_of(conditions: u64) -> String {
     let names = REMOVABLE_FAULTS.iter().enumerate().filter(|(number, _)| conditions >> number & 1 == 1);
     names.map(|(_, (name, _))| *name).collect::<Vec<_>>().join(",")
 }
 
-/// Removes kinds of trouble from the plan of a failing seed as long as it still fails, and prints what is
-/// left. The run may then fail in another way, because everything that is drawn later changes, but it is
-/// easier to understand.
+/// Removes fault kinds from the plan of a failing seed as long as it still fails, and prints what is left. The run
+/// may then fail differently, because all later random choices change, but it is easier to understand.
 fn shorten(seed: u64, without: u64) {
     let text = |without| format!("{:?}", plan(seed, Options { without, ..Options::default() }));
     let is_in = |number: &usize| text(without) != text(without | 1 << number);
@@ -287,7 +286,7 @@ fn shorten(seed: u64, without: u64) {
     println!("  that is: cargo sim --seed {seed} --without {}", names_of(without));
 }
 
-/// Calls `body` with 0..count, on all processors at once, and returns the results in order.
+/// Calls `body` for `0..count` in parallel on all CPUs, and returns the results in order.
 fn everywhere<T: Send>(count: usize, body: impl Fn(usize) -> T + Sync) -> Vec<T> {
     let next = AtomicUsize::new(0);
     let results = Mutex::new(Vec::new());
@@ -444,7 +443,7 @@ fn injected_bugs(tally: &mut Tally, bugs: &[InjectedBug]) {
     println!("{} injected bugs in {:.1} s", bugs.len(), began.elapsed().as_secs_f64());
 }
 
-/// Judges the pairs of histories that show that each checker can pass and fail.
+/// Checks the pairs of histories that show that each checker can both pass and fail.
 fn unit_histories(tally: &mut Tally) {
     let (before, checked) = (tally.failed, histories::check_all());
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();

@@ -14,7 +14,7 @@ fn connect(port: u16) -> TcpStream {
     socket
 }
 
-/// As many of the `wanted` connections as there are file descriptors for, while two other such tests run.
+/// `wanted`, capped at the connections that the descriptor limit allows while two other such tests run.
 fn affordable(wanted: u64) -> u64 {
     let limits = std::fs::read_to_string("/proc/self/limits").expect("the process is there");
     let line = limits.lines().find(|line| line.starts_with("Max open files")).expect("files have a limit");
@@ -37,7 +37,7 @@ fn wait_end(socket: &mut TcpStream) {
     }
 }
 
-/// Connections that never send anything. They all stay, cost little, and are served when they speak.
+/// Connections that never send anything. They all stay open, cost little, and are served once they send a request.
 #[test]
 fn silent_connections() {
     let count = affordable(10_000);
@@ -62,8 +62,8 @@ fn connections_that_only_begin() {
     let target = Target::start("begun");
     let mut begun: Vec<TcpStream> = (0..count).map(|_| connect(target.port)).collect();
     begun.iter_mut().for_each(|socket| socket.write_all(&PREFACE[..1]).expect("it reads"));
-    // After its first second a handshake may be closed if there are too many, which one more connection
-    // triggers. The request for the metrics is a connection too.
+    // After its first second, a handshake may be closed if there are too many. A new connection triggers that
+    // check, and each metrics request opens one.
     while count > 1_100 && target.breaches("handshakes") == 0 {
         assert_eq!(
             target.breaches("handshake"),
@@ -81,8 +81,7 @@ fn connections_that_only_begin() {
     target.stop();
 }
 
-/// A handshake that stops half-way, at any of its stages, is ended after a time. So are an incomplete HTTP/1
-/// head and an incomplete frame.
+/// A handshake that stalls at any stage times out. So do incomplete HTTP/1 headers and an incomplete frame.
 #[test]
 fn handshakes_that_stop_half_way() {
     let target = Target::start("half-way");
@@ -112,7 +111,7 @@ fn handshakes_that_stop_half_way() {
     target.stop();
 }
 
-/// HTTP/1 requests that don't wait for answers, and slow request heads on many connections.
+/// Pipelined HTTP/1 requests on one connection.
 #[test]
 fn pipelined_requests() {
     const REQUESTS: usize = 100_000;

@@ -24,7 +24,7 @@ fn ping_acks_that_nobody_requested() {
     flood("ping-acks", &attack, |wire| wire.raw(kind::PING, flag::ACK, 0, &[7; 8]));
 }
 
-/// CVE-2019-9512 and CVE-2019-9515: the client does not read the answers to its SETTINGS.
+/// CVE-2019-9512 and CVE-2019-9515: the client does not read the acknowledgements of its SETTINGS.
 #[test]
 fn settings() {
     let attack = Attack { reads: false, ..Attack::beyond("settings") };

@@ -1,4 +1,4 @@
-//! Floods of header blocks: endless ones, compression bombs, and blocks that the server refuses.
+//! Floods of header blocks: endless ones, compression bombs, and blocks that the server rejects.
 
 use etchd_protocol::wire::h2::frame::{flag, kind};
 use etchd_stdx::limits::http2::STREAMS_LIVE_MAX;
@@ -43,7 +43,7 @@ fn continuations_within_the_bound() {
     });
 }
 
-/// One large entry of the header table, which thousands of single bytes refer to.
+/// One large entry in the HPACK table, and thousands of one-byte references to it.
 #[test]
 fn a_bomb_of_references() {
     let mut block = head(path::PUT, &[]);
@@ -83,7 +83,7 @@ fn integers_and_codes_that_overflow() {
     });
 }
 
-/// Every header block fills the table anew, with evictions and insertions, and stays within the bounds.
+/// Every header block churns the HPACK table with evictions and insertions, and stays within the limits.
 #[test]
 fn a_table_that_churns() {
     let mut number = 0_u64;
@@ -99,8 +99,8 @@ fn a_table_that_churns() {
     });
 }
 
-/// Many open requests, each with a long token of its own. The connection keeps one for each stream that it
-/// may have.
+/// Many open requests, each with its own long token. The connection keeps one token per stream, up to its stream
+/// limit.
 #[test]
 fn large_metadata_on_requests_that_wait() {
     let mut number = 0_u64;

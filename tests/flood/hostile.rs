@@ -1,5 +1,4 @@
-//! The common part of all floods: one hostile client, one client that behaves, and what the test requires for
-//! both.
+//! The harness for all floods: one hostile client, one well-behaved client, and the assertions about both.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -18,22 +17,21 @@ use crate::crash::client::{WAIT_MAX, path, put, puts, send_request};
 use crate::crash::server::{Server, on};
 use crate::crash::system::{Scratch, free_port};
 
-/// The least number of frames that a flood sends.
+/// The minimum number of frames that a flood sends.
 pub(crate) const FRAMES: u64 = 1_000_000;
 /// A flood ends after this number of frames, whatever the other client has done until then.
 const FRAMES_MAX: u64 = 2 * FRAMES;
 /// The number of puts that the other client makes during a flood.
 pub(crate) const PUTS: usize = 1_000;
-/// How much the server's resident memory may grow at any moment of a flood: 8 MiB, and the freed blocks that
-/// a core keeps. Those count twice, because they lie scattered and hold on to the pages around them.
+/// How much the server's resident memory may grow at any moment of a flood: 8 MiB, plus a core's cache of freed
+/// blocks. The cache counts twice, because its blocks are scattered and keep the surrounding pages resident.
 pub(crate) const GROWTH_BYTES_MAX: u64 = (8 << 20) + 2 * limits::shard::FREE_BYTES_MAX as u64;
 /// The number of bytes that are written at once.
 const BATCH_BYTES: usize = 64 * 1024;
-/// A client that does not read the answers opens a new connection if the server takes none of its frames for
-/// this time.
+/// A client that does not read responses reconnects if its write blocks for this long.
 const STUCK: Duration = Duration::from_millis(50);
-/// The server counts as idle after it has used less than a tenth of a processor for this time. The threshold
-/// is low because other programs may be busy, so that a server with work gets less than a processor.
+/// The server counts as idle after it has used less than a tenth of a CPU for this long. The threshold is low
+/// because on a loaded machine even a busy server gets less than a whole CPU.
 const IDLE: Duration = Duration::from_millis(300);
 /// If memory has grown by this many times the allowed amount, the test has failed and stops waiting.
 const HOPELESS: u64 = 8;
@@ -110,13 +108,13 @@ pub(crate) fn head(path: &str, extra: &[(&str, &str)]) -> Vec<u8> {
     request::block(path, "etchd", extra)
 }
 
-/// The bounds that an attack has to reach.
+/// The limits that an attack has to hit.
 pub(crate) enum Breach {
-    /// The attack has to raise this counter of `/metrics`.
+    /// The attack has to increment this counter in `/metrics`.
     Of(&'static str),
-    /// The attack stays within all bounds.
+    /// The attack stays within all limits.
     Nothing,
-    /// The server may stop the attack wherever it likes.
+    /// The attack may hit any limit, or none.
     Any,
 }
 
@@ -124,25 +122,24 @@ pub(crate) enum Breach {
 pub(crate) struct Attack {
     /// The settings that each connection announces.
     pub settings: Vec<(u16, u32)>,
-    /// Whether the client reads the answers.
+    /// Whether the client reads responses.
     pub reads: bool,
     /// The number of frames that the attack sends.
     pub frames: u64,
     /// The number of keys that exist before the attack begins. Their names begin with `listed/`, and each has
     /// a different value of 100 bytes.
     pub keys: usize,
-    /// True if the attack is about the memory for answers. Each connection is then kept until the server has
-    /// made all answers that it is going to make, and a new connection is opened when the server takes no
-    /// more requests.
+    /// True if the attack targets response memory. Each connection is then kept open until the server has built
+    /// all the responses that it is going to, and a new one is opened when the server stops reading requests.
     pub waits: bool,
-    /// The bounds that the attack reaches.
+    /// The limits that the attack hits.
     pub breach: Breach,
     /// How much resident memory may grow, in bytes.
     pub growth_bytes_max: u64,
 }
 
 impl Attack {
-    /// An attack that reads its answers and exceeds this bound.
+    /// An attack that reads its responses and exceeds this limit.
     pub(crate) fn beyond(breach: &'static str) -> Attack {
         Attack {
             settings: vec![(setting::INITIAL_WINDOW_SIZE, 1 << 30)],
@@ -155,13 +152,13 @@ impl Attack {
         }
     }
 
-    /// An attack that reads its answers and stays within all bounds.
+    /// An attack that reads its responses and stays within all limits.
     pub(crate) fn within() -> Attack {
         Attack { breach: Breach::Nothing, ..Attack::beyond("") }
     }
 
-    /// An attack that requests answers from many keys, each with a call and a message, and opens no window
-    /// for them. Each request is expensive, so there are fewer than a million.
+    /// An attack that requests many keys, with two frames per request, and opens no window for the responses. Each
+    /// request is expensive, so there are fewer than a million.
     pub(crate) fn untaken(keys: usize, requests: u64) -> Attack {
         Attack {
             settings: vec![(setting::INITIAL_WINDOW_SIZE, 0)],
@@ -173,8 +170,7 @@ impl Attack {
         }
     }
 
-    /// An attack that requests answers from many keys and opens the windows, but does not read from the
-    /// socket.
+    /// An attack that requests many keys and opens the windows, but does not read from the socket.
     pub(crate) fn unread(keys: usize, requests: u64) -> Attack {
         Attack { settings: Attack::within().settings, reads: false, ..Attack::untaken(keys, requests) }
     }
@@ -202,7 +198,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Starts a server and lets it serve some calls, so that the memory that every server needs is resident.
+    /// Starts a server and warms it up with some calls, so that its baseline memory is resident.
     pub(crate) fn start(name: &str) -> Target {
         Target::start_with_keys(name, 0)
     }
@@ -211,8 +207,8 @@ impl Target {
     pub(crate) fn start_with_keys(name: &str, keys: usize) -> Target {
         let (scratch, port) = (Scratch::new(name), free_port());
         let data = scratch.0.join("data");
-        // Syncs don't matter to floods but would take most of the time. There is one shard because bounds
-        // apply to a shard.
+        // Syncs don't matter to floods but would take most of the time. There is one shard because limits are per
+        // shard.
         let arguments = ["--unsafe-no-fsync", "--shards", "1"];
         let server = Server::start_with(on(&data, port).args(arguments), port);
         serve(&server, 200);
@@ -223,17 +219,17 @@ impl Target {
         Target { server, port, baseline, scratch }
     }
 
-    /// The most that the server's memory has grown since the start of the test, in bytes.
+    /// The peak growth of the server's memory since the start of the test, in bytes.
     pub(crate) fn growth_bytes(&self) -> u64 {
         self.server.resident_bytes_peak().saturating_sub(self.baseline)
     }
 
-    /// How much the server's memory is larger now than at the start of the test, in bytes.
+    /// The current growth of the server's memory since the start of the test, in bytes.
     pub(crate) fn growth_bytes_now(&self) -> u64 {
         self.server.resident_bytes().saturating_sub(self.baseline)
     }
 
-    /// How often a bound was reached, from the metrics.
+    /// How often a limit was hit, from the metrics.
     pub(crate) fn breaches(&self, bound: &str) -> u64 {
         let line = format!("etchd_client_bounds_reached_total{{bound=\"{bound}\"}} ");
         let text = send_request(self.port, "/metrics");
@@ -262,7 +258,7 @@ impl Target {
         value.expect("the process is measured").parse().expect("a number")
     }
 
-    /// All bounds that were reached, for error messages.
+    /// All limits that were hit, for error messages.
     pub(crate) fn breaches_all(&self) -> Vec<String> {
         let text = send_request(self.port, "/metrics");
         let lines = text.lines().filter_map(|line| line.strip_prefix("etchd_client_bounds_reached_total"));
@@ -359,7 +355,7 @@ fn run(target: &Target, attack: &Attack, served: &AtomicBool, mut fill: impl FnM
         frame::write_settings(&mut wire.out, &attack.settings);
         frame::write_settings_ack(&mut wire.out);
         if attack.reads || attack.waits {
-            // Enough window for all answers that a million frames can request.
+            // Enough window for all the responses that a million frames can request.
             frame::write_window_update(&mut wire.out, 0, 1 << 30);
         }
         if let Err(error) = attack_once(&socket, attack, served, &mut wire, &mut fill) {

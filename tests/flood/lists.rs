@@ -1,4 +1,4 @@
-//! Floods of requests whose answers are much longer than the requests, and which the client does not read.
+//! Floods of short requests with long responses, which the client does not read.
 
 use bytes::Bytes;
 use etchd_protocol::wire::grpc::gzip;
@@ -57,8 +57,8 @@ fn sorted_lists_that_stay_in_the_socket() {
     lists("unread-sorted-lists", &Attack::unread(20_000, 2_000), &sorted());
 }
 
-/// 500 streamed lists whose requests are long too. Each request has 1.4 MB, compressed to 1.6 KB. While it
-/// streams the answer, the server needs only the range that it has not sent yet.
+/// 500 streamed lists whose requests are long too. Each request has 1.4 MB, compressed to 1.6 KB. While it streams
+/// the response, the server needs only the range that it has not sent yet.
 #[test]
 fn streamed_lists_with_long_ranges() {
     let range_end = Bytes::from(vec![b'z'; 1_400_000]);
@@ -71,8 +71,8 @@ fn streamed_lists_with_long_ranges() {
     });
 }
 
-/// 50 transactions of a hundred lists, with answers of 13 MB each. Such an answer is made part by part, so
-/// that it takes no more memory than other floods.
+/// 50 transactions of a hundred lists, with responses of 13 MB each. Such a response is built in parts, so that it
+/// takes no more memory than other floods.
 #[test]
 fn transactions_of_many_ranges_that_nobody_reads() {
     const RANGES: usize = 100;

@@ -73,7 +73,7 @@ fn timeouts_of_a_nanosecond() {
     });
 }
 
-/// Streams that are opened and never used. Above the bound they are refused.
+/// Streams that are opened and never used. Above the limit they are rejected.
 #[test]
 fn streams_that_wait() {
     flood("streams", &Attack::beyond("streams"), |wire| {
@@ -81,8 +81,8 @@ fn streams_that_wait() {
     });
 }
 
-/// The beginning of a message on each of many streams, as in a burst of large puts. Only the shard's bound
-/// refuses those.
+/// The beginning of a message on each of many streams, as in a burst of large puts. Only the shard's memory limit
+/// rejects those.
 #[test]
 fn half_messages() {
     let part = vec![b'h'; 16_000];
@@ -94,8 +94,8 @@ fn half_messages() {
     });
 }
 
-/// Whole messages of requests that do not end. For an RPC with a stream of answers, the server keeps the
-/// message until the request ends.
+/// Complete messages in requests that never end. For a server-streaming RPC, the server keeps the message until
+/// the request ends.
 #[test]
 fn whole_messages_of_requests_that_do_not_end() {
     let whole = vec![b'h'; 16_000];
@@ -138,8 +138,8 @@ fn watches_that_come_and_go() {
     });
 }
 
-/// Watches that are created while no answer is read. The server creates further ones only when the answers
-/// are read.
+/// Watches that are created while no response is read. The server creates further ones only when the responses are
+/// read.
 #[test]
 fn watches_whose_responses_are_not_read() {
     let create = create(0);
@@ -154,7 +154,7 @@ fn watches_whose_responses_are_not_read() {
     });
 }
 
-/// One watch that is created and cancelled again and again, while no answer is read.
+/// One watch that is created and cancelled repeatedly, while no response is read.
 #[test]
 fn watches_that_come_and_go_and_responses_are_not_read() {
     let create = create(7);
@@ -202,7 +202,7 @@ fn watches_in_one_go() {
         }
     });
     let (mut sent, mut windows) = (0, [65_535, 65_535]);
-    // The loop ends when the reader has all answers.
+    // The loop ends when the reader has all responses.
     loop {
         while sent < WATCHES && windows.iter().all(|window| *window >= 100) {
             let before = wire.out.len();

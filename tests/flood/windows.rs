@@ -26,7 +26,7 @@ fn window_updates_of_zero() {
     });
 }
 
-/// CVE-2019-9511 and CVE-2019-9517: the client requests answers and does not take them.
+/// CVE-2019-9511 and CVE-2019-9517: the client sends requests and opens no window for the responses.
 #[test]
 fn responses_that_are_not_taken() {
     let message = encode(&everything());

@@ -1,7 +1,7 @@
 //! Fuzzes the parsers of certificates and CRLs, and the verification of chains.
 //!
-//! The input is a list of certificates with a separator between them. The first is the leaf, and the last is
-//! trusted. Nobody checks the signature of that one, so its mutations reach the checks of a whole path.
+//! The input is a list of certificates with a separator between them. The first is the leaf, and the last is the
+//! trust anchor. Its signature is not checked, so its mutations reach full path validation.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Counts the memory that a thread has allocated, so that the bound of a target can be checked.
+//! Counts the memory that a thread has allocated, so that a target's memory limit can be checked.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -43,8 +43,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// Runs `body` and returns the largest number of bytes that were allocated at one time, beyond those before
-/// the call.
+/// Runs `body` and returns its peak allocation in bytes, above the level before the call.
 pub(crate) fn peak_of(body: impl FnOnce()) -> usize {
     let before = LIVE.get();
     PEAK.set(before);

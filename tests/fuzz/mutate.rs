@@ -1,4 +1,4 @@
-//! Mutations that make new inputs from valid ones.
+//! Mutations that derive new inputs from valid ones.
 
 use etchd_consensus::wal::SEGMENT_HEADER_BYTES;
 use etchd_protocol::wire::h2::frame::{FrameHead, HEAD_BYTES, PREFACE};
@@ -7,7 +7,7 @@ use etchd_stdx::prng::Prng;
 
 use super::targets::SEGMENT_BYTES;
 
-/// Numbers at the borders of what decoders distinguish.
+/// Boundary values for decoders.
 const NUMBERS: [u64; 14] =
     [0, 1, 9, 127, 128, 255, 16_383, 16_384, 65_535, 65_536, 0x7fff_ffff, 0xffff_ffff, 1 << 35, u64::MAX];
 
@@ -15,7 +15,7 @@ pub(crate) fn below(prng: &mut Prng, bound: usize) -> usize {
     prng.below(bound.max(1) as u64) as usize
 }
 
-/// Makes some changes at any place.
+/// Applies a few byte-level mutations at random offsets.
 pub(crate) fn bytes(prng: &mut Prng, input: &mut Vec<u8>, others: &[Vec<u8>]) {
     for _ in 0..=below(prng, 6) {
         let at = below(prng, input.len());
@@ -107,8 +107,8 @@ fn split(input: &[u8]) -> Vec<(FrameHead, Vec<u8>)> {
     list
 }
 
-/// Changes a log, mostly the numbers in it, and repairs the checksums afterwards, so that the code behind the
-/// checksums is reached.
+/// Mutates a WAL, mostly its header fields, and then repairs the checksums, so that the code behind the checksum
+/// checks is reached.
 pub(crate) fn log(prng: &mut Prng, input: &mut [u8]) {
     for _ in 0..=below(prng, 4) {
         let places = places(input);
@@ -144,8 +144,7 @@ pub(crate) fn log(prng: &mut Prng, input: &mut [u8]) {
     }
 }
 
-/// The place and the length of each header in a log: of segments, of batches and of frames
-/// (schema/disk/wal.md).
+/// The offset and length of each segment, batch and frame header in a WAL (schema/disk/wal.md).
 fn places(input: &[u8]) -> Vec<(usize, usize)> {
     let mut places = Vec::new();
     walk(input, |at, bytes| places.push((at, bytes)));
@@ -193,7 +192,7 @@ fn walk(input: &[u8], mut each: impl FnMut(usize, usize)) {
     }
 }
 
-/// Makes all checksums right.
+/// Recomputes all checksums.
 fn repair(input: &mut [u8]) {
     let mut batch = 0;
     for (at, bytes) in places(input) {
@@ -224,8 +223,7 @@ fn repair(input: &mut [u8]) {
 mod tests {
     use super::*;
 
-    /// The checksums are those of the log itself: a valid log does not change, and one without its checksums
-    /// is repaired.
+    /// `repair` computes the WAL's own checksums: it leaves a valid WAL unchanged, and restores zeroed checksums.
     #[test]
     fn sums_are_repaired() {
         for whole in super::super::seeds::of("log") {

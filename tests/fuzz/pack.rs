@@ -1,5 +1,4 @@
-//! Stores a corpus of many small inputs in one file. Each input follows its length in four bytes, and the
-//! whole is compressed.
+//! Stores a corpus of many small inputs in one compressed file. Each input has a four-byte length prefix.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -31,8 +30,7 @@ pub(crate) fn write_out(directory: &Path, inputs: &[Vec<u8>]) {
     }
 }
 
-/// Packs the files of a folder, the shortest first, until the packed file has reached the size that is worth
-/// keeping.
+/// Packs the files of a directory, shortest first, until the packed file reaches its size limit.
 pub(crate) fn pack(directory: &Path, target: &Path) {
     const BYTES_MAX: usize = 24 * 1024;
     let files = fs::read_dir(directory).expect("lists the inputs").map(|file| file.expect("lists").path());

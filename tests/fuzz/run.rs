@@ -18,7 +18,7 @@ const RUNS: u64 = 20_000;
 const TLS_RUNS: u64 = 4_000;
 /// An input that runs for this long counts as a hang.
 const HANG: Duration = Duration::from_secs(30);
-/// The length of the longest input in bytes. Longer ones are cut.
+/// The maximum input length in bytes. Longer inputs are truncated.
 const INPUT_BYTES_MAX: usize = 256 * 1024;
 
 fn number(name: &str, otherwise: u64) -> u64 {

@@ -1,4 +1,4 @@
-//! One function for each decoder of foreign bytes. None of them may panic, whatever the bytes are.
+//! One function for each decoder of untrusted input. None of them may panic on any input.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub(crate) struct Target {
 }
 
 pub(crate) const ALL: [Target; 19] = [
-    // The decompressed message, which exists twice for a moment, and the answers of the session.
+    // The decompressed message, which exists twice for a moment, and the session's responses.
     Target { name: "frames", run: frames, bytes_max: 16 << 20, bytes_max_per_byte: 64 },
     Target { name: "http1", run: http1, bytes_max: 1 << 20, bytes_max_per_byte: 16 },
     Target { name: "hpack", run: hpack, bytes_max: 1 << 20, bytes_max_per_byte: 4 },
@@ -96,8 +96,8 @@ pub(crate) const ALL: [Target; 19] = [
     },
 ];
 
-/// The connection of a client. The bytes arrive in parts, and the application answers requests, ends streams
-/// and forgets them.
+/// A client connection. The bytes arrive in fragments, and the application responds to requests, ends streams and
+/// forgets them.
 pub(crate) fn frames(input: &[u8]) {
     connection(input, Protocols::Both);
 }
@@ -151,7 +151,7 @@ fn connection(input: &[u8], protocols: Protocols) {
     assert!(session.next_timeout().is_none(), "nor is there anything to wait for");
 }
 
-/// Answers in JSON that are the messages themselves.
+/// A JSON writer that emits each message verbatim.
 const WRITER: JsonWriter = JsonWriter {
     message: |_, length| Box::new(Verbatim { unwritten: Vec::new(), left: length }),
     status: |_, text| (500, text.into()),
@@ -254,7 +254,7 @@ pub(crate) fn json(input: &[u8]) {
         let mut reader = protobuf::Reader::new(&message);
         while reader.next().expect("it was just written").is_some() {}
     }
-    // A WebSocket whose messages are the lines of a body has the requests of that body.
+    // A WebSocket that sends the lines of a body as messages yields the same requests as that body.
     let whole = gateway::begin(&HttpRequest { path: "/v3/watch".to_owned(), ..request }, usize::MAX);
     let (mut text, mut requests) = (SocketText::new(Rpc::Watch, usize::MAX), Vec::new());
     'lines: for line in body.split(|byte| *byte == b'\n') {
@@ -295,8 +295,8 @@ impl FieldSink for Sum {
 
 const VARYING: &[u8] = b"grpc-timeout";
 
-/// Header blocks, one after the other. Each follows its length in two bytes. A second decoder passes over
-/// those that have an outline.
+/// A sequence of header blocks, each with a two-byte length prefix. A second decoder skips those that have an
+/// outline.
 pub(crate) fn hpack(input: &[u8]) {
     let (mut decoder, mut passing) = (Decoder::default(), Decoder::default());
     let mut last = (Vec::new(), Vec::new());
@@ -394,7 +394,7 @@ pub(crate) fn requests(input: &[u8]) {
         3 => {
             let whole = again::<TxnRequest>(&message);
             for ops_max in [128, 3] {
-                // The parts that a bounded decoder leaves out must not change the answer.
+                // The parts that a bounded decoder omits must not change the validation result.
                 let bounded = decode_txn(&message, ops_max).ok();
                 assert_eq!(bounded.is_some(), whole.is_some());
                 let verdict = |txn: &TxnRequest| validate::validate_txn(txn, ops_max);
@@ -458,15 +458,15 @@ pub(crate) fn canonical_form(input: &[u8]) {
 /// The size of each segment in [`log`], a multiple of the block size.
 pub(crate) const SEGMENT_BYTES: u64 = 32 << 10;
 
-/// The configuration of the log in these tests.
+/// The WAL configuration in these tests.
 pub(crate) fn log_config() -> wal::Config {
     let (segment_bytes_first, segment_bytes) = (SEGMENT_BYTES, SEGMENT_BYTES);
     wal::Config { segment_bytes_first, segment_bytes, batch_bytes_max: 6 << 10, ..wal::Config::standard() }
 }
 
-/// The segments of a log, one after the other. All but the last have `SEGMENT_BYTES`.
+/// The concatenated segments of a WAL. All but the last have `SEGMENT_BYTES`.
 pub(crate) fn log(input: &[u8]) {
-    // Refusing a log is a valid result.
+    // Rejecting the WAL is a valid result.
     std::hint::black_box(recover(input)).ok();
     let images = input.chunks(SEGMENT_BYTES as usize).zip(1..);
     let segments = images.map(|(image, number)| SegmentBlock { number, bytes: image.to_vec() });
@@ -491,7 +491,7 @@ pub(crate) fn repair_marker(input: &[u8]) {
     }
 }
 
-/// A segment of records, of which a damaged file may have some left.
+/// A segment of records, some of which may be salvageable from a corrupt file.
 pub(crate) fn records(input: &[u8]) {
     let (pages, newest) = (PageSource::HEAP, Revision::MAX);
     let Some(segment) = salvage_segment(1, input, input.len() + 9, None, None, newest, pages).segment else {
@@ -523,8 +523,8 @@ fn recover(input: &[u8]) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// The database, the Raft snapshot and the log of a member. The lengths of the first two come first. The
-/// input is also read as the lines that follow the first one in the mark of a received snapshot.
+/// The database, the Raft snapshot and the WAL of an etcd member, preceded by the lengths of the first two. The
+/// input is also parsed as the later lines of a received snapshot's `InstallMark`.
 pub(crate) fn etcd_files(input: &[u8]) {
     let lines = String::from_utf8_lossy(&input[..input.len().min(4_096)]);
     for known in ["1 2 3 4\n", "1 2 3 4\n5 6\n7 8\n9\n"] {
@@ -569,11 +569,11 @@ pub(crate) fn member(id: u64) -> Peers {
     peers
 }
 
-/// The time in these tests, which does not pass.
+/// The fixed time in these tests.
 pub(crate) const NOW: Monotonic = Monotonic(1);
 
-/// Carries out all effects that a member asks for. Returns the connections that it has opened, and all bytes
-/// that it has written.
+/// Executes all effects that a member requests. Returns the connections that it has opened, and all bytes that it
+/// has written.
 pub(crate) fn carry_out(peers: &mut Peers) -> (Vec<ConnectionId>, Vec<u8>) {
     let (mut dialled, mut written) = (Vec::new(), Vec::new());
     while let Some(effect) = peers.poll_effect(NOW) {
@@ -600,7 +600,7 @@ pub(crate) fn carry_out(peers: &mut Peers) -> (Vec<ConnectionId>, Vec<u8>) {
     (dialled, written)
 }
 
-/// The answers of a discovery service to several calls. They arrive in parts.
+/// A discovery service's responses to several calls, which arrive in fragments.
 pub(crate) fn services(input: &[u8]) {
     let mut client = Client::new("a:1".to_owned(), false);
     let (mut rest, mut turn, mut has_response) = (input, input.len(), true);
@@ -623,7 +623,7 @@ pub(crate) fn services(input: &[u8]) {
     }
 }
 
-/// The names in the place of a backup, one in each line, and then the contents of the last one.
+/// The object names in backup storage, one per line, followed by the contents of the last object.
 pub(crate) fn backups(input: &[u8]) {
     let (mut objects, mut rest) = (Vec::new(), input);
     while let Some(end) = rest.iter().position(|byte| *byte == b'\n')
@@ -655,7 +655,7 @@ pub(crate) fn backups(input: &[u8]) {
     }
 }
 
-/// A place of a backup of which only the names are known.
+/// Backup storage whose objects are all unreadable.
 struct Unreadable;
 
 impl replay::Source for Unreadable {
@@ -668,7 +668,7 @@ impl replay::Source for Unreadable {
     }
 }
 
-/// The answer of a name server, and the file that lists the name servers.
+/// Parses the input as a DNS response and as a `resolv.conf`.
 pub(crate) fn names(input: &[u8]) {
     for by_datagram in [true, false] {
         if let dns::Answer::Services(services) = dns::read_answer(7, NAME, input, by_datagram) {
@@ -680,11 +680,10 @@ pub(crate) fn names(input: &[u8]) {
     settings.names(NAME);
 }
 
-/// The name that [`names`] asks for.
+/// The name that [`names`] queries.
 pub(crate) const NAME: &str = "_a._tcp.b";
 
-/// What another member sends. The first byte selects whether it arrives on the member's own connection or on
-/// one that was opened to it.
+/// Input from a peer. The first byte selects whether it arrives on an accepted or on a dialled connection.
 pub(crate) fn peers(input: &[u8]) {
     let Some((choice, mut rest)) = input.split_first() else { return };
     let mut peers = member(1);

@@ -1,9 +1,9 @@
 //! One writer and several readers on threads of their own, like the sequencer and its shards. Run it natively
 //! and with the sanitizers.
 //!
-//! The writer puts, deletes, compacts and cleans. The readers make short reads and reads over many turns,
-//! follow the log as watchers do, and keep records that are on their way to clients. Everything that is read
-//! is compared with a history that was made before.
+//! The writer puts, deletes, compacts and cleans. The readers do short reads and reads that span many turns,
+//! follow the revision log as watchers do, and hold records that are being sent to clients. Everything that is
+//! read is compared with a precomputed history.
 //!
 //! Usage: stress [revisions]
 
@@ -159,8 +159,8 @@ struct Shard<'a> {
     slot: ShardSlot,
     prng: Prng,
     long_reads: VecDeque<LongRead>,
-    /// The revision up to which the watcher has all events, and its place in the log; `None` if there is no
-    /// watcher.
+    /// The revision up to which the watcher has all events, and its position in the revision log; `None` if there
+    /// is no watcher.
     delivered: Option<(Revision, LogCursor)>,
     /// Records that the kernel is still sending.
     sending: VecDeque<(RecordRef, usize, Known)>,
@@ -177,7 +177,7 @@ impl Shard<'_> {
         let (low, high) = (view.compact_revision().max(1), view.revision());
         let pick = |prng: &mut Prng| low + prng.below((high - low) as u64 + 1) as Revision;
         for _ in 0..prng.below(6) {
-            // The writer continues meanwhile, even if there are fewer processors than threads.
+            // Lets the writer run meanwhile, even with fewer CPUs than threads.
             if prng.chance(1, 8) {
                 thread::yield_now();
             }
@@ -389,8 +389,7 @@ fn main() {
         let counts = threads.into_iter().map(|thread| thread.join().expect("a shard saw what was written"));
         counts.fold((0, 0), |sum, count| (sum.0 + count.0, sum.1 + count.1))
     });
-    // No reader is left, so that everything but the live records can go. This revision may already be
-    // compacted.
+    // No reader is left, so everything but the live records can be freed. This revision may already be compacted.
     if writer.store.compact_revision() < history.last() {
         writer.store.compact(history.last());
     }

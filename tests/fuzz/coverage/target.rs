@@ -28,7 +28,7 @@ static TARGET: LazyLock<&targets::Target> = LazyLock::new(|| {
 fuzz_target!(|input: &[u8]| (TARGET.run)(input));
 
 fuzz_mutator!(|data: &mut [u8], size: usize, max_size: usize, seed: u32| {
-    // A log whose checksums are wrong is refused before anything in it is read.
+    // A WAL with wrong checksums is rejected before any of its content is parsed.
     if TARGET.name == "log" && seed % 4 != 0 {
         mutate::log(&mut Prng::new(u64::from(seed)), &mut data[..size]);
         return size;

@@ -37,7 +37,7 @@ enum Op {
     Flood,
 }
 
-/// Operations by their byte. The legal ones appear more often, so that mutated sessions last.
+/// Operations by their byte. The legal ones appear more often, so that mutated sessions survive longer.
 #[rustfmt::skip]
 const OPS: [Op; 23] = {
     use Op::*;
