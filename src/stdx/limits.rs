@@ -708,7 +708,7 @@ pub mod shard {
     /// pressure, a client may pause indefinitely, as with etcd.
     pub const STALLED_SECONDS_UNDER_MEMORY_PRESSURE: u64 = 30;
     /// Seconds between two checks for stalled clients.
-    pub const STALLED_LOOK_SECONDS: u64 = 10;
+    pub const STALL_CHECK_SECONDS: u64 = 10;
     /// Maximum connections to a server that is not ready to serve. Above this, the oldest are closed.
     pub const UNREADY_CLIENTS_MAX: usize = 1_000;
     /// Maximum connections per shard, regardless of the descriptor limit. Further ones are closed as soon as they

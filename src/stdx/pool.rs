@@ -28,9 +28,9 @@ const PREFETCH_DISTANCE: usize = 512;
 const SIZE_MAX: usize = 1_024;
 
 /// The offset of an object in its block, in units of `STEP`. It is 0 if the object came from the global allocator.
-pub type Place = u16;
+pub type SlotOffset = u16;
 
-const _: () = assert!(BLOCK_BYTES / STEP <= 1 << Place::BITS);
+const _: () = assert!(BLOCK_BYTES / STEP <= 1 << SlotOffset::BITS);
 
 /// A pool of memory, which any thread can use.
 #[derive(Debug)]
@@ -90,8 +90,8 @@ impl Pool {
     fn alloc_with(
         &self,
         layout: Layout,
-        take: impl FnOnce(PageSource, usize) -> (NonNull<u8>, Place),
-    ) -> (NonNull<u8>, Place) {
+        take: impl FnOnce(PageSource, usize) -> (NonNull<u8>, SlotOffset),
+    ) -> (NonNull<u8>, SlotOffset) {
         assert!(layout.align() <= STEP && layout.size() > 0, "the layout is that of a thing");
         let Some(pages) = self.0.pages.filter(|_| layout.size() <= SIZE_MAX) else {
             // SAFETY: the layout is not empty.
@@ -109,7 +109,7 @@ impl Pool {
 
     /// `blocks` are those for this size.
     #[inline]
-    fn take_place(&self, blocks: &mut Size, pages: PageSource, size: usize) -> (NonNull<u8>, Place) {
+    fn take_slot(&self, blocks: &mut Size, pages: PageSource, size: usize) -> (NonNull<u8>, SlotOffset) {
         if blocks.first.is_null() {
             blocks.first = self.begin_block(pages, size);
         }
@@ -133,7 +133,7 @@ impl Pool {
         }
         // SAFETY: the slot is within the block.
         let memory = unsafe { block.byte_add(offset as usize) }.cast::<u8>();
-        (NonNull::new(memory).expect("a block is not at zero"), (offset as usize / STEP) as Place)
+        (NonNull::new(memory).expect("a block is not at zero"), (offset as usize / STEP) as SlotOffset)
     }
 
     #[cold]
@@ -164,7 +164,7 @@ impl Pool {
     /// `memory` and `place` came from [`Allocate::alloc`] of any pool or batch for this layout, and the memory is
     /// no longer in use.
     #[inline]
-    pub unsafe fn free(memory: NonNull<u8>, place: Place, layout: Layout) {
+    pub unsafe fn free(memory: NonNull<u8>, place: SlotOffset, layout: Layout) {
         if place == 0 {
             // SAFETY: `place` 0 means that the object came from the global allocator.
             unsafe { dealloc(memory.as_ptr(), layout) };
@@ -202,14 +202,14 @@ impl Pool {
 /// The memory is zeroed, fits the layout, and belongs to the caller until it is passed to [`Pool::free`].
 pub unsafe trait Allocate {
     /// Allocates memory for an object of this layout, whose alignment is at most 8.
-    fn alloc(&self, layout: Layout) -> (NonNull<u8>, Place);
+    fn alloc(&self, layout: Layout) -> (NonNull<u8>, SlotOffset);
 }
 
-// SAFETY: `take_place` returns each slot only once until it is freed, and `alloc_with` zeroes it.
+// SAFETY: `take_slot` returns each slot only once until it is freed, and `alloc_with` zeroes it.
 unsafe impl Allocate for Pool {
     #[inline]
-    fn alloc(&self, layout: Layout) -> (NonNull<u8>, Place) {
-        self.alloc_with(layout, |pages, size| self.take_place(&mut lock(&self.0, size), pages, size))
+    fn alloc(&self, layout: Layout) -> (NonNull<u8>, SlotOffset) {
+        self.alloc_with(layout, |pages, size| self.take_slot(&mut lock(&self.0, size), pages, size))
     }
 }
 
@@ -221,20 +221,20 @@ pub struct Batch<'a> {
     taken: RefCell<[Places; SIZE_MAX / STEP]>,
 }
 
-type Places = Vec<(NonNull<u8>, Place)>;
+type Places = Vec<(NonNull<u8>, SlotOffset)>;
 
 /// The total size of the slots that a batch reserves at a time.
 const BATCH_BYTES: usize = 16 * 1024;
 
-// SAFETY: the slots come from the pool's `take_place`, and each is returned once.
+// SAFETY: the slots come from the pool's `take_slot`, and each is returned once.
 unsafe impl Allocate for Batch<'_> {
     #[inline]
-    fn alloc(&self, layout: Layout) -> (NonNull<u8>, Place) {
+    fn alloc(&self, layout: Layout) -> (NonNull<u8>, SlotOffset) {
         self.pool.alloc_with(layout, |pages, size| {
             let taken = &mut self.taken.borrow_mut()[size / STEP - 1];
             if taken.is_empty() {
                 let mut blocks = lock(&self.pool.0, size);
-                taken.extend((0..BATCH_BYTES / size).map(|_| self.pool.take_place(&mut blocks, pages, size)));
+                taken.extend((0..BATCH_BYTES / size).map(|_| self.pool.take_slot(&mut blocks, pages, size)));
                 taken.reverse();
             }
             taken.pop().expect("a batch has room for the largest place")
@@ -366,7 +366,7 @@ mod tests {
 
     struct Thing {
         memory: NonNull<u8>,
-        place: Place,
+        place: SlotOffset,
         layout: Layout,
         fill: u8,
     }

@@ -470,7 +470,7 @@ pub(crate) fn compaction(revision: i64) -> CompactionRequest {
 }
 
 /// Sends an HTTP/1 GET and returns the whole response.
-pub(crate) fn send_request(port: u16, path: &str) -> String {
+pub(crate) fn http_get(port: u16, path: &str) -> String {
     exchange(port, &format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"))
 }
 

@@ -13,8 +13,8 @@ use etchd_state::api::requests::{
 use etchd_stdx::skip::skip;
 
 use super::client::{
-    Client, Failure, RESOURCE_EXHAUSTED, WAIT_MAX, compaction, get, grant, integer, keys, nested, path, put,
-    puts, revision, send_request,
+    Client, Failure, RESOURCE_EXHAUSTED, WAIT_MAX, compaction, get, grant, http_get, integer, keys, nested,
+    path, put, puts, revision,
 };
 use super::load::{Expected, Load};
 use super::server::{Server, on, rejected};
@@ -131,14 +131,13 @@ fn a_log_on_a_full_btrfs_has_the_space_that_was_reserved() {
 fn reported_of(client: &mut Client, port: u16) -> [bool; 4] {
     let status = client.unary(path::STATUS, &EmptyRequest).expect("the server says its status");
     let errors = nested(&status, 8);
-    let metrics = send_request(port, "/metrics");
+    let metrics = http_get(port, "/metrics");
     let full = metrics.lines().filter(|line| line.starts_with("etchd_disk_full{") && line.ends_with(" 1"));
     let alarms = client.unary(path::ALARM, &AlarmRequest::default()).expect("the server lists its alarms");
     // It is reported like a quota alarm, so that etcd's runbooks and alerts work.
     let alarm = nested(&alarms, 2).iter().any(|alarm| integer(alarm, 2) == 1);
     let is_listed = errors.iter().any(|error| error.ends_with(b"alarm:NOSPACE")) && alarm;
-    let is_unhealthy =
-        send_request(port, "/health").contains(r#"{"health":"false","reason":"ALARM NOSPACE"}"#);
+    let is_unhealthy = http_get(port, "/health").contains(r#"{"health":"false","reason":"ALARM NOSPACE"}"#);
     let is_reported = errors.iter().any(|error| {
         error.starts_with(b"no space on the disk that holds the ")
             && error.ends_with(b": at least 40 MiB must be free")

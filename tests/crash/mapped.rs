@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use etchd_state::api::requests::EmptyRequest;
 
-use super::client::{Client, WAIT_MAX, get, keys, path, put, send_request};
+use super::client::{Client, WAIT_MAX, get, http_get, keys, path, put};
 use super::server::{Server, on};
 use super::system::{Scratch, free_port, kill_at_calls};
 
@@ -22,7 +22,7 @@ fn with_mapped_keys(command: &mut Command, port: u16) -> (Server, Client) {
     [b"a", b"b"].iter().for_each(|key| drop(client.unary(path::PUT, &put(*key, &VALUE)).expect("it puts")));
     client.unary(path::DEFRAGMENT, &EmptyRequest).expect("it waits for a checkpoint");
     let deadline = Instant::now() + WAIT_MAX;
-    while !send_request(port, "/metrics").contains("\netchd_store_bytes{place=\"memory\"} 0\n") {
+    while !http_get(port, "/metrics").contains("\netchd_store_bytes{place=\"memory\"} 0\n") {
         assert!(Instant::now() < deadline, "nothing is mapped:\n{}", server.log());
         std::thread::sleep(Duration::from_millis(10));
     }

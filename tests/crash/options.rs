@@ -11,8 +11,8 @@ use etchd_state::api::requests::{AlarmRequest, EmptyRequest};
 use etchd_state::apply::alarms::{action, kind};
 
 use super::client::{
-    Client, Endpoint, Failure, UNIMPLEMENTED, WAIT_MAX, compaction, get, integer, nested, path, put,
-    revision, send_request, watch_everything,
+    Client, Endpoint, Failure, UNIMPLEMENTED, WAIT_MAX, compaction, get, http_get, integer, nested, path,
+    put, revision, watch_everything,
 };
 use super::server::{Init, Server, on, program, rejected};
 use super::system::{Scratch, free_port, signal};
@@ -95,29 +95,29 @@ fn addresses_serve_whom_they_are_for() {
     command.arg(format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"));
     let server = Server::start_with(&mut command, port);
     server.connect().unary(path::PUT, &put(b"key", b"value")).expect("the put is done");
-    assert!(!send_request(port, "/version").starts_with("HTTP/1.1 200"), "gRPC alone");
+    assert!(!http_get(port, "/version").starts_with("HTTP/1.1 200"), "gRPC alone");
 
-    assert!(send_request(http, "/version").starts_with("HTTP/1.1 200"));
-    assert!(send_request(http, "/metrics").contains("\netcd_server_has_leader 1\n"));
+    assert!(http_get(http, "/version").starts_with("HTTP/1.1 200"));
+    assert!(http_get(http, "/metrics").contains("\netcd_server_has_leader 1\n"));
     let mut misled = Client::connect(&Endpoint::Tcp(http)).expect("it listens");
     let rejected = misled.unary(path::PUT, &put(b"key", b"value"));
     let Err(Failure::Status(status)) = rejected else { panic!("no gRPC there: {rejected:?}") };
     assert_eq!(status.code, UNIMPLEMENTED, "{status:?}");
 
-    assert!(send_request(metrics, "/metrics").contains("\netcd_server_has_leader 1\n"));
-    let health = send_request(metrics, "/health");
+    assert!(http_get(metrics, "/metrics").contains("\netcd_server_has_leader 1\n"));
+    let health = http_get(metrics, "/health");
     assert!(health.ends_with("{\"health\":\"true\",\"reason\":\"\"}"), "{health}");
     assert!(!health.contains("Access-Control"), "{health}");
     for path in ["/livez", "/readyz"] {
-        assert!(send_request(metrics, path).starts_with("HTTP/1.1 200"), "{path}");
+        assert!(http_get(metrics, path).starts_with("HTTP/1.1 200"), "{path}");
     }
-    assert!(send_request(metrics, "/version").starts_with("HTTP/1.1 404"));
+    assert!(http_get(metrics, "/version").starts_with("HTTP/1.1 404"));
     server.stop();
 }
 
 /// `--log-outputs`: the log goes to standard output and to a file, and not to standard error.
 #[test]
-fn the_log_goes_where_it_is_notified() {
+fn the_log_goes_to_the_configured_output() {
     let (scratch, port) = (Scratch::new("outputs"), free_port());
     let file = scratch.0.join("log");
     let mut command = on(&scratch.0.join("data"), port);
@@ -195,8 +195,8 @@ fn a_full_quota_is_ended_as_etcd_documents_it() {
     let rejected = (0..100).find_map(|_| client.unary(path::PUT, &put(b"key", &page)).err());
     let Some(Failure::Status(status)) = rejected else { panic!("never full: {rejected:?}") };
     assert_eq!((status.code, status.text.as_str()), (8, "etcdserver: mvcc: database space exceeded"));
-    assert!(send_request(port, "/health").ends_with("{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n"));
-    assert!(send_request(port, "/readyz").starts_with("HTTP/1.1 200"));
+    assert!(http_get(port, "/health").ends_with("{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n"));
+    assert!(http_get(port, "/readyz").starts_with("HTTP/1.1 200"));
     drop(client);
     server.stop();
 
@@ -214,7 +214,7 @@ fn a_full_quota_is_ended_as_etcd_documents_it() {
     let disarm = AlarmRequest { member_id, alarm: kind::NO_SPACE, ..alarm(action::DEACTIVATE) };
     client.unary(ALARM, &disarm).expect("disarms");
     client.unary(path::PUT, &put(b"key", &page)).expect("there is room again");
-    assert!(send_request(port, "/metrics").contains("\netcd_server_quota_backend_bytes 53248\n"));
+    assert!(http_get(port, "/metrics").contains("\netcd_server_quota_backend_bytes 53248\n"));
     drop(client);
     server.stop();
 }
@@ -274,16 +274,16 @@ fn requests_are_timed_and_their_ends_are_counted() {
     let labels = "{grpc_method=\"Watch\",grpc_service=\"etcdserverpb.Watch\",grpc_type=\"bidi_stream\"}";
     let started = format!("\ngrpc_server_started_total{labels} 1\n");
     let ended = format!("grpc_server_handled_total{{grpc_code=\"Canceled\",{} 1\n", &labels[1..]);
-    let metrics = send_request(port, "/metrics");
+    let metrics = http_get(port, "/metrics");
     assert!(metrics.contains(&started) && !metrics.contains(&ended), "it is open");
     drop(client);
     let deadline = Instant::now() + WAIT_MAX;
-    while !send_request(port, "/metrics").contains(&ended) {
+    while !http_get(port, "/metrics").contains(&ended) {
         assert!(Instant::now() < deadline, "it is never counted");
     }
     let labels = "{grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}";
     assert!(
-        send_request(port, "/metrics").contains(&format!("\ngrpc_server_handling_seconds_count{labels} 1\n"))
+        http_get(port, "/metrics").contains(&format!("\ngrpc_server_handling_seconds_count{labels} 1\n"))
     );
     server.stop();
 }

@@ -20,7 +20,7 @@ fn directory() -> PathBuf {
 }
 
 /// Sends a request to the JSON gateway and returns the response.
-fn send_request(port: u16, path: &str, body: &Value, token: Option<&str>) -> Value {
+fn http_get(port: u16, path: &str, body: &Value, token: Option<&str>) -> Value {
     let (body, token) = (body.to_string(), token.map(|token| format!("Authorization: {token}\r\n")));
     let length = body.len();
     let request = format!(
@@ -70,12 +70,12 @@ fn opens(name: &str) {
         let server = Server::start_with(on(&data, port).args(["--name", "released"]), port);
         let token = reported["password"].as_str().map(|password| {
             let response =
-                send_request(port, "auth/authenticate", &json!({"name": "root", "password": password}), None);
+                http_get(port, "auth/authenticate", &json!({"name": "root", "password": password}), None);
             response["token"].as_str().unwrap_or_else(|| panic!("{name}: {response}")).to_owned()
         });
         for query in responses {
             let (path, body) = (query["path"].as_str().expect("is text"), &query["body"]);
-            let response = send_request(port, path, body, token.as_deref());
+            let response = http_get(port, path, body, token.as_deref());
             assert_eq!(lasting(&response), lasting(&query["answer"]), "{name}, life {life}: {path} {body}");
         }
         server.stop();

@@ -156,7 +156,7 @@ fn a_soft_limit_of_open_files_is_raised() {
 
 /// The log reports clients that are rejected because of the open file limit.
 #[test]
-fn clients_beyond_the_limit_of_open_files_are_notified_of() {
+fn clients_beyond_the_limit_of_open_files_are_logged() {
     let (scratch, port) = (Scratch::new("many"), free_port());
     let server = Server::start_with(&mut limited("ulimit -n 152", &scratch.0.join("data"), port), port);
     let served = [server.connect(), server.connect()];

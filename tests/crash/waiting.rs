@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use etchd_stdx::skip::skip;
 
-use super::client::{Endpoint, WAIT_MAX, send_request};
+use super::client::{Endpoint, WAIT_MAX, http_get};
 use super::server::{Init, Server, on};
 use super::system::{Scratch, free_port};
 
@@ -33,7 +33,7 @@ fn request_when_bound(port: u16, path: &str) -> String {
         assert!(Instant::now() < deadline, "nothing listens at {port}");
         std::thread::sleep(Duration::from_millis(10));
     }
-    send_request(port, path)
+    http_get(port, path)
 }
 
 /// `--listen-metrics-urls` responds to probes and Prometheus while a member waits for a quorum, on its first start

@@ -13,7 +13,7 @@ use etchd_protocol::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag
 use etchd_state::api::requests::RangeRequest;
 use etchd_stdx::limits;
 
-use crate::crash::client::{WAIT_MAX, path, put, puts, send_request};
+use crate::crash::client::{WAIT_MAX, http_get, path, put, puts};
 use crate::crash::server::{Server, on};
 use crate::crash::system::{Scratch, free_port};
 
@@ -214,7 +214,7 @@ impl Target {
         serve(&server, 200);
         touch_receive_buffers(&server);
         put_listed(&server, keys);
-        send_request(port, "/metrics");
+        http_get(port, "/metrics");
         let baseline = server.resident_bytes();
         Target { server, port, baseline, scratch }
     }
@@ -232,7 +232,7 @@ impl Target {
     /// How often a limit was hit, from the metrics.
     pub(crate) fn breaches(&self, bound: &str) -> u64 {
         let line = format!("etchd_client_bounds_reached_total{{bound=\"{bound}\"}} ");
-        let text = send_request(self.port, "/metrics");
+        let text = http_get(self.port, "/metrics");
         let value = text.lines().find_map(|l| l.strip_prefix(&line));
         value.unwrap_or_else(|| panic!("no {line}in\n{text}")).parse().expect("a number")
     }
@@ -253,14 +253,14 @@ impl Target {
     }
 
     fn processor_seconds(&self) -> f64 {
-        let text = send_request(self.port, "/metrics");
+        let text = http_get(self.port, "/metrics");
         let value = text.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
         value.expect("the process is measured").parse().expect("a number")
     }
 
     /// All limits that were hit, for error messages.
     pub(crate) fn breaches_all(&self) -> Vec<String> {
-        let text = send_request(self.port, "/metrics");
+        let text = http_get(self.port, "/metrics");
         let lines = text.lines().filter_map(|line| line.strip_prefix("etchd_client_bounds_reached_total"));
         lines.filter(|line| !line.ends_with(" 0")).map(str::to_owned).collect()
     }

@@ -305,7 +305,7 @@ impl Control {
     ///
     /// # Errors
     /// The connection is lost.
-    pub fn with_timeout(self) -> Result<Control, String> {
+    pub fn with_long_timeout(self) -> Result<Control, String> {
         self.set_timeout(LONG_TIMEOUT).map(|()| self)
     }
 

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_is_notified_from_the_others() {
+    fn each_fault_is_distinguished_from_the_others() {
         let (missing, repeated, disordered) = (0, 0, 0);
         let none = Faults { missing, repeated, disordered };
         assert_eq!(faults(&[3, 4, 5, 6]), none);

@@ -136,7 +136,7 @@ pub fn send(
     shape: Shape,
     until: Until,
 ) -> Result<Spent, String> {
-    let revision = || Control::open(&target.endpoints[0], &target.access)?.with_timeout()?.revision();
+    let revision = || Control::open(&target.endpoints[0], &target.access)?.with_long_timeout()?.revision();
     let first = revision()?;
     let (responded, seconds, before) = exchange(target, pids, requests, shape, until)?;
     let used = at_rest(pids).since(&before).ok_or("the server is no longer running")?;

@@ -203,7 +203,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_failure_is_notified_as_text() {
+    fn a_failure_is_reported_as_text() {
         let page = page(&results(), Some("a b).svg"));
         assert!(page.find("**Failed:**") < page.find("| `files` |"), "{page}");
         assert!(page.contains("| `files` | disk space per key | 6 B | 3 B | about 2 |"), "{page}");

@@ -561,7 +561,7 @@ impl Cluster {
     /// Fails if the member is unreachable, or rejects the login.
     pub fn control(&self, member: usize) -> Result<Control, String> {
         let Target { endpoints, access, .. } = self.target(member, 1)?;
-        Control::open(&endpoints[0], &access)?.with_timeout()
+        Control::open(&endpoints[0], &access)?.with_long_timeout()
     }
 }
 

@@ -4,7 +4,7 @@
 use crate::commands::Failure;
 use crate::envelope::Identities;
 use crate::source::Reader;
-use crate::storage::Place;
+use crate::storage::BackupStorage;
 use crate::times::{exact, time_of};
 use etchd_backup_core::catalogue::{Catalogue, Chain, Point, Position, Span};
 use etchd_backup_core::choice::{Choice, Doubt, Rejection, Warning};
@@ -67,9 +67,9 @@ pub(crate) fn revision_of(line: &CommandLine, flag: &str) -> Result<Option<Revis
 impl Backup {
     /// Opens and lists the storage that `--from` names.
     pub(crate) fn of(line: &CommandLine) -> Result<Backup, Failure> {
-        let (identities, place) = (Identities::of(line)?, Place::of(line, "from")?);
+        let (identities, storage) = (Identities::of(line)?, BackupStorage::of(line, "from")?);
         let mut objects = Vec::new();
-        let listed = place.each(None, |object, _| objects.push(object));
+        let listed = storage.each(None, |object, _| objects.push(object));
         listed.map_err(|why| Failure::Work(format!("the backup storage can't be listed: {why}")))?;
         let mut catalogue = Catalogue::new(objects);
         let Some(highest) = catalogue.chains().filter_map(|chain| Some(chain.extent()?.last)).max() else {
@@ -85,7 +85,7 @@ impl Backup {
                 )));
             }
         }
-        Ok(Backup { reader: Reader { place, identities, bytes_max: usize::MAX }, catalogue, highest })
+        Ok(Backup { reader: Reader { storage, identities, bytes_max: usize::MAX }, catalogue, highest })
     }
 
     /// Returns the state at a point, and prints any warnings about it.

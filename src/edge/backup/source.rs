@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use bytes::Bytes;
 
 use crate::envelope::{Identities, Unreadable, scratch_failed, scratch_file};
-use crate::storage::Place;
+use crate::storage::BackupStorage;
 use etchd_backup_core::changes::Changes;
 use etchd_backup_core::names::Object;
 use etchd_backup_core::replay::{Problem, Source};
@@ -16,7 +16,7 @@ use etchd_sequencer::etcd::source::check_snapshot;
 
 /// Backup storage, with the keys to decrypt its objects.
 pub(crate) struct Reader {
-    pub place: Place,
+    pub storage: BackupStorage,
     pub identities: Identities,
     /// The limit on the decompressed size of a loaded base snapshot and its changes.
     pub bytes_max: usize,
@@ -37,7 +37,7 @@ fn unfetched(object: &Object) -> impl Fn(String) -> Problem {
 impl Reader {
     /// Writes the snapshot of a base to `output`, and returns its length.
     pub(crate) fn read_base(&self, object: &Object, output: &mut impl Write) -> Result<u64, Problem> {
-        let (mut download, total) = self.place.open(object).map_err(unfetched(object))?;
+        let (mut download, total) = self.storage.open(object).map_err(unfetched(object))?;
         let mut progress = Progress::on_terminal(Unit::Bytes);
         let counted = Counted {
             input: &mut download,
@@ -56,7 +56,7 @@ impl Reader {
         &self,
         objects: &'a [Object],
     ) -> impl Iterator<Item = (&'a Object, Result<Bytes, Problem>)> {
-        self.place.get_all(objects).map(|(object, sealed)| {
+        self.storage.get_all(objects).map(|(object, sealed)| {
             let open = |sealed: Bytes| {
                 let mut contents = Vec::new();
                 let opened = self.identities.open(object, &sealed[..], &mut contents);

@@ -34,7 +34,7 @@ pub(crate) fn request(
     timeout: Duration,
 ) -> Result<(Response, Vec<u8>), Failure> {
     let socket = dial(url, timeout).map_err(|why| match why {
-        DialFailed::Rejected => "connection refused".to_owned(),
+        DialFailed::ConnectionRefused => "connection refused".to_owned(),
         _ => "the host is unknown or does not respond".to_owned(),
     })?;
     // The functions that are called here work for Unix sockets, too.

@@ -131,7 +131,7 @@ impl Stream {
 
 fn not_dialled(reason: DialFailed) -> OpenError {
     OpenError::Failed(match reason {
-        DialFailed::Rejected => REFUSED.to_owned(),
+        DialFailed::ConnectionRefused => REFUSED.to_owned(),
         DialFailed::Other => NOT_CONNECTED.to_owned(),
     })
 }
@@ -260,11 +260,11 @@ impl Connection {
 
     fn log_in(&mut self, user: &Login) -> Result<(), OpenError> {
         let request = login::request_token(&user.user, &user.password);
-        let outstanding = |why: String| match &*why {
+        let login_failed = |why: String| match &*why {
             NO_RESPONSE => OpenError::Failed(format!("{why} to the login request, which needs a quorum")),
             _ => OpenError::Failed(why),
         };
-        match self.call(AUTHENTICATE, &request).map_err(outstanding)? {
+        match self.call(AUTHENTICATE, &request).map_err(login_failed)? {
             Ok(response) => {
                 self.add_metadata(login::read_token(&response).map(|token| (TOKEN.to_owned(), token)))
             }

@@ -120,7 +120,8 @@ pub struct DialError {
 
 impl From<DialFailed> for DialError {
     fn from(kind: DialFailed) -> DialError {
-        let reason = if kind == DialFailed::Rejected { "connection refused" } else { "connection failed" };
+        let reason =
+            if kind == DialFailed::ConnectionRefused { "connection refused" } else { "connection failed" };
         DialError { kind, reason: reason.to_owned() }
     }
 }

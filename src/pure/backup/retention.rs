@@ -71,12 +71,12 @@ struct Age {
 /// What a pass does with a chain.
 #[derive(Clone, Copy, PartialEq)]
 enum Disposition {
-    Stays,
+    Keep,
     /// Its expired states are removed, but not its last one.
     Trimmed,
     /// It is trimmed, and gets a `kept` note.
     Noted,
-    Goes,
+    Delete,
 }
 
 impl Retention {
@@ -110,8 +110,8 @@ impl Retention {
                 self.outcome(entry, &entries, catalogue, source)
             };
             match outcome {
-                Disposition::Stays => {}
-                Disposition::Goes => drop(cuts.insert(chain.id, None)),
+                Disposition::Keep => {}
+                Disposition::Delete => drop(cuts.insert(chain.id, None)),
                 outcome => {
                     cuts.extend(self.first_needed(entry).map(|base| (chain.id, Some(base))));
                     if outcome == Disposition::Noted {
@@ -172,11 +172,11 @@ impl Retention {
         let next = later().filter(|it| it.span.is_some()).min_by_key(|it| it.extent.first.time);
         let is_replaced = age >= self.keep && next.is_some_and(|next| next.age_of_start() >= self.keep);
         let Some(span) = entry.span else {
-            return if is_replaced { Disposition::Goes } else { Disposition::Stays };
+            return if is_replaced { Disposition::Delete } else { Disposition::Keep };
         };
         #[cfg(feature = "testing")]
         if self.trusts_ids && age >= self.keep {
-            return Disposition::Goes;
+            return Disposition::Delete;
         }
         let mut following =
             later().filter(|it| next.is_none_or(|next| it.extent.first.time <= next.extent.first.time));
@@ -189,13 +189,13 @@ impl Retention {
         if age < self.keep {
             // A run that is still active may have a longer retention period.
             let has_ended = beside.peek().is_none() && Duration::from_millis(age) >= SILENCE_OF_ENDED;
-            return if has_ended { Disposition::Trimmed } else { Disposition::Stays };
+            return if has_ended { Disposition::Trimmed } else { Disposition::Keep };
         }
         if entry.chain.is_kept() {
             return Disposition::Trimmed;
         }
         let mut outcome = if is_replaced && let Some(next) = next {
-            if differs(next, Depth::Keys(source)) { Disposition::Noted } else { Disposition::Goes }
+            if differs(next, Depth::Keys(source)) { Disposition::Noted } else { Disposition::Delete }
         } else {
             Disposition::Trimmed
         };
@@ -203,7 +203,7 @@ impl Retention {
             if Lineage::of(catalogue, [extent, other.extent], Depth::Keys(source)) != Lineage::Same {
                 outcome = Disposition::Noted;
             } else if other.span.is_some_and(|it| (it.last, it.chain) > (span.last, span.chain)) {
-                return Disposition::Goes;
+                return Disposition::Delete;
             }
         }
         outcome

@@ -37,7 +37,7 @@
 //! | Priority requests from a client that has used up its share | the `class` column in `pure/state/api/rpcs.rs`; `may_go_first` in `front/schedule/mod.rs` reads it |
 //! | Cancelling a write that is waiting for a leader | `front/abandoned.rs` |
 //! | Requests that bypass waiting calls while there is no leader | `front/overtaking.rs` |
-//! | Usage accounting and sampling per client and prefix | `front/record/meter.rs`; `pure/state/usage/board.rs` keeps the last hour |
+//! | Usage accounting and sampling per client and prefix | `front/record/meter.rs`; `pure/state/usage/usage_stats.rs` keeps the last hour |
 //! | Access log fields | `front/record/access_log.rs`; `pure/sequencer/node/stages.rs` has the WAL and commit timings |
 //! | Clients that do not read their responses | `deferred` and `is_stalled` in `front/connections/connection.rs`; `front/pinned/mod.rs` limits the compacted data that they pin |
 //! | Allowed HTTP hosts, CORS origins and redirects | `front/http_policy.rs` |

@@ -40,7 +40,7 @@ impl World {
     /// The true time of a base, or of the last revision in an object of changes. It is 0 for other objects.
     pub(super) fn time_of(&self, object: &Object) -> Time {
         let of_changes = || {
-            let commit = self.place.changes(&[*object]).next()?.ok()?.commits.pop()?;
+            let commit = self.storage.changes(&[*object]).next()?.ok()?.commits.pop()?;
             let histories = &self.clusters[self.chains[&object.chain].cluster].histories;
             let mut all = histories.iter().filter_map(|it| it.revisions.get(commit.revision as usize - 1));
             all.find(|made| made.events[0].kv == commit.events[0].kv).map(|made| made.at)
@@ -65,12 +65,12 @@ impl World {
     }
 
     fn restore(&self, chain: Chain<'_>, point: Point) -> Option<Keys> {
-        replay(&self.place, chain.plan(point)?, point).ok().as_ref().map(keys)
+        replay(&self.storage, chain.plan(point)?, point).ok().as_ref().map(keys)
     }
 
     /// Restores every revision of every chain.
     pub(super) fn check_revisions(&mut self) {
-        let catalogue = self.place.catalogue();
+        let catalogue = self.storage.catalogue();
         for span in catalogue.spans() {
             for revision in span.oldest..=span.last.revision {
                 let found = self.restore(catalogue.chain(span.chain), Point::Revision(revision));
@@ -84,10 +84,10 @@ impl World {
     /// Renames the keys in each chain's changes but not in its base, as a namespace proxy does. The replay
     /// has to fail if the changes update a key of the base.
     pub(super) fn check_namespaced(&mut self) {
-        let (catalogue, mut place) = (self.place.catalogue(), self.place.clone());
+        let (catalogue, mut storage) = (self.storage.catalogue(), self.storage.clone());
         for plan in catalogue.chains().filter_map(|chain| chain.plan(Point::Newest)) {
             let mut updates_base = false;
-            for (object, changes) in plan.changes.iter().zip(self.place.changes(plan.changes)) {
+            for (object, changes) in plan.changes.iter().zip(self.storage.changes(plan.changes)) {
                 let mut changes = changes.expect("the catalogue has only readable objects");
                 for event in changes.commits.iter_mut().flat_map(|commit| &mut commit.events) {
                     let pair = event.key_value().expect("the model encoded it");
@@ -97,11 +97,11 @@ impl World {
                     event.kv =
                         KeyValue { key: pair.key.to_ascii_uppercase().into(), ..pair }.encode_to_vec().into();
                 }
-                place.objects.insert(*object, Some(changes.encode_to_vec().into()));
+                storage.objects.insert(*object, Some(changes.encode_to_vec().into()));
             }
             if updates_base {
                 self.count("namespaced replays");
-                if replay(&place, plan, Point::Newest).is_ok() {
+                if replay(&storage, plan, Point::Newest).is_ok() {
                     self.violation(format!("{} accepts changes of another namespace", plan.base));
                 }
             }
@@ -116,12 +116,12 @@ impl World {
                 .push(Point::Revision(1 + self.prng.below(self.clusters[0].revision() as u64).cast_signed()));
             points.push(Point::Time(BEGIN + self.prng.below(self.now - BEGIN)));
         }
-        let whole = self.place.catalogue();
+        let whole = self.storage.catalogue();
         for point in points {
-            let mut catalogue = Catalogue::new(self.place.objects.keys().copied().collect());
+            let mut catalogue = Catalogue::new(self.storage.objects.keys().copied().collect());
             let mut choice = Choice {
                 catalogue: &mut catalogue,
-                source: &self.place,
+                source: &self.storage,
                 now: self.now,
                 warnings: Vec::new(),
             };
@@ -234,7 +234,7 @@ impl World {
             return;
         }
         let (_, acknowledged) = self.clusters[nth].at(self.now - STEP - age.unsigned_abs());
-        let spans = self.place.catalogue().spans();
+        let spans = self.storage.catalogue().spans();
         let is_there = spans
             .iter()
             .any(|it| self.chains[&it.chain].cluster == nth && it.last.revision >= status.revision);
@@ -247,7 +247,7 @@ impl World {
 
     /// Checks the objects that a retention pass is about to remove.
     pub(super) fn check_removal(&mut self, expired: &[Object]) {
-        let before = self.place.catalogue();
+        let before = self.storage.catalogue();
         let mut after = before.clone();
         after.retain(|object| !expired.contains(object));
         for chain in before.chains().filter(|chain| expired.iter().any(|it| it.chain == chain.id)) {
@@ -296,7 +296,7 @@ impl World {
     /// Checks the TTLs at the last revisions of each running backup. A run that lags can only learn the TTL
     /// of a later grant, which is longer in this model.
     pub(super) fn check_ttls(&mut self) {
-        let catalogue = self.place.catalogue();
+        let catalogue = self.storage.catalogue();
         for span in catalogue.spans() {
             let cluster = &self.clusters[self.chains[&span.chain].cluster];
             let is_running = self.machines.iter().any(|it| it.process.chain == Some(span.chain));
@@ -312,8 +312,8 @@ impl World {
             for revision in (span.first.revision..=span.last.revision).rev().take(QUERIES) {
                 let point = Point::Revision(revision);
                 let plan = catalogue.chain(span.chain).plan(point).expect("the span has it");
-                let mut state = replay(&self.place, plan, point).expect("no object is damaged");
-                state.find_ttls(&self.place, &catalogue);
+                let mut state = replay(&self.storage, plan, point).expect("no object is damaged");
+                state.find_ttls(&self.storage, &catalogue);
                 for (id, ttl) in state.table.leases() {
                     if ttl_at(plan.base.last, id) < ttl_at(revision, id) {
                         self.count("regranted leases");
@@ -330,7 +330,7 @@ impl World {
 
     /// After the fault-free period, each run is current, and expired objects are gone.
     pub(super) fn check_end(&mut self) {
-        let (catalogue, mut wrong) = (self.place.catalogue(), Vec::new());
+        let (catalogue, mut wrong) = (self.storage.catalogue(), Vec::new());
         for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {
             let (process, cluster) = (&machine.process, &self.clusters[machine.cluster]);
             let newest = process.chain.and_then(|chain| self.restore(catalogue.chain(chain), Point::Newest));

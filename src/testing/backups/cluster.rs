@@ -139,14 +139,14 @@ impl Cluster {
 
     /// The database of a snapshot, with the history since the last compaction.
     pub(crate) fn snapshot(&self) -> Bytes {
-        let place = |main, sub, is_delete| RevisionKey::new(main, sub, is_delete).as_bytes().to_vec();
+        let storage = |main, sub, is_delete| RevisionKey::new(main, sub, is_delete).as_bytes().to_vec();
         let (compacted, later) = self.revisions().split_at(self.compacted as usize);
         let keys = compacted.last().expect("it has revision 1").keys.values().zip(0..);
         let mut records: BTreeMap<Vec<u8>, Vec<u8>> =
-            keys.map(|(pair, sub)| (place(pair.mod_revision, sub, false), pair.encode_to_vec())).collect();
+            keys.map(|(pair, sub)| (storage(pair.mod_revision, sub, false), pair.encode_to_vec())).collect();
         for (made, main) in later.iter().zip(self.compacted + 1..) {
             let events = made.events.iter().zip(0..);
-            records.extend(events.map(|(it, sub)| (place(main, sub, it.is_delete), it.kv.to_vec())));
+            records.extend(events.map(|(it, sub)| (storage(main, sub, it.is_delete), it.kv.to_vec())));
         }
         let mut tables = Tables { scheduled_compaction: Some(self.compacted), ..Tables::default() };
         Users { revision: tables.auth.revision, enabled: tables.auth.is_enabled } = self.current_users();

@@ -11,7 +11,7 @@
 
 mod checks;
 mod cluster;
-mod place;
+mod storage;
 mod users;
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::cluster::Cluster;
-use self::place::Place;
+use self::storage::Storage;
 use crate::history::{Trace, Violation};
 use crate::injected_bug::InjectedBug;
 use crate::world;
@@ -149,7 +149,7 @@ struct World {
     bug: Option<InjectedBug>,
     clusters: Vec<Cluster>,
     machines: Vec<Machine>,
-    place: Place,
+    storage: Storage,
     chains: BTreeMap<ChainId, Truth>,
     /// When each base was taken.
     taken: BTreeMap<Object, Time>,
@@ -203,7 +203,7 @@ pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::Report {
         config,
         bug,
         clusters,
-        place: Place::default(),
+        storage: Storage::default(),
         chains: BTreeMap::new(),
         taken: BTreeMap::new(),
         corrupt_at: 0,
@@ -327,21 +327,21 @@ impl World {
 
     fn step_place(&mut self) {
         if self.has_fault(500) {
-            self.place.away_until = self.soon();
+            self.storage.away_until = self.soon();
         }
         if self.plan.fills_up && self.has_fault(1_000) {
-            self.place.space = Some(self.place.objects.len());
+            self.storage.space = Some(self.storage.objects.len());
         }
         // Once the faults end, an operator adds space for the objects that retention can't remove.
-        self.place.space.take_if(|_| self.now >= CALM);
+        self.storage.space.take_if(|_| self.now >= CALM);
         if self.plan.loses_objects && self.has_fault(700) {
-            let among = if self.prng.chance(1, 2) { 5 } else { self.place.objects.len() as u64 + 1 };
-            let Some(&lost) = self.place.objects.keys().nth_back(self.prng.below(among) as usize) else {
+            let among = if self.prng.chance(1, 2) { 5 } else { self.storage.objects.len() as u64 + 1 };
+            let Some(&lost) = self.storage.objects.keys().nth_back(self.prng.below(among) as usize) else {
                 return;
             };
             match lost.kind <= Kind::Changes && self.prng.chance(1, 3) {
-                true => self.place.objects.insert(lost, None),
-                false => self.place.objects.remove(&lost),
+                true => self.storage.objects.insert(lost, None),
+                false => self.storage.objects.remove(&lost),
             };
             self.corrupt_at = self.now;
         }
@@ -448,7 +448,7 @@ impl World {
         let (cluster, monotonic) = (&self.clusters[machine.cluster], machine.clocks(now).monotonic);
         let (revision, history, process) =
             (cluster.revision(), cluster.histories.len() - 1, &mut machine.process);
-        let [server, place] = [cluster.away_until, self.place.away_until]
+        let [server, storage] = [cluster.away_until, self.storage.away_until]
             .map(|until| if now < until { Err("away".to_owned()) } else { Ok(()) });
         let outcome = match work {
             Work::Done(outcome) => {
@@ -500,21 +500,23 @@ impl World {
             }
             Work::Requested(Effect::StoreBase(object)) => {
                 let snapshot = process.snapshot.clone();
-                let stored = place.and_then(|()| self.store(object, snapshot));
+                let stored = storage.and_then(|()| self.store(object, snapshot));
                 return self.respond(nth, stored, Outcome::BaseStored);
             }
             Work::Requested(Effect::Store(object, contents)) => {
-                let stored = place.and_then(|()| self.store(object, contents));
+                let stored = storage.and_then(|()| self.store(object, contents));
                 return self.respond(nth, stored, Outcome::Stored);
             }
-            Work::Requested(Effect::Check(base, changes)) => Outcome::Checked(place.map(|()| {
+            Work::Requested(Effect::Check(base, changes)) => Outcome::Checked(storage.map(|()| {
                 process.checked_at = [now, process.checked_at[0], process.checked_at[1]];
-                [base].iter().chain(&changes).map(|object| self.place.length(object)).collect()
+                [base].iter().chain(&changes).map(|object| self.storage.length(object)).collect()
             })),
-            Work::Requested(Effect::Prune(_)) | Work::Removal(_) if place.is_err() => Outcome::Pruned(place),
+            Work::Requested(Effect::Prune(_)) | Work::Removal(_) if storage.is_err() => {
+                Outcome::Pruned(storage)
+            }
             Work::Requested(Effect::Prune(own)) => {
                 let mut directory =
-                    Place { is_large: self.config.seed.is_multiple_of(2), ..self.place.clone() };
+                    Storage { is_large: self.config.seed.is_multiple_of(2), ..self.storage.clone() };
                 directory.objects.retain(|object, _| object.chain.cluster == own.cluster);
                 let empty: Vec<Object> =
                     directory.objects.keys().copied().filter(|it| directory.length(it) == Some(0)).collect();
@@ -550,11 +552,11 @@ impl World {
     }
 
     fn store(&mut self, object: Object, contents: Bytes) -> Result<u64, String> {
-        if self.place.space.is_some_and(|space| self.place.objects.len() >= space) {
+        if self.storage.space.is_some_and(|space| self.storage.objects.len() >= space) {
             return Err("full".to_owned());
         }
         if self
-            .place
+            .storage
             .objects
             .insert(object, Some(contents.clone()))
             .flatten()
@@ -565,8 +567,8 @@ impl World {
         let reached = self.time_of(&object);
         let truth = self.chains.get_mut(&object.chain).expect("it has begun");
         truth.reached = truth.reached.max(reached);
-        truth.had_span = truth.had_span || !self.place.catalogue().chain(object.chain).spans().is_empty();
-        Ok(self.place.length(&object).expect("it was stored"))
+        truth.had_span = truth.had_span || !self.storage.catalogue().chain(object.chain).spans().is_empty();
+        Ok(self.storage.length(&object).expect("it was stored"))
     }
 
     fn remove(&mut self, Expired { objects, notes }: Expired) -> Result<(), String> {
@@ -574,7 +576,7 @@ impl World {
             if self.has_fault(50) {
                 return Err("halfway".to_owned());
             }
-            self.place.objects.remove(&object);
+            self.storage.objects.remove(&object);
         }
         notes.into_iter().try_for_each(|note| {
             self.count("last states kept");

@@ -45,12 +45,12 @@ impl World {
     }
 
     fn newest_of(&self, chain: ChainId) -> Option<State> {
-        replay(&self.place, self.place.catalogue().chain(chain).plan(Point::Newest)?, Point::Newest).ok()
+        replay(&self.storage, self.storage.catalogue().chain(chain).plan(Point::Newest)?, Point::Newest).ok()
     }
 
     /// The newest users that a chain's run had observed before the end of its stored objects.
     fn recorded_users(&self, catalogue: &Catalogue, chain: ChainId) -> Option<Users> {
-        let last = self.place.changes(catalogue.chain(chain).changes.rchunks(1).next()?).next()?.ok()?;
+        let last = self.storage.changes(catalogue.chain(chain).changes.rchunks(1).next()?).next()?.ok()?;
         let is_recorded = |(at, _): &&(Time, Users)| Some(*at) < last.complete_until;
         self.chains[&chain].users_shown.iter().rfind(is_recorded).map(|(_, users)| *users)
     }
@@ -68,14 +68,14 @@ impl World {
             Point::Time(wanted) => *at < wanted,
         });
         let due = true_users.map(|(.., users)| *users).min(self.recorded_users(catalogue, state.chain));
-        match state.stale_users(&self.place, catalogue, point) {
+        match state.stale_users(&self.storage, catalogue, point) {
             None if Some(own) < due => self.violation(format!("{point:?} has {own:?} instead of {due:?}")),
             None if own.revision > 1 => self.count("users restored"),
             None => {}
             Some(_) if own == current => self.violation(format!("{point:?} is refused, but has {own:?}")),
             Some(stale) => {
                 self.count("stale users refused");
-                if state.stale_users(&self.place, catalogue, Point::Revision(stale.before)).is_some() {
+                if state.stale_users(&self.storage, catalogue, Point::Revision(stale.before)).is_some() {
                     self.violation(format!("{stale:?} offers a revision that is refused, too"));
                 }
             }
@@ -85,11 +85,11 @@ impl World {
     /// After the fault-free period, the newest state of each run has the cluster's users, or is rejected because
     /// the next base is not due yet.
     pub(super) fn check_final_users(&mut self) {
-        let (catalogue, mut wrong) = (self.place.catalogue(), Vec::new());
+        let (catalogue, mut wrong) = (self.storage.catalogue(), Vec::new());
         for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {
             let Some(state) = machine.process.chain.and_then(|chain| self.newest_of(chain)) else { continue };
             let is_current = state.table.users() == self.clusters[machine.cluster].current_users();
-            let is_rejected = state.stale_users(&self.place, &catalogue, Point::Newest).is_some();
+            let is_rejected = state.stale_users(&self.storage, &catalogue, Point::Newest).is_some();
             let may_wait = self.config.base_interval.as_secs() > 60;
             if is_current == is_rejected || is_rejected && !may_wait {
                 wrong.push(format!(

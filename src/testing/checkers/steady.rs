@@ -26,7 +26,7 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let is_open = |_: &String| !steady.has_barrier;
     let found = [
         ("C24", unwanted_key(history, truth, steady, &lines).filter(is_open)),
-        ("C25", outstanding(history, steady)),
+        ("C25", unserved_calls(history, steady)),
         ("C25", unreported_holder(history, truth, steady, &lines).filter(is_open)),
         ("C26", lost_leader(truth, steady)),
     ];
@@ -48,7 +48,7 @@ impl Share {
     }
 }
 
-fn outstanding(history: &History, steady: &Steady) -> Option<String> {
+fn unserved_calls(history: &History, steady: &Steady) -> Option<String> {
     // The puts, the linearizable reads and the keepalives of each life of a member.
     let mut lives: BTreeMap<usize, [Share; 3]> = BTreeMap::new();
     for call in history.calls.iter().filter(|call| steady.has(call.invoked)) {

@@ -70,12 +70,12 @@ pub(super) struct Client {
     heard: Time,
     /// The client connects again no sooner than this. The delay grows after each failure.
     dial_from: Time,
-    dial_delay: Time,
+    dial_backoff: Time,
 }
 
 /// The delay after the first failure to connect. It doubles with each further failure, up to
 /// `DIAL_DELAY_MAX`.
-const DIAL_DELAY: Time = 10 * MILLI;
+const DIAL_BACKOFF: Time = 10 * MILLI;
 const DIAL_DELAY_MAX: Time = SECOND;
 /// The maximum number of calls queued for a retry.
 const RETRIES_MAX: usize = 16;
@@ -114,7 +114,7 @@ impl Client {
             retry: VecDeque::new(),
             heard: 0,
             dial_from: 0,
-            dial_delay: DIAL_DELAY,
+            dial_backoff: DIAL_BACKOFF,
         }
     }
 
@@ -270,7 +270,7 @@ impl World {
     }
 
     /// Sends a request whose response is ignored through any connected client. If there is none, nothing happens.
-    pub(super) fn query_any(&mut self, path: &'static str, message: &[u8]) {
+    pub(super) fn send_via_any_client(&mut self, path: &'static str, message: &[u8]) {
         let connected: Vec<usize> =
             self.clients.iter().filter(|client| client.ready).map(|client| client.id).collect();
         if !connected.is_empty() {
@@ -450,7 +450,7 @@ impl World {
                 ServerEvent::Ready => {
                     let client = &mut self.clients[id];
                     client.ready = true;
-                    client.dial_delay = DIAL_DELAY;
+                    client.dial_backoff = DIAL_BACKOFF;
                 }
                 ServerEvent::GoAway { last } => {
                     leaving = true;
@@ -722,9 +722,9 @@ impl World {
         client.watch_stream = None;
         client.keepalive_stream = None;
         client.next_watch_id = 1;
-        let wait = client.dial_delay / 2 + client.prng.below(client.dial_delay);
+        let wait = client.dial_backoff / 2 + client.prng.below(client.dial_backoff);
         client.dial_from = now + wait;
-        client.dial_delay = (2 * client.dial_delay).min(DIAL_DELAY_MAX);
+        client.dial_backoff = (2 * client.dial_backoff).min(DIAL_DELAY_MAX);
         for (_, number) in calls {
             let call = &mut self.history.calls[number];
             call.returned = call.returned.min(now);

@@ -88,7 +88,7 @@ impl World {
     }
 
     /// Handles a power cut of a machine whose disk may lose data.
-    pub(super) fn lose_memory(&mut self, member: usize) {
+    pub(super) fn lose_disk_data(&mut self, member: usize) {
         let machine = &mut self.machines[member];
         match std::mem::take(&mut machine.memory) {
             // The other members still need the data, so its volatile cache survives this power cut.

@@ -180,7 +180,7 @@ impl World {
         }
         self.abandon_write(member);
         if death == Some(Death::PowerCut) {
-            self.lose_memory(member);
+            self.lose_disk_data(member);
         }
         self.process_gone(process);
         let is_long = self.now + self.plan.down_time < self.truth.calm;

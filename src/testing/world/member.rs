@@ -109,8 +109,8 @@ impl Member {
     /// Ends the process, if one runs.
     pub(super) fn end(&mut self, world: &Rc<RefCell<World>>) {
         let Some(mut cores) = self.cores.take() else { return };
-        let data_reported = checkers::permissions::check_text("metrics", &cores.metrics());
-        world.borrow_mut().violations.extend(data_reported);
+        let leak = checkers::permissions::check_text("metrics", &cores.metrics());
+        world.borrow_mut().violations.extend(leak);
         self.is_ready = false;
         self.known = (0, false, LogIndex(0));
         self.leader = None;

@@ -62,7 +62,7 @@ impl World {
         if self.phase == Phase::Faults
             && let Some((path, message)) = self.draw_change()
         {
-            self.query_any(path, &message);
+            self.send_via_any_client(path, &message);
         }
     }
 

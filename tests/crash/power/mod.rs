@@ -29,7 +29,7 @@ use etchd_stdx::skip::skip;
 
 use self::disk::{Disk, Medium, Record};
 use self::history::{History, Shown};
-use self::space::{ends_with_us, in_own_space};
+use self::space::{ends_with_us, in_mount_namespace};
 use self::traffic::{Plan, Traffic};
 use super::client::{Client, Endpoint};
 use super::server::{Server, is_contained, on};
@@ -54,7 +54,7 @@ fn cuts(usually: u64) -> impl Iterator<Item = u64> {
 fn run(name: &str, test: impl FnOnce(&Path) -> Result<(), String> + Send) {
     // These tests run only in the pass without a seccomp filter.
     if !is_contained()
-        && let Err(reason) = in_own_space(test)
+        && let Err(reason) = in_mount_namespace(test)
     {
         skip(&format!("{name} are not looked at here: {reason}"));
     }

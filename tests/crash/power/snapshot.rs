@@ -100,7 +100,7 @@ fn install_and_cut(space: &Path, flags: &[&str], free_bytes: u64) -> Result<(Str
     files.unmount();
     let record = disk.take_away();
 
-    let (mut olds, mut events) = (0, 0);
+    let (mut old_states, mut new_states) = (0, 0);
     for number in cuts(16) {
         let mut random = Prng::new(number);
         let moment = if number == 0 { served_at } else { record.moment(&mut random) };
@@ -111,12 +111,12 @@ fn install_and_cut(space: &Path, flags: &[&str], free_bytes: u64) -> Result<(Str
         let is_new = found == new.0 && term > new.1;
         let is_old = found == old.0 && term > old.1 && moment < served_at;
         assert!(is_new || is_old, "cut at {moment}: {} keys in term {term}\n{}", found.len(), alone.log());
-        (olds, events) = (olds + u32::from(is_old), events + u32::from(is_new));
+        (old_states, new_states) = (old_states + u32::from(is_old), new_states + u32::from(is_new));
         alone.kill();
         files.unmount();
         disk.take_away();
     }
-    println!("{olds} cuts left the old state, and {events} the new one");
+    println!("{old_states} cuts left the old state, and {new_states} the new one");
     // Nearly every step of the record is the write of one block.
     Ok((log, served_at * 4_096))
 }

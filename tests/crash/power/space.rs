@@ -20,7 +20,7 @@ const PLACE: &CStr = c"/dev/shm";
 ///
 /// # Errors
 /// The reason why this machine or user can't do it.
-pub(crate) fn in_own_space<T: Send>(
+pub(crate) fn in_mount_namespace<T: Send>(
     work: impl FnOnce(&Path) -> Result<T, String> + Send,
 ) -> Result<T, String> {
     if !is_root() {

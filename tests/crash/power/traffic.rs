@@ -122,7 +122,7 @@ fn next_change(shared: &Shared, writer: usize, count: usize, random: &mut Prng) 
     }
 }
 
-fn send_request(client: &mut Client, change: &Change) -> std::io::Result<u32> {
+fn http_get(client: &mut Client, change: &Change) -> std::io::Result<u32> {
     let Some(value) = &change.value else {
         let key = change.keys[0].clone().into();
         return client.call(path::DELETE, &DeleteRangeRequest { key, ..DeleteRangeRequest::default() });
@@ -150,7 +150,7 @@ fn write(shared: &Shared, writer: usize, depth: usize) -> Vec<Change> {
     loop {
         if !shared.is_over.load(Ordering::Relaxed) && in_flight.len() < depth {
             let change = next_change(shared, writer, changes.len(), &mut random);
-            let requested = send_request(&mut client, &change);
+            let requested = http_get(&mut client, &change);
             changes.push(change);
             let Ok(stream) = requested else { break };
             in_flight.insert(stream, changes.len() - 1);

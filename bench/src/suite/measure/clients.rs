@@ -86,7 +86,7 @@ pub fn crowd(subject: &mut Subject<'_>) -> Values {
     let all_have_begun = Barrier::new(CROWD_THREADS);
     let clients = || -> Result<Vec<Control>, String> {
         let begun: Result<Vec<Control>, String> = (0..CROWD / CROWD_THREADS)
-            .map(|_| Control::open(&endpoints[0], &access)?.with_timeout())
+            .map(|_| Control::open(&endpoints[0], &access)?.with_long_timeout())
             .collect();
         // No handshake ends before the last one has begun, so that none resumes a session.
         all_have_begun.wait();

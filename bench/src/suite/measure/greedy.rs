@@ -86,7 +86,7 @@ fn churn_watches(target: &Target, time: Duration) -> Result<(), String> {
     for due in
         std::iter::successors(Some(began), |due| Some(*due + every)).take_while(|_| began.elapsed() < time)
     {
-        let mut control = Control::open(&target.endpoints[0], &target.access)?.with_timeout()?;
+        let mut control = Control::open(&target.endpoints[0], &target.access)?.with_long_timeout()?;
         control.watch(&creates, true)?;
         std::thread::sleep((due + every).saturating_duration_since(Instant::now()));
     }

@@ -22,7 +22,7 @@ use crate::commands::Failure;
 use crate::envelope::{Identities, Recipients, scratch_failed, scratch_file};
 use crate::reading::name;
 use crate::source::Reader;
-use crate::storage::Place;
+use crate::storage::BackupStorage;
 use crate::times::{in_words, span_of};
 use etchd_backup_core::catalogue::Catalogue;
 use etchd_backup_core::clock::Now;
@@ -68,7 +68,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         (span_of(line, "interval")?.unwrap_or(Duration::from_secs(1)), Duration::from_secs(86_400));
     let base_interval = span_of(line, "base-interval")?.unwrap_or(day.min(keep.unwrap_or(day)));
     let listeners = line.text("listen-metrics-urls")?.map_or(Ok(Vec::new()), metrics::listen)?;
-    let (servers, place) = (Servers::of(line, Duration::from_secs(5))?, Place::of(line, "to")?);
+    let (servers, storage) = (Servers::of(line, Duration::from_secs(5))?, BackupStorage::of(line, "to")?);
     scratch_file().map_err(Failure::Work)?;
     let (endpoints, is_encrypted, seed) =
         (servers.endpoints.len(), recipients.encrypt(), Clock.entropy_u64());
@@ -85,7 +85,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
 
     log::set_up(&LogConfig::EARLY).map_err(Failure::Work)?;
     let understood = format!(
-        "Backing up to {place}, {}. Changes are stored every {}, and a base snapshot at least every {}. \
+        "Backing up to {storage}, {}. Changes are stored every {}, and a base snapshot at least every {}. \
          {}.",
         if is_encrypted { "encrypted" } else { "not encrypted" },
         in_words(interval),
@@ -104,7 +104,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     system::map_blocks_from(MAPPED_BLOCK_BYTES_MIN);
     let _signals = Signals::install()
         .map_err(|error| Failure::Work(format!("failed to set up signal handling: {error}")))?;
-    let reader = Reader { place, identities: Identities::default(), bytes_max: COMPARED_BYTES_MAX };
+    let reader = Reader { storage, identities: Identities::default(), bytes_max: COMPARED_BYTES_MAX };
     let shared =
         Shared { servers, reader, keep, recipients, status: Mutex::default(), watch: Mutex::default() };
     thread::scope(|scope| {
@@ -204,7 +204,8 @@ fn read_clocks() -> Now {
 fn worker<'a>(shared: &'a Shared, outcomes: SyncSender<Outcome>, scope: &'a Scope<'a, '_>) -> Sender<Effect> {
     let (effects, received) = channel();
     let (mut caller, mut snapshot) = (Caller::new(&shared.servers), None::<File>);
-    let (place, mut sealed, mut retention) = (&shared.reader.place, None, shared.keep.map(Retention::new));
+    let (storage, mut sealed, mut retention) =
+        (&shared.reader.storage, None, shared.keep.map(Retention::new));
     let work = move |effect| match effect {
         Effect::Probe(endpoint, with_users) => {
             Outcome::Probed(caller.with(endpoint, |connection| cluster::probe(connection, with_users)))
@@ -222,14 +223,14 @@ fn worker<'a>(shared: &'a Shared, outcomes: SyncSender<Outcome>, scope: &'a Scop
         }
         Effect::StoreBase(object) => {
             let file = snapshot.as_ref().expect("it was taken");
-            let stored = place
+            let stored = storage
                 .put_file(&object, file)
                 .and_then(|()| Ok(file.metadata().map_err(scratch_failed)?.len()));
             Outcome::BaseStored(stored.inspect(|_| snapshot = None))
         }
         Effect::Store(object, contents) => Outcome::Stored(shared.store(&object, &contents, &mut sealed)),
         Effect::Check(base, changes) => Outcome::Checked(
-            place.sizes(&[base]).and_then(|of_base| Ok([of_base, place.sizes(&changes)?].concat())),
+            storage.sizes(&[base]).and_then(|of_base| Ok([of_base, storage.sizes(&changes)?].concat())),
         ),
         Effect::Prune(chain) => {
             Outcome::Pruned(shared.prune(retention.as_mut().expect("it has a time to keep"), chain))
@@ -245,17 +246,17 @@ impl Shared {
     /// encrypting again would give another length, and the first attempt may still arrive.
     fn store(&self, object: &Object, contents: &[u8], sealed: &mut Option<Bytes>) -> Result<u64, String> {
         let bytes = sealed.take().map_or_else(|| seal(&self.recipients, object, contents), Ok)?;
-        let stored = self.reader.place.put(object, bytes.clone()).map(|()| bytes.len() as u64);
+        let stored = self.reader.storage.put(object, bytes.clone()).map(|()| bytes.len() as u64);
         stored.inspect_err(|_| *sealed = Some(bytes))
     }
 
     fn prune(&self, retention: &mut Retention, own: ChainId) -> Result<(), String> {
-        let (place, mut whole, mut empty) = (&self.reader.place, Vec::new(), Vec::new());
-        place.each(Some(own.cluster), |object, bytes| {
+        let (storage, mut whole, mut empty) = (&self.reader.storage, Vec::new(), Vec::new());
+        storage.each(Some(own.cluster), |object, bytes| {
             if bytes > 0 { &mut whole } else { &mut empty }.push(object)
         })?;
         let expired = retention.expired((&Catalogue::new(whole), &empty), &self.reader, own, Clock.now());
-        let removed = place.remove(&expired.objects);
+        let removed = storage.remove(&expired.objects);
         if removed.is_ok() && !expired.objects.is_empty() {
             tracing::info!(objects = expired.objects.len(), "removed objects that have expired under --keep");
         }

@@ -45,7 +45,7 @@ use etchd_tool::command_line::CommandLine;
 const FETCHES: usize = 16;
 
 /// A handle to backup storage. Its errors are safe to print in a terminal.
-pub(crate) struct Place {
+pub(crate) struct BackupStorage {
     storage: Storage,
     runtime: Runtime,
 }
@@ -55,16 +55,16 @@ enum Storage {
     Bucket(Bucket),
 }
 
-impl Place {
+impl BackupStorage {
     /// Opens the storage that `--to` or `--from` names. For `--to`, a missing directory is created, and unfinished
     /// files of killed runs are removed.
     ///
     /// # Errors
     /// The arguments are invalid, or the directory is unusable.
-    pub(crate) fn of(line: &CommandLine, flag: &str) -> Result<Place, Failure> {
+    pub(crate) fn of(line: &CommandLine, flag: &str) -> Result<BackupStorage, Failure> {
         let given = line
             .value(flag)
-            .filter(|place| !place.as_encoded_bytes().trim_ascii().is_empty())
+            .filter(|storage| !storage.as_encoded_bytes().trim_ascii().is_empty())
             .ok_or_else(|| format!("--{flag} must specify a directory or s3://BUCKET/PATH"))?;
         let storage = match given.to_str().and_then(|text| text.trim_start().split_once("://")) {
             Some(("s3", rest)) => {
@@ -90,7 +90,7 @@ impl Place {
             .enable_all()
             .build()
             .map_err(|error| Failure::Work(format!("failed to start a thread: {error}")))?;
-        Ok(Place { storage, runtime })
+        Ok(BackupStorage { storage, runtime })
     }
 
     /// Passes `take` each object of one cluster or of all, with its size, in no particular order. Other files are
@@ -126,7 +126,7 @@ impl Place {
         }
     }
 
-    /// Like [`Place::put`], with the contents of a file, which need not fit in memory.
+    /// Like [`BackupStorage::put`], with the contents of a file, which need not fit in memory.
     pub(crate) fn put_file(&self, object: &Object, mut file: &File) -> Result<(), String> {
         match &self.storage {
             Storage::Directory(directory) => {
@@ -142,7 +142,7 @@ impl Place {
         let path = path(object);
         let found = self.wait(self.store().get(&path))?;
         let (length, parts) = (found.meta.size, found.into_stream());
-        Ok((Download { place: self, path, parts, part: Bytes::new(), received: 0, failure: None }, length))
+        Ok((Download { storage: self, path, parts, part: Bytes::new(), received: 0, failure: None }, length))
     }
 
     /// The contents of small objects, in order, with prefetching.
@@ -178,7 +178,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for BackupStorage {
     /// Describes the storage as it was understood, without any secret.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.storage {
@@ -190,7 +190,7 @@ impl fmt::Display for Place {
 
 /// The contents of an object as they arrive.
 pub(crate) struct Download<'a> {
-    place: &'a Place,
+    storage: &'a BackupStorage,
     path: Path,
     parts: BoxStream<'static, object_store::Result<Bytes>>,
     part: Bytes,
@@ -208,7 +208,7 @@ impl Download<'_> {
             return Ok(part);
         }
         let rest = GetOptions { range: Some(GetRange::Offset(self.received)), ..GetOptions::default() };
-        self.parts = self.place.store().get_opts(&self.path, rest).await?.into_stream();
+        self.parts = self.storage.store().get_opts(&self.path, rest).await?.into_stream();
         self.parts.try_next().await
     }
 }
@@ -216,7 +216,7 @@ impl Download<'_> {
 impl Read for Download<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.part.is_empty() {
-            match self.place.wait(self.next_part()) {
+            match self.storage.wait(self.next_part()) {
                 Ok(Some(part)) => self.part = part,
                 Ok(None) => return Ok(0),
                 Err(why) => return Err(io::Error::other(self.failure.insert(why).clone())),

@@ -47,8 +47,8 @@ impl Settings {
     ///
     /// # Errors
     /// Fails if a setting is invalid or missing. The error names it.
-    pub(crate) fn of(line: &CommandLine, place: &str) -> Result<Settings, String> {
-        let (name, prefix) = bucket_and_path(place)?;
+    pub(crate) fn of(line: &CommandLine, location: &str) -> Result<Settings, String> {
+        let (name, prefix) = bucket_and_path(location)?;
         let mut builder = from_variables()?.with_bucket_name(name);
         if builder.get_config_value(&Key::AccessKeyId).is_none() {
             // Without credentials, the library would query the instance metadata service.
@@ -119,13 +119,13 @@ fn is_name(text: &str, signs: &str) -> bool {
     !text.is_empty() && text.chars().all(|letter| letter.is_ascii_alphanumeric() || signs.contains(letter))
 }
 
-fn bucket_and_path(place: &str) -> Result<(&str, Path), String> {
-    if place.len() > URL_PART_BYTES_MAX {
+fn bucket_and_path(location: &str) -> Result<(&str, Path), String> {
+    if location.len() > URL_PART_BYTES_MAX {
         return Err("s3://BUCKET/PATH is too long".to_owned());
     }
-    let (name, path) = place.split_once('/').unwrap_or((place, ""));
+    let (name, path) = location.split_once('/').unwrap_or((location, ""));
     // A secret key can contain slashes. A colon alone does not indicate one: Ceph uses `tenant:bucket`.
-    if name.contains(':') && place.contains('@') {
+    if name.contains(':') && location.contains('@') {
         return Err(format!("s3://BUCKET/PATH must not contain credentials; put them in {KEYS}"));
     }
     if !is_name(name.trim(), "-._:%$+=~@") {

@@ -17,7 +17,7 @@ const GROWTH: u32 = 3;
 
 /// A class of requests with similar latency. Each class has its own timeout.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Sort {
+pub(super) struct RequestClass {
     method: Method,
     has_query: bool,
     /// The body exceeds 64 KiB, so network buffers can hide its progress for a long time.
@@ -26,11 +26,11 @@ pub(super) struct Sort {
     joins_parts: bool,
 }
 
-impl Sort {
-    pub(crate) fn of(request: &HttpRequest) -> Sort {
+impl RequestClass {
+    pub(crate) fn of(request: &HttpRequest) -> RequestClass {
         let (method, query) = (request.method().clone(), request.uri().query());
         let joins_parts = method == Method::POST && query.is_some_and(|query| query.contains("uploadId="));
-        Sort {
+        RequestClass {
             method,
             has_query: query.is_some(),
             is_long: request.body().content_length() > 64 << 10,
@@ -48,7 +48,7 @@ impl Sort {
 #[derive(Debug)]
 pub(super) struct AdaptiveTimeout {
     fixed: Option<Duration>,
-    learnt: Mutex<HashMap<Sort, Duration>>,
+    learnt: Mutex<HashMap<RequestClass, Duration>>,
 }
 
 impl AdaptiveTimeout {
@@ -57,19 +57,19 @@ impl AdaptiveTimeout {
         AdaptiveTimeout { fixed, learnt: Mutex::default() }
     }
 
-    pub(crate) fn with(&self, sort: &Sort) -> Duration {
+    pub(crate) fn with(&self, sort: &RequestClass) -> Duration {
         let learnt = if sort.joins_parts { Some(LONGEST) } else { self.learnt().get(sort).copied() };
         self.fixed.or(learnt).unwrap_or(SHORTEST)
     }
 
     /// Records a request's longest idle period, whether a response or a timeout ended it.
-    pub(crate) fn note(&self, sort: &Sort, silence: Duration) {
+    pub(crate) fn note(&self, sort: &RequestClass, silence: Duration) {
         let mut learnt = self.learnt();
         let timeout = learnt.entry(sort.clone()).or_default();
         *timeout = silence.saturating_mul(GROWTH).max(*timeout / 2).clamp(SHORTEST, LONGEST);
     }
 
-    fn learnt(&self) -> MutexGuard<'_, HashMap<Sort, Duration>> {
+    fn learnt(&self) -> MutexGuard<'_, HashMap<RequestClass, Duration>> {
         self.learnt.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn it_follows_the_silences_of_each_sort() {
-        let [short, long] = [1, 1 << 20].map(|bytes| Sort::of(&HttpRequest::new(vec![0; bytes].into())));
+        let [short, long] =
+            [1, 1 << 20].map(|bytes| RequestClass::of(&HttpRequest::new(vec![0; bytes].into())));
         let timeout = AdaptiveTimeout::new(None);
         let after = [10, 30, 90, 25, 25, 0, 0, 0].map(|silence| {
             timeout.note(&long, Duration::from_secs(silence));

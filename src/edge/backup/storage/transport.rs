@@ -24,7 +24,7 @@ use rustls::ClientConfig;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::timeouts::{AdaptiveTimeout, Sort};
+use super::timeouts::{AdaptiveTimeout, RequestClass};
 use super::{responses, store_error, trust};
 use etchd_platform::os::clock::Clock;
 use etchd_tool::spans;
@@ -77,7 +77,7 @@ struct Service(Arc<Link>);
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type="));
-        let (link, sort) = (Arc::clone(&self.0), Sort::of(&request));
+        let (link, sort) = (Arc::clone(&self.0), RequestClass::of(&request));
         let (turn, client) = link.current.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut exchange =
             Exchange { timeout: link.timeout.with(&sort), link, sort, turn, silence: Duration::ZERO };
@@ -95,7 +95,7 @@ impl HttpService for Service {
 /// One request and its response.
 struct Exchange {
     link: Arc<Link>,
-    sort: Sort,
+    sort: RequestClass,
     turn: usize,
     timeout: Duration,
     /// The longest idle period so far.

@@ -41,7 +41,7 @@ fn report(servers: &Servers, endpoints: &[String]) -> i32 {
     let mut code = 0;
     thread::scope(|scope| {
         let checks: Vec<_> =
-            endpoints.iter().map(|it| scope.spawn(|| check_patiently(servers, it))).collect();
+            endpoints.iter().map(|it| scope.spawn(|| check_with_retries(servers, it))).collect();
         for (endpoint, check) in endpoints.iter().map(visible).zip(checks) {
             match check.join().expect("a check does not panic") {
                 Ok(took) => {
@@ -64,7 +64,7 @@ fn report(servers: &Servers, endpoints: &[String]) -> i32 {
 
 /// Retries until `--command-timeout` while the server or the leader is absent, because scripts use this command to
 /// wait for startup.
-fn check_patiently(servers: &Servers, endpoint: &str) -> Result<Duration, CallError> {
+fn check_with_retries(servers: &Servers, endpoint: &str) -> Result<Duration, CallError> {
     let began = Clock.now();
     loop {
         match check(servers, endpoint) {

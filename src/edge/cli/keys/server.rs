@@ -103,16 +103,16 @@ impl Client {
         request: &[u8],
         show: impl Fn(A) -> i32,
     ) -> i32 {
-        let outstanding = |why: String| match rpc {
+        let no_response = |why: String| match rpc {
             Rpc::Range | Rpc::MemberList => Failure::OfServer(why),
             _ => Failure::Final(format!("{why}; the change may or may not have been made")),
         };
         self.with_any(|connection| match call(connection, rpc, request) {
             Ok(response) => Ok(show(response)),
             Err(error) if error.is_of_learner() => Err(Failure::OfServer(error.to_string())),
-            Err(CallError::Failed(why)) => Err(outstanding(why)),
+            Err(CallError::Failed(why)) => Err(no_response(why)),
             Err(CallError::Rejected(rejection)) if rejection.code == Code::Unavailable as u32 => {
-                Err(outstanding(rejection.text))
+                Err(no_response(rejection.text))
             }
             Err(error) => Err(Failure::Final(error.to_string())),
         })

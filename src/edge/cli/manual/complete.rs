@@ -12,7 +12,7 @@ enum More {
     Nothing = 4,
     /// Nothing, and no space is added after a candidate, because its value follows.
     NothingYet = 6,
-    DiskDirectories = 16,
+    Directories = 16,
 }
 
 /// The candidates with their descriptions, and the directive for the shell.
@@ -41,7 +41,7 @@ impl Value {
             Value::OneOf(words) => beginning(words, ""),
             Value::SomeOf(words) => beginning(words, &begun[..begun.rfind(',').map_or(0, |comma| comma + 1)]),
             Value::File => Completions(Vec::new(), More::Files),
-            Value::Directory => Completions(Vec::new(), More::DiskDirectories),
+            Value::Directory => Completions(Vec::new(), More::Directories),
             Value::Other(_) => Completions(Vec::new(), More::Nothing),
         }
     }

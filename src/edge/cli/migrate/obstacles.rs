@@ -257,7 +257,7 @@ pub(super) fn warnings(facts: &Facts, stage: Stage, goes_back: bool) -> Vec<Stri
         found.push("The number of voters is even. If you have removed one, add it again.".to_owned());
     }
     if stage != Stage::Done {
-        found.extend(releases::faults(facts));
+        found.extend(releases::known_bugs(facts));
     }
     if goes_back && stage == Stage::Ready && facts.voters().count() > 1 {
         found.push(format!(

@@ -17,7 +17,7 @@ const RESTART: Change = Change {
 };
 
 /// etcd bugs that affect a cluster with or without etchd, and how to avoid them.
-const FAULTS: [Change; 8] = [
+const KNOWN_BUGS: [Change; 8] = [
     Change {
         since: [3, 0, 0],
         needs_users: true,
@@ -80,8 +80,8 @@ pub(super) fn other_rules(facts: &Facts) -> Option<String> {
 }
 
 /// A warning for each known bug that affects an etcd member.
-pub(super) fn faults(facts: &Facts) -> impl Iterator<Item = String> {
-    FAULTS.iter().filter_map(|fault| {
+pub(super) fn known_bugs(facts: &Facts) -> impl Iterator<Item = String> {
+    KNOWN_BUGS.iter().filter_map(|fault| {
         let mut versions = facts.members.iter().filter_map(version_of);
         let version = versions.find(|version| fault.is_missing_in(version, facts.has_users))?;
         Some(format!("etcd {} {}", visible(version), fault.text))

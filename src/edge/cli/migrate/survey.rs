@@ -114,7 +114,7 @@ impl SurveyClient<'_> {
         // A wrong member list can lack the addresses of a running member, so the given endpoints are still tried.
         let mut failure = listed.client_urls.is_empty().then(|| "it has not started".to_owned());
         for endpoint in endpoints {
-            match self.send_at(endpoint, listed.id) {
+            match self.query_endpoint(endpoint, listed.id) {
                 Ok(response) => return Ok(response),
                 Err(why) => drop(failure.get_or_insert(format!("{endpoint}: {why}"))),
             }
@@ -122,7 +122,7 @@ impl SurveyClient<'_> {
         Err(failure.unwrap_or_default())
     }
 
-    fn send_at(&self, endpoint: &str, id: u64) -> Result<MemberReport, CallError> {
+    fn query_endpoint(&self, endpoint: &str, id: u64) -> Result<MemberReport, CallError> {
         let mut connection = self.connect(endpoint).map_err(CallError::Failed)?;
         let mut status = || call::<StatusResponse>(&mut connection, Rpc::Status, &[]);
         let mut last = status();

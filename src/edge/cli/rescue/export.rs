@@ -41,18 +41,18 @@ pub fn export(
     if fs::symlink_metadata(file).is_ok() {
         return Err(exists(file));
     }
-    let resting = OfflineDataDir::open(directory, log)?;
+    let offline = OfflineDataDir::open(directory, log)?;
     let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let place =
         parent.canonicalize().map_err(|error| format!("{} can't be used: {error}", parent.display()))?;
-    let own = [directory.to_owned(), resting.data.log().path().to_owned()];
+    let own = [directory.to_owned(), offline.data.log().path().to_owned()];
     if own.iter().filter_map(|own| own.canonicalize().ok()).any(|own| place.starts_with(own)) {
         return Err(format!(
             "{} is inside the data or WAL directory, which this command never modifies: save it elsewhere",
             file.display()
         ));
     }
-    let mut contents = read(&resting.data)?;
+    let mut contents = read(&offline.data)?;
     let (state, own) = (&mut contents.state, contents.identity.map(|identity| identity.member_id));
     let has_others = !has_all_writes(state.members(), |member| Some(member.id) == own);
     let may_lag = has_others || contents.is_outdated_copy;

@@ -62,14 +62,14 @@ fn recover(directories: &[Place], safeguards: &Safeguards, is_agreed: bool) -> R
     }
     let (mut survivors, mut places, mut auths) = (Vec::new(), Vec::new(), Vec::new());
     let mut has_outdated_copy = false;
-    for (directory, resting) in found {
+    for (directory, offline) in found {
         print(&format!("{}\n", directory.display()));
-        match look(&resting) {
+        match look(&offline) {
             Ok(Examined { survivor, change, auth, is_outdated_copy }) => {
                 has_outdated_copy |= is_outdated_copy;
                 print(&describe(&survivor));
                 survivors.push(survivor);
-                places.push((directory, resting, change));
+                places.push((directory, offline, change));
                 auths.push(auth);
             }
             Err(problem) => _ = print(&format!("  can't be used: {problem}\n")),
@@ -113,7 +113,7 @@ fn recover(directories: &[Place], safeguards: &Safeguards, is_agreed: bool) -> R
     }
     let survivor = &survivors[verdict.newest];
     let revision = survivor.revision;
-    let (directory, resting, _) = places.swap_remove(verdict.newest);
+    let (directory, offline, _) = places.swap_remove(verdict.newest);
     let Some(own) = survivor.members.iter().find(|member| member.id == survivor.id) else {
         return Err(format!("{} belongs to a member that was removed from its cluster", directory.display()));
     };
@@ -121,7 +121,7 @@ fn recover(directories: &[Place], safeguards: &Safeguards, is_agreed: bool) -> R
     let (auth, may_lack_writes) = (&auths[verdict.newest], !verdict.is_complete || has_outdated_copy);
     let plan = safeguards.plan(revision, auth, may_lack_writes, may_lack_writes && auth.has_users());
     let is_alone = others.is_empty() && !own.is_learner;
-    if is_alone && plan.as_ref().is_ok_and(Plan::is_empty) && !read(&resting.data)?.has_uncommitted_change {
+    if is_alone && plan.as_ref().is_ok_and(Plan::is_empty) && !read(&offline.data)?.has_uncommitted_change {
         print(&format!("\n{} has no other members: start it with its usual flags.\n", directory.display()));
         return Ok(());
     }
@@ -140,9 +140,9 @@ fn recover(directories: &[Place], safeguards: &Safeguards, is_agreed: bool) -> R
             );
         }
     }
-    let log = resting.data.log().path().to_owned();
+    let log = offline.data.log().path().to_owned();
     // Release the lock, which the next step acquires itself.
-    drop(resting);
+    drop(offline);
     leave_others(directory, &log, own, &others, &plan)?;
     print(&next_steps(directory, own, &others, wrong_owner(directory, &log).as_deref()));
     Ok(())
@@ -158,8 +158,8 @@ struct Examined {
 }
 
 /// Reads the data of a member.
-fn look(resting: &OfflineDataDir) -> Result<Examined, String> {
-    let mut contents = read(&resting.data)?;
+fn look(offline: &OfflineDataDir) -> Result<Examined, String> {
+    let mut contents = read(&offline.data)?;
     if let Some(corruption) = contents.lost.first().or(contents.repaired.first()) {
         return Err(format!("it is corrupt ({corruption})"));
     }

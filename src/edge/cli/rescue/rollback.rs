@@ -130,7 +130,7 @@ fn is_missing(path: &Path) -> bool {
 /// Opens a data directory, which must contain only etchd's current layout.
 fn open(layout: &Layout) -> Result<OfflineDataDir, String> {
     let data_dir = &layout.data_dir;
-    let resting = OfflineDataDir::open(data_dir, layout.wal_dir.as_deref())?;
+    let offline = OfflineDataDir::open(data_dir, layout.wal_dir.as_deref())?;
     if has_former_layout(data_dir) {
         return Err(
             "the data is not in member/etchd. If --data-dir is the server's, start this etchd release once, \
@@ -143,7 +143,7 @@ fn open(layout: &Layout) -> Result<OfflineDataDir, String> {
             .to_owned());
     }
     // etcd would find no WAL of its own in the server's directory, and delete etchd's.
-    if let Some(other) = resting.data.other_log().map_err(disk_problem)? {
+    if let Some(other) = offline.data.other_log().map_err(disk_problem)? {
         return Err(format!(
             "the server last used the WAL in {other:?}, so pass the same --wal-dir as it has. If this data \
              directory is a copy, that would convert the original's WAL: convert copies on another machine."
@@ -151,7 +151,7 @@ fn open(layout: &Layout) -> Result<OfflineDataDir, String> {
     }
     match rejection_in(layout, StartFlags::default()) {
         Some(problem) => Err(format!("{problem}. Start etchd to see how to resolve this.")),
-        None => Ok(resting),
+        None => Ok(offline),
     }
 }
 

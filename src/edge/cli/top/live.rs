@@ -48,7 +48,7 @@ pub(super) fn run(servers: Servers, targets: Vec<Target>, choice: Choice) -> i32
         request
     };
     let windows: Vec<Sender<Window>> = targets.iter().cloned().enumerate().map(begin).collect();
-    let waiting = |target: &Target| target.outstanding(Failure::Other("no response yet".to_owned()));
+    let waiting = |target: &Target| target.placeholder(Failure::Other("no response yet".to_owned()));
     let responses = targets.iter().map(waiting).collect();
     let (for_sizes, sizes) = (Arc::clone(&servers), sender.clone());
     thread::spawn(move || poll_sizes(&for_sizes, &targets, &sizes));

@@ -28,7 +28,7 @@ impl Target {
     }
 
     /// A placeholder sample for when it has not responded.
-    pub(super) fn outstanding(&self, failure: Failure) -> MemberSample {
+    pub(super) fn placeholder(&self, failure: Failure) -> MemberSample {
         self.name(MemberSample::new(self.endpoints.first().map_or("", String::as_str), Err(failure), None))
     }
 
@@ -164,7 +164,7 @@ impl<'a> Probe<'a> {
             self.requesters.rotate_left(1);
         }
         failed.map_or_else(
-            || self.target.outstanding(Failure::NotStarted),
+            || self.target.placeholder(Failure::NotStarted),
             |response| self.target.name(response),
         )
     }

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn other_options_are_notified() {
+    fn other_options_are_reported() {
         let mut notices = Vec::new();
         signed_tokens("jwt,sign-method=HS256,a=b,c=", &mut notices).expect("is valid");
         assert_eq!(notices, [Notice::Adjusted("unknown JWT options: a, c".to_owned())]);

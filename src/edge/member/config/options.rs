@@ -616,7 +616,7 @@ fn check_all(
                 check_gates(gates, &mut ignored, &mut errors);
             }
             (Class::Works | Class::Alias(_), _) => {}
-            (Class::Ignored | Class::Legacy, _) => match fault_of_ignored(flag, value) {
+            (Class::Ignored | Class::Legacy, _) => match error_for_ignored(flag, value) {
                 Some(fault) => errors.push(fault),
                 None if flag.class != Class::Legacy && is_any(flag, value, &[flag.default]) => {}
                 None if flag.name == "bootstrap-defrag-threshold-megabytes" => {
@@ -670,7 +670,7 @@ fn check_gates(gates: &[bool], ignored: &mut Vec<&'static str>, errors: &mut Vec
 }
 
 /// The error that etcd gives for this value of a flag that etchd ignores, if any.
-fn fault_of_ignored(flag: &Flag, value: &Value) -> Option<String> {
+fn error_for_ignored(flag: &Flag, value: &Value) -> Option<String> {
     match (flag.name, value) {
         ("discovery-fallback", Value::Text(word)) if word == "proxy" => Some(
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"".to_owned(),

@@ -64,7 +64,7 @@ pub(crate) struct StandIn {
 }
 
 /// A listener that the stand-in serves: its index among all listeners, its socket, and its kind of clients.
-type Responded = (usize, TcpListener, Serves);
+type StandInListener = (usize, TcpListener, Serves);
 
 /// Which HTTP requests the member serves once it is ready.
 #[derive(Default)]
@@ -74,18 +74,18 @@ struct HttpRules {
 }
 
 impl StandIn {
-    /// Responds on the listeners for which `has_response` returns true. Returns `None` if there are none.
+    /// Responds on the listeners for which `should_serve` returns true. Returns `None` if there are none.
     pub(super) fn start(
         listener_set: &ClientListeners,
         config: &Config,
         why: Unready,
-        has_response: impl Fn(Serves) -> bool,
+        should_serve: impl Fn(Serves) -> bool,
     ) -> Result<Option<StandIn>, StartError> {
-        let mut listeners: Vec<Responded> = Vec::new();
+        let mut listeners: Vec<StandInListener> = Vec::new();
         for (place, (listener, listen)) in
             listener_set.listeners.iter().zip(&config.addresses.listen_client).enumerate()
         {
-            if !has_response(listen.serves) {
+            if !should_serve(listen.serves) {
                 continue;
             }
             let unusable = |error| {
@@ -130,7 +130,7 @@ impl Drop for StandIn {
 
 /// Responds until the sender of `over` is dropped. Returns the clients that are still connected.
 fn respond(
-    listeners: &[Responded],
+    listeners: &[StandInListener],
     secure: Option<tls::Secure>,
     rules: HttpRules,
     why: Unready,

@@ -236,7 +236,7 @@ fn client_options(config: &Config, listen: &Listen, address: &str) -> Option<Str
     }
     let settings = &config.security.clients.as_ref()?.settings;
     let host = address.parse::<SocketAddr>().ok()?.ip();
-    let authority = tls::proves_itself(&settings.certificate, host) && !settings.requests_clients();
+    let authority = tls::proves_itself(&settings.certificate, host) && !settings.requires_client_cert();
     let certificate = std::path::absolute(&settings.certificate).ok()?;
     authority.then(|| {
         format!("--endpoints=https://{address} --cacert={}", quoted(&certificate.display().to_string()))

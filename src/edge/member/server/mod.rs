@@ -725,7 +725,7 @@ fn front_config(
             .security
             .clients
             .as_ref()
-            .is_some_and(|tls| tls.settings.requests_clients()),
+            .is_some_and(|tls| tls.settings.requires_client_cert()),
         traced_per_million: config.traces.as_ref().map(|traces| traces.per_million),
         leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * config.sequencer.election,
         lease_ttl_seconds_min: config.sequencer.lease_ttl_seconds_min,

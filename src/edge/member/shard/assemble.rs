@@ -28,7 +28,7 @@ pub struct CoreParts<S> {
     pub(super) role: Role<S>,
     /// Only if clients can use TLS.
     pub(super) secure: Option<tls::Secure>,
-    pub(super) board: Arc<UsageStats>,
+    pub(super) usage_stats: Arc<UsageStats>,
     pub(super) polls: bool,
 }
 
@@ -136,7 +136,7 @@ pub fn assemble<S: Send>(
             shard,
             role,
             secure: wiring.secure.clone(),
-            board: Arc::clone(&front.board),
+            usage_stats: Arc::clone(&front.usage_stats),
             polls: wiring.polls,
         }
     };

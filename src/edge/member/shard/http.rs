@@ -33,7 +33,7 @@ pub(crate) struct Http {
     /// Wakes the loop when a profile or a scrape is ready. It is set before the first request.
     pub(super) waker: Option<Waker>,
     /// The member's usage statistics. It is set before the first request.
-    pub(super) board: Arc<UsageStats>,
+    pub(super) usage_stats: Arc<UsageStats>,
     /// Requests that wait for ReadIndex, in order.
     reading: VecDeque<(PendingHttpRequest, Waiting)>,
 }
@@ -153,7 +153,8 @@ impl Http {
         let has_names = self.requested.iter().all(|(requester, _)| requester.from.may_see_usage);
         let forms = self.requested.iter().map(|(_, form)| *form).collect();
         let waker = self.waker.clone().expect("it is set before the first request");
-        self.scrape = Some(Scrape::begin(sources, Arc::clone(&self.board), has_names, forms, waker, now));
+        self.scrape =
+            Some(Scrape::begin(sources, Arc::clone(&self.usage_stats), has_names, forms, waker, now));
     }
 
     /// The counters of this core.

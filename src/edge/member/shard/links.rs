@@ -438,8 +438,9 @@ impl Links {
         node.handle_event(NodeEvent::Connected(connected), now);
         let voters =
             self.members.iter().filter(|member| !member.is_learner && member.id != self.identity.member_id);
-        let traits = voters.map(|member| MemberId(member.id)).map(|id| (id, self.peers.traits(id)));
-        node.handle_event(NodeEvent::Voters(traits.collect()), now);
+        let capabilities =
+            voters.map(|member| MemberId(member.id)).map(|id| (id, self.peers.capabilities(id)));
+        node.handle_event(NodeEvent::Voters(capabilities.collect()), now);
     }
 
     fn carry_out(&mut self, io: &mut impl Io, node: &mut Node, now: Monotonic) -> Result<bool, Removed> {

@@ -10,7 +10,7 @@ use etchd_stdx::time::Monotonic;
 
 /// The totals of a core at its last report.
 pub(super) struct Load {
-    pub(super) board: Arc<UsageStats>,
+    pub(super) usage_stats: Arc<UsageStats>,
     reported_at: Monotonic,
     /// The CPU time, or `None` before the first report. That report is immediate and counts no CPU time, so that
     /// clients are not charged for startup.
@@ -19,8 +19,8 @@ pub(super) struct Load {
 }
 
 impl Load {
-    pub(super) fn new(board: Arc<UsageStats>) -> Load {
-        Load { board, reported_at: Monotonic(0), cpu: None, log: LogLoad::default() }
+    pub(super) fn new(usage_stats: Arc<UsageStats>) -> Load {
+        Load { usage_stats, reported_at: Monotonic(0), cpu: None, log: LogLoad::default() }
     }
 
     pub(super) fn is_due(&self, now: Monotonic) -> bool {

@@ -156,10 +156,10 @@ const DRAIN: Duration = Duration::from_secs(limits::http2::DRAIN_SECONDS);
 impl<I: Io> Loop<I> {
     /// Creates a core's loop. `wakers` are those of all cores, including this one.
     pub fn new(io: I, parts: CoreParts<I::Socket>, wakers: Vec<Waker>) -> Loop<I> {
-        let CoreParts { core, mut shard, role, secure, board, polls } = parts;
+        let CoreParts { core, mut shard, role, secure, usage_stats, polls } = parts;
         if let Some(shard) = &mut shard {
             shard.http.waker = Some(io.waker());
-            shard.http.board = Arc::clone(&board);
+            shard.http.usage_stats = Arc::clone(&usage_stats);
         }
         let secure = secure.map(|secure| secure.clients(io.waker())).unwrap_or_default();
         let transmit = Transmit::new(limits::shard::SEND_BYTES_MAX, limits::shard::SEND_PIECES_MAX);
@@ -177,7 +177,7 @@ impl<I: Io> Loop<I> {
             stop_by: None,
             shard_due: None,
             sequencer_due: None,
-            load: Load::new(board),
+            load: Load::new(usage_stats),
             turn_seconds: ShardCounts::none().turn_seconds,
             polls,
         }
@@ -246,7 +246,10 @@ impl<I: Io> Loop<I> {
             self.read_machine(now);
         }
         if let Role::First(first) = &mut self.role {
-            first.sequencer.node.handle_event(Event::KeepAlivesHeld(self.load.board.holds_keepalives()), now);
+            first
+                .sequencer
+                .node
+                .handle_event(Event::KeepAlivesHeld(self.load.usage_stats.holds_keepalives()), now);
             first.report_if_blocked(self.io.blocked(), due.map_or(Duration::ZERO, |due| now.since(due)), now);
         }
         for completion in completions.drain(..) {
@@ -492,7 +495,7 @@ impl<I: Io> Loop<I> {
                 Some(ToOther::Connection { socket, listener }) => self.adopt(socket, listener, now),
                 Some(ToOther::Report) => {
                     let counts = counts(self.shard.as_ref(), &self.turn_seconds);
-                    self.report_first(ToFirst::Counts(Box::new(counts)));
+                    self.send_to_first(ToFirst::Counts(Box::new(counts)));
                 }
                 Some(ToOther::Metrics(sources)) => self.serving().http.render(sources, now),
                 Some(ToOther::Stop(stop)) => self.begin_to_stop(now, stop),
@@ -500,7 +503,7 @@ impl<I: Io> Loop<I> {
         }
     }
 
-    fn report_first(&mut self, message: ToFirst) {
+    fn send_to_first(&mut self, message: ToFirst) {
         let Role::Other(channel) = &mut self.role else {
             unreachable!("the first core tells itself nothing")
         };
@@ -514,7 +517,7 @@ impl<I: Io> Loop<I> {
         let (core, (cpu, log)) = (self.core, self.load.take(self.io.cpu_time(), disk, now));
         match &mut self.shard {
             Some(shard) => shard.with_front(|front, view| front.report_usage(core, cpu, log, view, now)),
-            None => _ = self.load.board.add(core, cpu, Period::of_log(log), &[], now),
+            None => _ = self.load.usage_stats.add(core, cpu, Period::of_log(log), &[], now),
         }
     }
 
@@ -575,7 +578,7 @@ impl<I: Io> Loop<I> {
         let wants = self.shard.as_mut().is_some_and(|shard| shard.http.take_want());
         let Role::First(first) = &mut self.role else {
             return if wants {
-                self.report_first(ToFirst::WantMetrics)
+                self.send_to_first(ToFirst::WantMetrics)
             };
         };
         if wants {
@@ -658,7 +661,7 @@ impl<I: Io> Loop<I> {
             }
             Role::Other(_) => {
                 let last = counts(self.shard.as_ref(), &self.turn_seconds);
-                self.report_first(ToFirst::Drained(Box::new(last)));
+                self.send_to_first(ToFirst::Drained(Box::new(last)));
                 self.wake_others();
                 // This submits the wakeup for the first core.
                 self.io.wait(Some(Duration::ZERO), &mut Vec::new());
@@ -671,7 +674,7 @@ impl<I: Io> Loop<I> {
     fn has_clients(&self) -> bool {
         matches!(&self.role, Role::First(first) if !first.lines.iter().all(Line::is_drained))
             || self.shard.as_ref().is_some_and(|shard| !shard.front.is_empty())
-            || self.secure.is_informative()
+            || self.secure.has_pending_closes()
     }
 
     /// Wakes the cores for which this turn has queued something.

@@ -378,7 +378,7 @@ pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories
                 "raise the memory limit (no restart is needed), or shrink the data and replace this member",
             "no space in memory for the next Raft entry: this member has stopped replicating and accepts no writes"
         ),
-        Report::MemoryHasSpace => tracing::info!("memory is available again"),
+        Report::MemoryAvailable => tracing::info!("memory is available again"),
         Report::LearnerOverQuota { bytes, quota } => tracing::warn!(
             bytes,
             quota_size_bytes = quota,

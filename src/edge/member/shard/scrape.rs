@@ -33,7 +33,7 @@ impl Scrape {
     /// if the metrics may include client names and prefixes.
     pub(super) fn begin(
         sources: Arc<Sources>,
-        board: Arc<UsageStats>,
+        usage_stats: Arc<UsageStats>,
         has_names: bool,
         forms: BTreeSet<Form>,
         waker: Waker,
@@ -42,7 +42,7 @@ impl Scrape {
         let (give, responses) = channel();
         background::run(move || {
             let process = Process::read().ok();
-            let usage = metrics::render_usage(&board, has_names, now);
+            let usage = metrics::render_usage(&usage_stats, has_names, now);
             let text = Bytes::from(metrics::render(&sources, process.as_ref()) + &usage);
             let response = |form| match form {
                 Form::Metrics => http::metrics(text.clone()),

@@ -112,11 +112,11 @@ impl Exporter {
             Ok(partial) => (partial.as_ref().map_or(0, |(rejected, _)| (count as u64).min(*rejected)), None),
             Err(Failure::Rejected(_)) => (count as u64, None),
             Err(Failure::Unreachable(_)) => return Some(Duration::from_millis(PAUSE_MILLISECONDS)),
-            Err(Failure::Passing(_, note_request)) => {
+            Err(Failure::Passing(_, requested_delay)) => {
                 let tried = now.since(self.retry.get_or_insert(Retry { spans: count, since: now }).since);
                 // Pausing for the total time spent so far gives exponential backoff.
                 let pause =
-                    tried.clamp(Duration::from_secs(1), RETRY_MAX / 4).max(RETRY_MAX.min(*note_request));
+                    tried.clamp(Duration::from_secs(1), RETRY_MAX / 4).max(RETRY_MAX.min(*requested_delay));
                 if tried + pause < RETRY_MAX {
                     return Some(pause);
                 }

@@ -38,19 +38,20 @@ pub(crate) struct FileThreads {
 impl FileThreads {
     /// Starts the threads. They wake the loop after each result.
     pub(crate) fn start(data: &DataDirectory, waker: &Waker) -> io::Result<FileThreads> {
-        let (jobs, requested) = sync_channel(JOBS_MAX);
+        let (jobs, job_receiver) = sync_channel(JOBS_MAX);
         // This queue has space for the results of all jobs that can be queued or in progress, so no thread
         // waits for the loop.
         let (response, results) = sync_channel(JOBS_MAX + THREADS);
-        let requested = Arc::new(Mutex::new(requested));
+        let job_receiver = Arc::new(Mutex::new(job_receiver));
         let incoming = Arc::new(Mutex::new(data.incoming()));
         let mut threads = Vec::with_capacity(THREADS);
         for _ in 0..THREADS {
-            let (requested, response, waker) = (Arc::clone(&requested), response.clone(), waker.clone());
+            let (job_receiver, response, waker) =
+                (Arc::clone(&job_receiver), response.clone(), waker.clone());
             let (data, incoming) = (data.share(), Arc::clone(&incoming));
             let work = move || {
                 // The thread that holds the lock waits for the next job, and the others wait for the lock.
-                let next = || requested.lock().unwrap_or_else(PoisonError::into_inner).recv();
+                let next = || job_receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
                 while let Ok((token, job, throttle)) = next() {
                     let mut writes = Vec::new();
                     let result = carry_out(job, &throttle, &data, &incoming, &mut writes);

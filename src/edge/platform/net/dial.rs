@@ -272,11 +272,11 @@ impl Attempt {
             .then(|| Err(self.failure.take().unwrap_or_else(|| DialFailed::Other.into())))
     }
 
-    /// Records the failure of one address. The result is `DialFailed::Rejected` only if that is so for all
+    /// Records the failure of one address. The result is `DialFailed::ConnectionRefused` only if that is so for all
     /// addresses.
     fn fail(&mut self, address: SocketAddr, error: &io::Error) {
         self.next_at = Monotonic::default();
-        if self.failure.as_ref().is_none_or(|earlier| earlier.kind == DialFailed::Rejected) {
+        if self.failure.as_ref().is_none_or(|earlier| earlier.kind == DialFailed::ConnectionRefused) {
             self.failure = Some(failure(&format!("dial tcp {address}: connect"), error));
         }
     }
@@ -342,7 +342,7 @@ fn failure(operation: &str, error: &io::Error) -> DialError {
 fn reason(error: &io::Error) -> DialFailed {
     match error.kind() {
         // `NotFound` means that a unix socket's file is missing. Either way, nothing listens there.
-        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => DialFailed::Rejected,
+        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => DialFailed::ConnectionRefused,
         _ => DialFailed::Other,
     }
 }
@@ -403,7 +403,10 @@ mod tests {
             (format!("http://p{}-{}-{}:1", silent.port(), closed.port(), open.port()), Ok(())),
             (
                 format!("http://{closed}"),
-                Err((DialFailed::Rejected, format!("dial tcp {closed}: connect: connection refused"))),
+                Err((
+                    DialFailed::ConnectionRefused,
+                    format!("dial tcp {closed}: connect: connection refused"),
+                )),
             ),
             (
                 "http://unknown:1".to_owned(),
@@ -411,7 +414,7 @@ mod tests {
             ),
             (
                 "unix:///no/such/socket".to_owned(),
-                Err((DialFailed::Rejected, "dial unix: no such file or directory".to_owned())),
+                Err((DialFailed::ConnectionRefused, "dial unix: no such file or directory".to_owned())),
             ),
         ] {
             dialler.dial(1, &url);
@@ -435,12 +438,12 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_listen_is_notified_from_who_is_silent() {
+    fn a_closed_port_is_distinguished_from_other_failures() {
         let (listener, address) = listener();
         let url = format!("http://{address}");
         assert!(dial(&url, LONG).is_ok());
         drop(listener);
-        assert_eq!(dial(&url, LONG).expect_err("nobody listens"), DialFailed::Rejected);
+        assert_eq!(dial(&url, LONG).expect_err("nobody listens"), DialFailed::ConnectionRefused);
         assert_eq!(dial("http://no port", LONG).expect_err("it is no address"), DialFailed::Other);
     }
 }

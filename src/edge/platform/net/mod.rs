@@ -296,7 +296,7 @@ mod tests {
     use crate::disk::Scratch;
 
     #[test]
-    fn a_busy_address_is_notified_in_the_words_of_etcd() {
+    fn a_busy_address_is_reported_in_the_words_of_etcd() {
         let address = ListenAddress::Tcp("127.0.0.1:0".parse().expect("an address"));
         let first = Listener::bind(&address).expect("binds");
         let ListenAddress::Tcp(taken) = *first.address() else { panic!("not TCP") };

@@ -27,11 +27,11 @@ thread_local! {
 /// # Errors
 /// No thread can be started.
 pub fn start() -> io::Result<()> {
-    let (jobs, requested) = sync_channel::<Job>(BACKGROUND_JOBS_MAX);
+    let (jobs, job_receiver) = sync_channel::<Job>(BACKGROUND_JOBS_MAX);
     std::thread::Builder::new().name("etchd-backgr".into()).spawn(move || {
         // If this fails, the thread may preempt a loop when it wakes.
         let _ = system::never_preempt();
-        requested.into_iter().for_each(|job| job());
+        job_receiver.into_iter().for_each(|job| job());
     })?;
     // If this is called twice, the second thread exits at once, because its queue is dropped.
     JOBS.get_or_init(|| jobs);

@@ -47,12 +47,12 @@ static COUNT_MAX: LazyLock<usize> = LazyLock::new(|| {
 
 /// False if `mincore` is blocked, as under systemd's `SystemCallFilter=@system-service`. All bytes then count as
 /// not resident, and a fetch thread touches them first.
-static MAY_REQUEST_PAGES: LazyLock<bool> =
+static MAY_CALL_MINCORE: LazyLock<bool> =
     LazyLock::new(|| system::may_call(&[libc::SYS_mincore]) != Some(false));
 
 /// Probes whether `mincore` is allowed. That may fork, which is cheap only while this process is small.
 pub fn prepare() {
-    LazyLock::force(&MAY_REQUEST_PAGES);
+    LazyLock::force(&MAY_CALL_MINCORE);
 }
 
 /// Keeps all further segments in memory.
@@ -100,7 +100,7 @@ fn runs(bytes: &[u8], run_bytes: usize) -> impl Iterator<Item = (*mut libc::c_vo
 impl Backing for Mapped {
     fn is_resident(&self, bytes: &[u8]) -> bool {
         const PAGES_MAX: usize = 256;
-        *MAY_REQUEST_PAGES
+        *MAY_CALL_MINCORE
             && runs(bytes, PAGES_MAX * system::page_bytes()).all(|(start, length)| {
                 let mut pages = [1_u8; PAGES_MAX];
                 // SAFETY: the kernel writes one byte for each page, and there are at most as many. If it

@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_is_notified_and_then_ends_the_process() {
+    fn a_signal_is_reported_and_then_ends_the_process() {
         assert_eq!(ended_by("stop", &[libc::SIGTERM]), Some(libc::SIGTERM));
     }
 

@@ -27,7 +27,7 @@ const PERIOD: Duration = Duration::from_millis(10);
 /// How often the samples are collected. The sampler can buffer many more than arrive in this time.
 const COLLECT_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a profile waits for the previous one, whose client may just have disconnected.
-const LEADER_TRANSFER: Duration = Duration::from_millis(500);
+const PREVIOUS_PROFILE_WAIT: Duration = Duration::from_millis(500);
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
@@ -82,7 +82,7 @@ impl Recording {
 fn record(time: Duration, is_wanted: &Weak<()>) -> Result<Vec<u8>, String> {
     let mut stacks = Stacks::new();
     let requested = Clock.now();
-    while sampler::is_in_use() && Clock.now().since(requested) < LEADER_TRANSFER {
+    while sampler::is_in_use() && Clock.now().since(requested) < PREVIOUS_PROFILE_WAIT {
         sleep(PERIOD);
     }
     let (begun, begun_unix) = (Clock.now(), Clock.unix_time());

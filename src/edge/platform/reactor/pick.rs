@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn any_reason_against_the_ring_leads_to_epoll_and_is_notified_once() {
+    fn any_reason_against_the_ring_leads_to_epoll_and_is_reported_once() {
         for (error, advice) in reasons() {
             let choice = choose(Preference::Auto, || Err(error)).expect("falls back");
             let warning = choice.warning.expect("says why");

@@ -399,7 +399,7 @@ fn a_slow_reader_gets_everything_in_order_and_sent_comes_once<K: Kind>() {
     assert!(matches!(world.closed(conn), CloseCause::EndOfStream));
 }
 
-fn close_during_an_armed_receive_sends_fin_and_nothing_is_notified_after<K: Kind>() {
+fn close_during_an_armed_receive_sends_fin_and_nothing_is_reported_after<K: Kind>() {
     let (mut world, address) = World::<K>::with_listener();
     let (mut client, conn) = world.connect(address);
     world.quiet(Duration::from_millis(5));
@@ -490,7 +490,7 @@ fn the_end_of_the_stream_leaves_the_other_direction_open<K: Kind>() {
     assert_eq!(response, "answer");
 }
 
-fn failures_of_a_connection_are_notified<K: Kind>() {
+fn failures_of_a_connection_are_reported<K: Kind>() {
     let (mut world, address) = World::<K>::with_listener();
     let (client, conn) = world.connect(address);
     world.io.set_fault_hook(Some(Box::new(|operation, result| match operation {
@@ -597,7 +597,7 @@ fn a_connection_is_adopted_by_another_loop<K: Kind>() {
 }
 
 /// This includes events that happened before the close but were not reported yet.
-fn after_a_close_nothing_is_notified<K: Kind>() {
+fn after_a_close_nothing_is_reported<K: Kind>() {
     let (mut world, address) = World::<K>::with_listener();
     let (mut client, conn) = world.connect(address);
     world.send(conn, b"last words");
@@ -1020,7 +1020,7 @@ fn make_segment<K: Kind>(world: &mut World<K>, number: u64, bytes: u64) {
     world.io.file_job(JobToken::LogSegment(number), job);
 }
 
-fn segments_that_cannot_be_made_are_notified<K: Kind>() {
+fn segments_that_cannot_be_made_are_reported<K: Kind>() {
     let scratch = Scratch::new("prepare");
     let (mut world, log) = World::<K>::with_log(&scratch, Syncs::On);
     log.create_segment(7, 4096).expect("creates");
@@ -1149,17 +1149,17 @@ over_each_kind! {
     few_buffers_starve_nobody
     held_buffers_stop_receives_until_they_come_back
     a_slow_reader_gets_everything_in_order_and_sent_comes_once
-    close_during_an_armed_receive_sends_fin_and_nothing_is_notified_after
+    close_during_an_armed_receive_sends_fin_and_nothing_is_reported_after
     close_in_the_turn_of_the_accept_and_with_bytes_on_the_way
     close_with_a_blocked_send_ends_it
     a_late_handle_of_a_reused_slot_does_nothing
     what_is_submitted_goes_out_without_a_wait
     the_end_of_the_stream_leaves_the_other_direction_open
-    failures_of_a_connection_are_notified
+    failures_of_a_connection_are_reported
     a_paused_connection_is_not_read_and_loses_nothing
     a_failed_accept_is_tried_again_after_a_pause
     a_connection_is_adopted_by_another_loop
-    after_a_close_nothing_is_notified
+    after_a_close_nothing_is_reported
     after_the_stop_nobody_connects_and_the_others_go_on
     several_listeners_are_distinguished_and_unix_sockets_work
     a_full_buffer_on_a_dialled_socket_does_not_block
@@ -1175,7 +1175,7 @@ over_each_kind! {
     an_interrupted_write_is_made_again
     a_failed_or_short_write_is_final
     a_write_to_no_segment_fails
-    segments_that_cannot_be_made_are_notified
+    segments_that_cannot_be_made_are_reported
     a_killed_process_can_be_started_again
     passwords_are_checked_behind_the_loops_back
 }

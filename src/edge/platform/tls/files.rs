@@ -56,12 +56,12 @@ impl<T> Files<T> {
         // Read the metadata first, so that the next call notices a file that changes during the read.
         let stamps: Vec<_> = self.paths.iter().map(|path| stamp(path)).collect();
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut is_update = last.stamps != stamps;
-        if is_update || !last.was_read {
+        let mut has_changed = last.stamps != stamps;
+        if has_changed || !last.was_read {
             *last = load(&self.paths, stamps, &*self.make, read);
-            is_update |= last.was_read;
+            has_changed |= last.was_read;
         }
-        (last.made.clone(), is_update)
+        (last.made.clone(), has_changed)
     }
 }
 

@@ -51,11 +51,11 @@ impl Identity {
 
     /// Reloads the files if they have changed, which may block.
     pub(super) fn newest(&self) -> Arc<CertifiedKey> {
-        let (pair, is_update) = self.files.get();
+        let (pair, has_changed) = self.files.get();
         let mut good = self.good.lock().unwrap_or_else(PoisonError::into_inner);
         match pair {
             Ok(pair) => *good = pair,
-            Err(error) if is_update => tracing::warn!(
+            Err(error) if has_changed => tracing::warn!(
                 cert_file = %self.paths[0].display(),
                 key_file = %self.paths[1].display(),
                 %error,

@@ -24,7 +24,7 @@ pub fn check_crl(settings: &Settings) -> Result<(), String> {
 }
 
 fn revoked(settings: &Settings) -> Result<BTreeSet<Vec<u8>>, String> {
-    let Some(path) = settings.revoked.as_ref().filter(|_| settings.requests_clients()) else {
+    let Some(path) = settings.revoked.as_ref().filter(|_| settings.requires_client_cert()) else {
         return Ok(BTreeSet::new());
     };
     certificate::revoked(&fs::read(path).map_err(|error| open_error(path, &error))?)
@@ -49,7 +49,7 @@ pub fn rejected_by_peers(settings: &Settings) -> Vec<(&Path, String)> {
         }
     };
     let mut uses = vec![(settings.certificate.as_path(), Purpose::Server)];
-    if settings.requests_clients() {
+    if settings.requires_client_cert() {
         uses.push((settings.outgoing_files()[0], Purpose::Client));
     }
     let mut rejected: Vec<_> =

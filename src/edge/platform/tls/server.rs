@@ -108,7 +108,7 @@ impl Server {
         };
         let allowed = Allowed::new(settings, callers);
         let own = std::iter::once(&identity).chain(&outgoing).cloned().collect();
-        let rules = match settings.requests_clients() {
+        let rules = match settings.requires_client_cert() {
             false => TrustStore::fixed(make(None)),
             true => TrustStore::of_settings(settings, own, move |roots| {
                 make(Some(Arc::new(Verifier::new(roots, allowed.clone(), &provider))))

@@ -82,7 +82,7 @@ impl Settings {
     }
 
     /// True if clients must present a certificate.
-    pub fn requests_clients(&self) -> bool {
+    pub fn requires_client_cert(&self) -> bool {
         self.names_clients || self.authorities.is_some()
     }
 }

@@ -464,7 +464,7 @@ impl Clients {
     }
 
     /// True while events are pending, or some connections are still sending their last bytes.
-    pub fn is_informative(&self) -> bool {
+    pub fn has_pending_closes(&self) -> bool {
         let is_closing = |client: &&Client| matches!(client.stage, Stage::Closing);
         self.has_events()
             || self.clients.iter().flatten().map(|client| &**client).any(|client| is_closing(&client))

@@ -63,13 +63,13 @@ impl HandshakeThreads {
     /// # Errors
     /// The system allows no more threads.
     pub fn start(server: &Arc<Server>, threads: usize, shards: usize) -> io::Result<HandshakeThreads> {
-        let (jobs, requested) = sync_channel::<Job>(HANDSHAKES_AT_ONCE * shards);
-        let requested = Arc::new(Mutex::new(requested));
+        let (jobs, job_receiver) = sync_channel::<Job>(HANDSHAKES_AT_ONCE * shards);
+        let job_receiver = Arc::new(Mutex::new(job_receiver));
         for _ in 0..threads {
-            let (requested, server) = (Arc::clone(&requested), Arc::clone(server));
+            let (job_receiver, server) = (Arc::clone(&job_receiver), Arc::clone(server));
             let work = move || {
                 // The thread with the lock waits for the next job, and the others wait for the lock.
-                let next = || requested.lock().unwrap_or_else(PoisonError::into_inner).recv();
+                let next = || job_receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
                 while let Ok((mut handshake, reply)) = next() {
                     let step = handshake.advance(&server);
                     let (needs_lookup, server) =

@@ -59,7 +59,7 @@ pub struct Config {
     /// its keys.
     pub cancels_denied_watches: bool,
     /// The client usage statistics, shared by all shards of the member.
-    pub board: Arc<UsageStats>,
+    pub usage_stats: Arc<UsageStats>,
     /// How many per million requests are sampled among those that their clients do not trace. `None` if tracing is
     /// off (`--enable-distributed-tracing`).
     pub traced_per_million: Option<u32>,
@@ -111,7 +111,7 @@ impl Config {
             is_timed: false,
             has_priorities: false,
             cancels_denied_watches: true,
-            board: Arc::default(),
+            usage_stats: Arc::default(),
             traced_per_million: None,
             version: ETCD_VERSION,
             storage_version: ETCD_CLUSTER_VERSION,

@@ -183,7 +183,7 @@ impl Context {
         let (client, totals) = self.scheduler.shares.join(
             user.map(|user| &**user),
             &connection.peer,
-            &self.config.board,
+            &self.config.usage_stats,
             self.now,
         );
         self.scheduler.shares.leave(std::mem::replace(&mut connection.client, client));
@@ -221,7 +221,7 @@ impl Context {
             self.scheduler.wait(connection);
         }
         if connection.renews_leases && connection.is_in_input != connection.held_keepalives.is_some() {
-            let held = &self.config.board.held_keepalives;
+            let held = &self.config.usage_stats.held_keepalives;
             connection.held_keepalives = connection.is_in_input.then(|| Arc::clone(held));
         }
     }

@@ -32,7 +32,7 @@ const BEHIND_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy)]
 pub(super) enum Lane {
     Urgent,
-    Patient,
+    Deferrable,
 }
 
 /// The connections that wait for their messages. Each is at most once in each lane, and some may be closed.

@@ -25,10 +25,10 @@ pub(super) struct Generations {
     seen: (u32, Install),
     /// A view of the current store, taken once it has stopped changing.
     frozen: Option<Arc<View>>,
-    former: Option<Former>,
+    previous: Option<Previous>,
 }
 
-struct Former {
+struct Previous {
     view: Arc<View>,
     check_at: Monotonic,
     until: Monotonic,
@@ -49,20 +49,20 @@ impl Generations {
     /// The view in which a read has to continue, if that is not the newest one.
     #[inline]
     pub(super) fn view_for(&self, call: &Call) -> Option<Arc<View>> {
-        self.former.as_ref().filter(|_| reads_former(call)).map(|former| Arc::clone(&former.view))
+        self.previous.as_ref().filter(|_| reads_former(call)).map(|previous| Arc::clone(&previous.view))
     }
 
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        self.former.as_ref().map(|former| former.check_at)
+        self.previous.as_ref().map(|previous| previous.check_at)
     }
 
     /// Releases the previous store once no read needs it or the grace period is over. Returns the reads to end.
     #[inline]
     pub(super) fn turn(&mut self, calls: &Calls, now: Monotonic) -> Option<Vec<Key>> {
-        let former = self.former.as_mut().filter(|former| former.check_at <= now)?;
-        former.check_at = now + CHECK_INTERVAL;
+        let previous = self.previous.as_mut().filter(|previous| previous.check_at <= now)?;
+        previous.check_at = now + CHECK_INTERVAL;
         let reads = former_reads(calls);
-        self.former.take_if(|former| reads.is_empty() || former.until <= now).map(|_| reads)
+        self.previous.take_if(|previous| reads.is_empty() || previous.until <= now).map(|_| reads)
     }
 
     /// Adapts all calls to a view with a different generation or install stage. If the store has changed, returns
@@ -84,14 +84,14 @@ impl Generations {
         }
         // A member without data needs the previous store's memory immediately.
         let frozen = frozen.filter(|_| view.install != Install::NoData);
-        self.former = frozen.map(|view| Former { view, check_at: now, until: now + GRACE });
-        Some(if self.former.is_some() { older } else { former_reads(calls) })
+        self.previous = frozen.map(|view| Previous { view, check_at: now, until: now + GRACE });
+        Some(if self.previous.is_some() { older } else { former_reads(calls) })
     }
 }
 
 /// Detaches a call from the previous store. Returns true if it has to search again.
 fn move_call(call: &mut Call, view: &View) -> bool {
-    call.began_in_former_store = true;
+    call.began_in_previous_store = true;
     match &mut call.state {
         State::Contender(contender) => {
             contender.is_lost_in_gap = contender.created > 0 && !contender.has_key(&view.kv);
@@ -108,7 +108,7 @@ fn move_call(call: &mut Call, view: &View) -> bool {
 }
 
 fn reads_former(call: &Call) -> bool {
-    call.began_in_former_store
+    call.began_in_previous_store
         && matches!(
             call.state,
             State::Range { .. }

@@ -199,11 +199,11 @@ impl Front {
         self.context.recorder.slow_log.threshold = view.settings.slow_request;
         self.context.recorder.slow_log.has_whole_keys = view.settings.access_log.has_whole_keys;
         let space = view.request_budget / self.context.config.shards;
-        self.context.sequencer.set_space(space);
+        self.context.sequencer.set_bytes_max(space);
         self.context.watches.hub.set_queues_bytes_max(space.min(self.context.config.hub.queues_bytes_max));
         self.context.limits_memory = view.settings.client_limits.bytes.is_some();
         let request_units = self.context.scheduler.units_of_turn();
-        self.context.scheduler.begin_turn(view, &self.context.config.board, now);
+        self.context.scheduler.begin_turn(view, &self.context.config.usage_stats, now);
         for key in self.connections.take_due(now) {
             let connection = self.connections.get_mut(key);
             if connection.is_some_and(|connection| connection.linger_until.is_some_and(|until| until <= now))
@@ -319,7 +319,7 @@ impl Front {
         watches.queue_ready(calls, &mut self.connections);
         let behind = watches.hub.revisions_behind(&view.kv);
         watches.fan_out.begin_turn(config.hub.sends_per_turn, request_units, behind, *now);
-        for lane in [Lane::Urgent, Lane::Patient] {
+        for lane in [Lane::Urgent, Lane::Deferrable] {
             while let Some(key) = self.context.watches.fan_out.poll(lane, &mut self.connections) {
                 self.visit(key, |context, connection| {
                     while let Some(call) = connection.ready_calls.pop_front() {
@@ -419,7 +419,7 @@ impl Front {
         };
         let config = &self.context.config;
         let serves = config.listeners.get(listener).copied().unwrap_or_default();
-        let client = self.context.scheduler.shares.join(None, &peer, &config.board, now);
+        let client = self.context.scheduler.shares.join(None, &peer, &config.usage_stats, now);
         let connection = Connection::new(key, serves, peer, client, config.session, config.seed, now);
         self.connections.insert(Box::new(connection));
         if let Some(Drain { timeout, .. }) = self.drain {
@@ -719,7 +719,7 @@ impl Front {
         }
         let mut period = meter.take_period(now);
         period.log = log;
-        let competition = config.board.add(core, cpu, period, &shares.take_writers(), now);
+        let competition = config.usage_stats.add(core, cpu, period, &shares.take_writers(), now);
         let is_recent = |at| now.since(at).as_secs() < limits::usage::COMPETITION_SECONDS;
         let others_write = view.others_wrote_at.is_some_and(is_recent);
         shares.adapt(competition.for_cores > now, competition.for_log > now || others_write);

@@ -376,7 +376,7 @@ impl Admitted<'_, '_> {
     ) -> Result<Proposal, Status> {
         let proposal = self.entry(cost, encode);
         let alarms = &self.responder.view.alarms;
-        let rejection = if cost > 0 { alarms.reject_more() } else { alarms.reject_change() };
+        let rejection = if cost > 0 { alarms.growth_error() } else { alarms.change_error() };
         if let Some(error) = rejection
             && self.responder.view.local_read_ok
         {
@@ -462,7 +462,7 @@ impl<'a> Responder<'a> {
     }
 
     /// Responds to a unary RPC with a message that may contain records.
-    pub(super) fn response_body(&mut self, body: Body) {
+    pub(super) fn respond_with_body(&mut self, body: Body) {
         self.record_response(body.message_len(), 0);
         let (stream, session) = (self.origin.stream, &mut self.connection.session);
         // A longer message is not worth a copy.

@@ -160,7 +160,7 @@ impl SequencerLink {
     }
 
     /// Sets the memory budget for outstanding requests, in bytes.
-    pub(super) fn set_space(&mut self, bytes: usize) {
+    pub(super) fn set_bytes_max(&mut self, bytes: usize) {
         self.bytes_max = bytes.min(PROPOSAL_BYTES_OUTSTANDING_MAX);
     }
 

@@ -67,7 +67,7 @@ fn config() -> Config {
         is_timed: false,
         has_priorities: false,
         cancels_denied_watches: true,
-        board: Arc::default(),
+        usage_stats: Arc::default(),
         traced_per_million: None,
         version: "3.7.0",
         storage_version: "3.7.0",
@@ -455,7 +455,7 @@ fn connections_that_hold_much_pay_when_memory_is_short() {
     world.get(good, 1, b"small");
     world.wait(limits::shard::STALLED_SECONDS_UNDER_MEMORY_PRESSURE - 1);
     assert!(!world.is_closed(greedy) && !world.is_closed(slow), "they have their time");
-    world.wait(2 + 2 * limits::shard::STALLED_LOOK_SECONDS);
+    world.wait(2 + 2 * limits::shard::STALL_CHECK_SECONDS);
     assert!(world.is_closed(greedy) && world.is_closed(slow) && !world.is_closed(good));
     assert_eq!(world.reached(Bound::Stalled), 2);
     assert!(world.front.gauges().held_bytes < 50_000, "its memory is free");
@@ -485,7 +485,7 @@ fn a_client_that_sends_something_is_not_stalled() {
     let slow = world.connect();
     world.send(slow, &half_put(1));
     for _ in 0..20 {
-        world.wait(limits::shard::STALLED_LOOK_SECONDS);
+        world.wait(limits::shard::STALL_CHECK_SECONDS);
         world.send(slow, &window_update(0, 1));
     }
     assert!(world.front.gauges().held_bytes > 10_000 && !world.is_closed(slow));

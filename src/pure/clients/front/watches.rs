@@ -116,7 +116,7 @@ impl Watches {
                 && let Some(call) = calls.get(key)
                 && let Some(connection) = connections.get_mut(call.origin.connection)
             {
-                self.fan_out.add(connection, key, if may_wait { Lane::Patient } else { Lane::Urgent });
+                self.fan_out.add(connection, key, if may_wait { Lane::Deferrable } else { Lane::Urgent });
             }
         }
     }

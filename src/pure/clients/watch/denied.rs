@@ -6,7 +6,7 @@
 
 use super::StreamKey;
 use super::hub::Hub;
-use super::registry::{Flags, Place};
+use super::registry::{Flags, WatcherState};
 use super::stream::Queued;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::KvView;
@@ -42,7 +42,7 @@ impl Hub {
         may_read: impl FnOnce(&[u8], &[u8], bool) -> bool,
     ) -> Option<HeldWatch> {
         let number = self.registry.find(self.registry.streams.get(key.0)?, id)?;
-        let was_held = self.registry.watchers[number].place == Place::Held;
+        let was_held = self.registry.watchers[number].place == WatcherState::Held;
         let (first, range_end) = self.registry.index.range_of(number);
         if may_read(first, &range_end, was_held) {
             if was_held {

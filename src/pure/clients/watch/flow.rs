@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use super::event::{EMPTY, Events, List};
 use super::index::Class;
 use super::pause::Pause;
-use super::registry::{Flags, NONE, Place, Registry, Watcher};
+use super::registry::{Flags, NONE, Registry, Watcher, WatcherState};
 use super::stream::Queued;
 use super::{StreamKey, WatchBug};
 use etchd_stdx::fetch::Wait;
@@ -34,7 +34,7 @@ use etchd_store::mvcc::{KvView, LogCursor, RecordRef};
 /// ```
 pub(super) struct Flow {
     class: Class,
-    place: Place,
+    place: WatcherState,
     /// The first revision that is not delivered yet.
     next: Revision,
     cursor: LogCursor,
@@ -86,26 +86,26 @@ struct Entry {
 impl Flow {
     /// The flow at the newest revision. It starts after `delivered`.
     pub(crate) fn head(delivered: Revision) -> Flow {
-        Flow::new(Class::Synced, Place::Synced, delivered + 1)
+        Flow::new(Class::Synced, WatcherState::Synced, delivered + 1)
     }
 
     /// The sweep for watchers that are close to the newest revision.
     pub(crate) fn near() -> Flow {
-        Flow::new(Class::Near, Place::Near, 0)
+        Flow::new(Class::Near, WatcherState::Near, 0)
     }
 
     /// The sweep for all other watchers that are behind.
     pub(crate) fn far() -> Flow {
-        Flow::new(Class::Far, Place::Far, 0)
+        Flow::new(Class::Far, WatcherState::Far, 0)
     }
 
     /// The sweep that serves, in turns, watchers whose streams have space again. The other sweeps have moved on by
     /// then, and return only after a pass over the whole history.
     pub(crate) fn resumed() -> Flow {
-        Flow::new(Class::Resumed, Place::Resumed, 0)
+        Flow::new(Class::Resumed, WatcherState::Resumed, 0)
     }
 
-    fn new(class: Class, place: Place, next: Revision) -> Flow {
+    fn new(class: Class, place: WatcherState, next: Revision) -> Flow {
         Flow {
             class,
             place,
@@ -198,7 +198,7 @@ impl Flow {
         let watcher = &registry.watchers[number];
         // The watchers of a closed stream are about to be removed.
         let is_open = registry.streams.get(watcher.stream.0).is_some();
-        if watcher.place == Place::Synced && watcher.next_revision < first && is_open {
+        if watcher.place == WatcherState::Synced && watcher.next_revision < first && is_open {
             self.leave(registry, number);
             let watcher = &mut registry.watchers[number];
             // Patroni 4.0.6 ignores the cancellation, and recovers only if the stream ends.
@@ -254,7 +254,7 @@ impl Flow {
             if !self.is_inside() {
                 if self.members.is_empty() {
                     let records = std::mem::take(&mut self.turn_records);
-                    if self.place != Place::Resumed && records > 0 {
+                    if self.place != WatcherState::Resumed && records > 0 {
                         self.pause = Pause::after(records, registry.config.pause_per_record);
                     }
                     let Some(first) = self.start(registry, head) else {
@@ -308,8 +308,8 @@ impl Flow {
     pub(crate) fn start(&self, registry: &Registry, head: &Flow) -> Option<Revision> {
         let near = (head.delivered() - registry.config.near_revisions, 0);
         let mut waiting = match self.place {
-            Place::Resumed => return registry.next_resumed(),
-            Place::Near => registry.waiting.range(near..),
+            WatcherState::Resumed => return registry.next_resumed(),
+            WatcherState::Near => registry.waiting.range(near..),
             _ => registry.waiting.range(..near),
         };
         waiting.next().filter(|_| self.pause == Pause::Over).map(|&(first, _)| first)
@@ -318,7 +318,7 @@ impl Flow {
     /// True if this sweep's watchers must yield to others. A turn grows with their number, because each of them
     /// has to leave and rejoin.
     fn is_turn_over(&self, registry: &Registry) -> bool {
-        self.place == Place::Resumed
+        self.place == WatcherState::Resumed
             && self.turn_records >= registry.config.turn_records + self.members.len()
             && registry.next_resumed().is_some()
     }
@@ -353,18 +353,18 @@ impl Flow {
             match self.phase {
                 Phase::Reading => match self.read(registry, view, last, work) {
                     Step::Done(Some(revision)) => {
-                        if self.place != Place::Synced && !self.take_in(registry, revision, work) {
+                        if self.place != WatcherState::Synced && !self.take_in(registry, revision, work) {
                             return Step::More;
                         }
                         self.next = revision;
-                        let is_pinned = self.place == Place::Synced && revision > self.floor;
+                        let is_pinned = self.place == WatcherState::Synced && revision > self.floor;
                         self.shows_previous = is_pinned || revision > registry.history_start;
                         self.phase = Phase::Matching { record: 0 };
                     }
                     Step::Done(None) => {
                         // There is nothing left up to `last`, because revision 1 has no record and compacted
                         // history has gaps. Watchers that start there continue after it.
-                        if self.place != Place::Synced && !self.take_in(registry, last, work) {
+                        if self.place != WatcherState::Synced && !self.take_in(registry, last, work) {
                             return Step::More;
                         }
                         self.next = last + 1;
@@ -442,7 +442,7 @@ impl Flow {
     #[cfg(any(test, feature = "testing"))]
     fn is_dropped(&self, registry: &Registry, view: &KvView, record: &RecordRef) -> bool {
         let at_compaction = record.is_tombstone() && record.main() == view.compact_revision();
-        at_compaction && self.place != Place::Synced && registry.has_bug(WatchBug::Drop)
+        at_compaction && self.place != WatcherState::Synced && registry.has_bug(WatchBug::Drop)
     }
 
     #[cfg(not(any(test, feature = "testing")))]
@@ -540,13 +540,14 @@ impl Flow {
         let space = registry.budget();
         let watcher = &mut registry.watchers[number];
         let Some(stream) = registry.streams.get_mut(watcher.stream.0) else { return };
-        let bytes_max = if self.place == Place::Synced { space.of(stream) } else { space.of_sweep(stream) };
+        let bytes_max =
+            if self.place == WatcherState::Synced { space.of(stream) } else { space.of_sweep(stream) };
         let more = self.events.bytes(list) - self.events.bytes(committed)
             + if committed == EMPTY { MESSAGE_OVERHEAD_BYTES } else { 0 };
         if stream.admits(more, bytes_max) {
             watcher.flags.set(Flags::SENT, true);
             watcher.last_event = self.next;
-            if self.place == Place::Synced {
+            if self.place == WatcherState::Synced {
                 self.queue(registry, number, list, self.next);
                 return;
             }
@@ -669,7 +670,7 @@ impl Flow {
                 registry.relieve(key);
             }
         }
-        if self.place != Place::Synced {
+        if self.place != WatcherState::Synced {
             self.members.swap_remove(member as usize);
             if let Some(&moved) = self.members.get(member as usize) {
                 registry.watchers[moved].member = member;

@@ -18,7 +18,7 @@ use super::ending::Ending;
 use super::flow::Flow;
 use super::index::Interval;
 use super::message::{Batch, WatchMessage};
-use super::registry::{Flags, NONE, Place, Registry, Watcher};
+use super::registry::{Flags, NONE, Registry, Watcher, WatcherState};
 use super::stream::{Queued, Stream};
 use super::unread::Unread;
 use super::{HubConfig, StreamKey, WatchCreate};
@@ -204,7 +204,7 @@ impl Hub {
         let next_revision = if start == 0 { revision + 1 } else { start };
         let is_behind = next_revision < self.head.next_for_joiners();
         flags.set(Flags::FUTURE, start != 0 && !is_behind);
-        let place = if is_behind { Place::Waiting } else { Place::Synced };
+        let place = if is_behind { WatcherState::Waiting } else { WatcherState::Synced };
         let watcher = Watcher {
             stream: key,
             id,
@@ -532,7 +532,7 @@ impl Hub {
     #[cfg(test)]
     pub(super) fn behind(&self, key: StreamKey) -> Vec<i64> {
         let is_behind = |watcher: &&Watcher| {
-            watcher.stream == key && !matches!(watcher.place, Place::Synced | Place::Free)
+            watcher.stream == key && !matches!(watcher.place, WatcherState::Synced | WatcherState::Free)
         };
         let watchers = &self.registry.watchers;
         (0..watchers.len()).map(|at| &watchers[at]).filter(is_behind).map(|watcher| watcher.id).collect()
@@ -564,12 +564,12 @@ impl Hub {
     /// The flow that serves a watcher at the moment, with the registry that it works on.
     pub(super) fn flow_of(&mut self, number: u32) -> (Option<&mut Flow>, &mut Registry) {
         let flow = match self.registry.watchers[number].place {
-            Place::Synced => Some(&mut self.head),
-            Place::Near => Some(&mut self.near),
-            Place::Far => Some(&mut self.far),
-            Place::Resumed => Some(&mut self.resumed),
-            Place::Waiting | Place::Blocked | Place::Held => None,
-            Place::Free => unreachable!("a watcher is taken out once"),
+            WatcherState::Synced => Some(&mut self.head),
+            WatcherState::Near => Some(&mut self.near),
+            WatcherState::Far => Some(&mut self.far),
+            WatcherState::Resumed => Some(&mut self.resumed),
+            WatcherState::Waiting | WatcherState::Blocked | WatcherState::Held => None,
+            WatcherState::Free => unreachable!("a watcher is taken out once"),
         };
         (flow, &mut self.registry)
     }
@@ -676,7 +676,7 @@ impl Hub {
             }
             work.charge(1);
             let watcher = &mut self.registry.watchers[number];
-            if watcher.serial != serial || watcher.place == Place::Free {
+            if watcher.serial != serial || watcher.place == WatcherState::Free {
                 // The watcher is gone. The order of the others does not matter.
                 stream.notified.swap_remove(stream.tick_at);
                 continue;

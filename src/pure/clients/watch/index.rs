@@ -79,13 +79,13 @@ pub struct Index {
     /// The root of the treap, which has all other nodes.
     root: u32,
     /// The node and position of each watcher, indexed by watcher number.
-    places: Vec<Place>,
+    places: Vec<WatcherState>,
     hasher: FixedState,
     priorities: Prng,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct WatcherState {
     node: u32,
     position: u32,
 }
@@ -178,7 +178,7 @@ impl Index {
         };
         let slot = watcher as usize;
         if self.places.len() <= slot {
-            self.places.resize(slot + 1, Place { node: NIL, position: 0 });
+            self.places.resize(slot + 1, WatcherState { node: NIL, position: 0 });
         }
         assert_eq!(self.places[slot].node, NIL, "a watcher is in one node");
         let holders = &mut self.nodes[node].holders;
@@ -200,13 +200,13 @@ impl Index {
                 many.watchers.len() as u32 - 1
             }
         };
-        self.places[slot] = Place { node, position };
+        self.places[slot] = WatcherState { node, position };
     }
 
     /// Removes a watcher.
     pub fn remove(&mut self, watcher: u32) {
         self.set_class(watcher, Class::Resting);
-        let Place { node, position } = self.places[watcher as usize];
+        let WatcherState { node, position } = self.places[watcher as usize];
         self.places[watcher as usize].node = NIL;
         let holders = &mut self.nodes[node].holders;
         match holders {
@@ -232,7 +232,7 @@ impl Index {
 
     /// Moves a watcher to another flow.
     pub fn set_class(&mut self, watcher: u32, class: Class) {
-        let Place { node, position } = self.places[watcher as usize];
+        let WatcherState { node, position } = self.places[watcher as usize];
         match &mut self.nodes[node].holders {
             Holders::None => unreachable!("the watcher's place names its node"),
             Holders::One(_, current) => *current = class,
@@ -262,7 +262,7 @@ impl Index {
     /// The class of a watcher.
     #[cfg(any(test, feature = "internals"))]
     pub fn class(&self, watcher: u32) -> Class {
-        let Place { node, position } = self.places[watcher as usize];
+        let WatcherState { node, position } = self.places[watcher as usize];
         match &self.nodes[node].holders {
             Holders::None => unreachable!("the watcher's place names its node"),
             Holders::One(_, class) => *class,
@@ -814,7 +814,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_is_notified_from_other_ranges() {
+    fn a_prefix_is_distinguished_from_other_ranges() {
         assert!(is_prefix(b"a", b"b"));
         assert!(is_prefix(b"a\xff", b"b"));
         assert!(is_prefix(b"\0", b"\x01"));

@@ -1,7 +1,7 @@
 //! The watchers and streams of a shard, and the flow that serves each watcher.
 //!
 //! Owns: watchers, streams, the index, and the order in which waiting watchers are served.
-//! Takes: changes to a watcher's state (`Place`). Gives: counts, and streams that have become ready.
+//! Takes: changes to a watcher's state (`WatcherState`). Gives: counts, and streams that have become ready.
 //! Always true: a watcher's state, its class in the index, the registry's counts and its stream's counts agree. A
 //! waiting watcher is in `waiting` under its next revision, and a blocked one is in its stream's list.
 //! Not here: records and events.
@@ -35,7 +35,7 @@ use etchd_stdx::types::Revision;
 
 /// The state of a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum WatcherState {
     /// The watcher is synced: it gets events as they happen.
     Synced,
     /// In the sweep that started near the newest revision.
@@ -54,14 +54,16 @@ pub(super) enum Place {
     Free,
 }
 
-impl Place {
+impl WatcherState {
     fn class(self) -> Class {
         match self {
-            Place::Synced => Class::Synced,
-            Place::Near => Class::Near,
-            Place::Far => Class::Far,
-            Place::Resumed => Class::Resumed,
-            Place::Waiting | Place::Blocked | Place::Held | Place::Free => Class::Resting,
+            WatcherState::Synced => Class::Synced,
+            WatcherState::Near => Class::Near,
+            WatcherState::Far => Class::Far,
+            WatcherState::Resumed => Class::Resumed,
+            WatcherState::Waiting | WatcherState::Blocked | WatcherState::Held | WatcherState::Free => {
+                Class::Resting
+            }
         }
     }
 }
@@ -88,7 +90,7 @@ pub(super) struct Watcher {
     /// Distinguishes this watcher from earlier ones in the same slot.
     pub serial: u32,
     pub flags: Flags,
-    pub place: Place,
+    pub place: WatcherState,
 }
 
 impl Watcher {
@@ -96,7 +98,7 @@ impl Watcher {
     /// `delivered`.
     fn is_synced_at(&self, delivered: Revision) -> bool {
         let first = self.next_revision - i64::from(!self.flags.has(Flags::FUTURE));
-        self.place == Place::Synced && delivered >= first
+        self.place == WatcherState::Synced && delivered >= first
     }
 }
 
@@ -255,7 +257,7 @@ impl Registry {
                 let watchers = &self.watchers;
                 stream.notified.retain(|&(number, serial)| {
                     let watcher = &watchers[number];
-                    watcher.serial == serial && watcher.place != Place::Free
+                    watcher.serial == serial && watcher.place != WatcherState::Free
                 });
             }
             stream.notified.push((number, serial));
@@ -265,13 +267,18 @@ impl Registry {
             stream.future.insert((next_revision, number));
         }
         match place {
-            Place::Synced => self.synced_count += 1,
-            Place::Waiting => {
+            WatcherState::Synced => self.synced_count += 1,
+            WatcherState::Waiting => {
                 self.behind_count += 1;
                 stream.behind += 1;
                 self.waiting.insert((next_revision, number));
             }
-            Place::Near | Place::Far | Place::Resumed | Place::Blocked | Place::Held | Place::Free => {
+            WatcherState::Near
+            | WatcherState::Far
+            | WatcherState::Resumed
+            | WatcherState::Blocked
+            | WatcherState::Held
+            | WatcherState::Free => {
                 unreachable!("a new watcher is synced or waits")
             }
         }
@@ -294,16 +301,16 @@ impl Registry {
             if flags.has(Flags::FUTURE) {
                 stream.future.remove(&(next_revision, number));
             }
-            if place != Place::Synced {
+            if place != WatcherState::Synced {
                 stream.behind -= 1;
             }
         }
-        if place == Place::Synced {
+        if place == WatcherState::Synced {
             self.synced_count -= 1;
         } else {
             self.behind_count -= 1;
         }
-        self.watchers[number].place = Place::Free;
+        self.watchers[number].place = WatcherState::Free;
         self.free.push(number);
         self.mark_progress_due(key);
     }
@@ -312,9 +319,9 @@ impl Registry {
     fn leave_lists(&mut self, number: u32) {
         let Watcher { stream: key, member, place, .. } = self.watchers[number];
         match (place, self.streams.get_mut(key.0)) {
-            (Place::Waiting, _) => self.stop_waiting(number),
-            (Place::Held, Some(stream)) => stream.held -= 1,
-            (Place::Blocked, Some(stream)) => {
+            (WatcherState::Waiting, _) => self.stop_waiting(number),
+            (WatcherState::Held, Some(stream)) => stream.held -= 1,
+            (WatcherState::Blocked, Some(stream)) => {
                 stream.blocked.swap_remove(member as usize);
                 if let Some(&moved) = stream.blocked.get(member as usize) {
                     self.watchers[moved].member = member;
@@ -327,9 +334,9 @@ impl Registry {
     }
 
     /// Takes a watcher out of service. It will resume at `revision`.
-    fn suspend(&mut self, number: u32, place: Place, revision: Revision) {
+    fn suspend(&mut self, number: u32, place: WatcherState, revision: Revision) {
         let watcher = &mut self.watchers[number];
-        let was_synced = std::mem::replace(&mut watcher.place, place) == Place::Synced;
+        let was_synced = std::mem::replace(&mut watcher.place, place) == WatcherState::Synced;
         let before = std::mem::replace(&mut watcher.next_revision, revision);
         assert!(before <= revision, "the next revision only grows");
         let stream = self.streams.get_mut(watcher.stream.0).expect("the caller found the stream");
@@ -348,7 +355,7 @@ impl Registry {
     /// Holds a watcher that has no permission for the events from `revision` on. It has already left its flow.
     pub(crate) fn hold(&mut self, number: u32, revision: Revision) {
         self.leave_lists(number);
-        self.suspend(number, Place::Held, revision);
+        self.suspend(number, WatcherState::Held, revision);
         let watcher = &mut self.watchers[number];
         watcher.is_behind_early = true;
         self.streams.get_mut(watcher.stream.0).expect("the caller found the stream").held += 1;
@@ -380,7 +387,7 @@ impl Registry {
     /// Blocks a watcher whose stream had no space for the events of `revision`, until the stream drains. The
     /// watcher has already left its sweep.
     pub(crate) fn block(&mut self, number: u32, revision: Revision) {
-        self.suspend(number, Place::Blocked, revision);
+        self.suspend(number, WatcherState::Blocked, revision);
         let watcher = &mut self.watchers[number];
         let stream = self.streams.get_mut(watcher.stream.0).expect("a refusing stream lives");
         watcher.member = stream.blocked.len() as u32;
@@ -417,7 +424,7 @@ impl Registry {
     pub(crate) fn wait(&mut self, number: u32, next_revision: Revision) {
         let watcher = &mut self.watchers[number];
         watcher.next_revision = watcher.next_revision.max(next_revision);
-        watcher.place = Place::Waiting;
+        watcher.place = WatcherState::Waiting;
         watcher.member = NONE;
         self.index.set_class(number, Class::Resting);
         self.waiting.insert((watcher.next_revision, number));
@@ -444,7 +451,7 @@ impl Registry {
     }
 
     /// Moves a waiting watcher into a sweep.
-    pub(crate) fn enter(&mut self, number: u32, place: Place, member: u32) {
+    pub(crate) fn enter(&mut self, number: u32, place: WatcherState, member: u32) {
         self.stop_waiting(number);
         let watcher = &mut self.watchers[number];
         watcher.place = place;
@@ -457,7 +464,7 @@ impl Registry {
         let watcher = &mut self.watchers[number];
         assert!(watcher.next_revision <= next_revision, "the next revision only grows");
         watcher.next_revision = next_revision;
-        watcher.place = Place::Synced;
+        watcher.place = WatcherState::Synced;
         watcher.is_behind_early = false;
         watcher.member = NONE;
         let key = watcher.stream;
@@ -574,33 +581,36 @@ impl Registry {
     #[cfg(test)]
     pub(crate) fn verify(&self) {
         let live = (0..self.watchers.len()).map(|number| (number, &self.watchers[number]));
-        let live = live.filter(|(_, watcher)| watcher.place != Place::Free);
+        let live = live.filter(|(_, watcher)| watcher.place != WatcherState::Free);
         let (mut synced, mut behind, mut waiting) = (0, 0, 0);
         for (number, watcher) in live {
             assert_eq!(self.index.class(number), watcher.place.class());
             match watcher.place {
-                Place::Synced => synced += 1,
+                WatcherState::Synced => synced += 1,
                 _ => behind += 1,
             }
-            if watcher.place == Place::Waiting {
+            if watcher.place == WatcherState::Waiting {
                 waiting += 1;
                 assert!(self.waiting.contains(&(watcher.next_revision, number)));
                 assert!(watcher.ticket.is_none_or(|ticket| self.resumed[&ticket] == number));
             }
             let Some(stream) = self.streams.get(watcher.stream.0) else { continue };
-            if watcher.place == Place::Blocked {
+            if watcher.place == WatcherState::Blocked {
                 assert_eq!(stream.blocked[watcher.member as usize], number);
             }
             let is_future = stream.future.contains(&(watcher.next_revision, number));
             assert_eq!(watcher.flags.has(Flags::FUTURE), is_future);
         }
         assert_eq!((synced, behind, waiting), (self.synced_count, self.behind_count, self.waiting.len()));
-        assert!(self.resumed.values().all(|&number| self.watchers[number].place == Place::Waiting));
+        assert!(self.resumed.values().all(|&number| self.watchers[number].place == WatcherState::Waiting));
         let (mut pending, mut bytes) = (0, 0);
         for (key, stream) in self.streams.iter() {
             let watchers = stream.ids.iter().map(|&number| &self.watchers[number]);
-            assert_eq!(stream.behind, watchers.filter(|watcher| watcher.place != Place::Synced).count());
-            let held = stream.ids.iter().filter(|&&number| self.watchers[number].place == Place::Held);
+            assert_eq!(
+                stream.behind,
+                watchers.filter(|watcher| watcher.place != WatcherState::Synced).count()
+            );
+            let held = stream.ids.iter().filter(|&&number| self.watchers[number].place == WatcherState::Held);
             assert_eq!(stream.held, held.count());
             let is_listed = |pin| !stream.blocked.is_empty() && self.pins.contains(&(pin, StreamKey(key)));
             assert!(stream.pin.is_none_or(is_listed));

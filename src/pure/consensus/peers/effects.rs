@@ -30,7 +30,7 @@ pub struct PeerRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallFailed {
     /// The connection was refused.
-    Rejected,
+    ConnectionRefused,
     /// No complete response arrived in time.
     Lost,
 }
@@ -39,7 +39,7 @@ pub enum CallFailed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DialFailed {
     /// Connection refused: nothing listens at that address.
-    Rejected,
+    ConnectionRefused,
     /// Any other reason: a timeout, a reset, no route, or a certificate.
     Other,
 }

@@ -59,7 +59,7 @@ pub(super) struct Peer {
     /// True if there has been a stream to or from the member since it was last reported as gone.
     pub(super) was_reached: bool,
     /// What the member announced on its latest stream.
-    pub(super) traits: PeerCapabilities,
+    pub(super) capabilities: PeerCapabilities,
     /// The last event that was reported about the member.
     pub(super) reported: Option<PeerEvent>,
 }
@@ -98,7 +98,7 @@ impl Urls {
             self.picked = (self.picked + 1) % self.all.len();
         }
         match why {
-            DialFailed::Rejected => self.rejected.insert(url.to_owned()),
+            DialFailed::ConnectionRefused => self.rejected.insert(url.to_owned()),
             DialFailed::Other => self.rejected.remove(url),
         };
     }

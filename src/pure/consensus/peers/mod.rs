@@ -182,7 +182,7 @@ impl Peers {
         }
     }
 
-    /// Returns true if [`Peers::connected_since`] or [`Peers::traits`] may have changed since the last call.
+    /// Returns true if [`Peers::connected_since`] or [`Peers::capabilities`] may have changed since the last call.
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.core.members.has_changed)
     }
@@ -198,11 +198,11 @@ impl Peers {
     }
 
     /// Returns the capabilities that a peer has announced.
-    pub fn traits(&self, id: MemberId) -> PeerCapabilities {
+    pub fn capabilities(&self, id: MemberId) -> PeerCapabilities {
         // Without a stream, etchd may have replaced that etcd by now.
         let current = |peer: &members::Peer| PeerCapabilities {
-            is_etcd: peer.traits.is_etcd && peer.connected_since.is_some(),
-            ..peer.traits
+            is_etcd: peer.capabilities.is_etcd && peer.connected_since.is_some(),
+            ..peer.capabilities
         };
         self.core.members.known.get(&id).map_or_else(PeerCapabilities::default, current)
     }

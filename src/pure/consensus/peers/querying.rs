@@ -118,7 +118,15 @@ impl PeerQueryClient {
             lost.extend(pool.waiting.iter().map(|waiting| waiting.id));
             self.pools.remove(&key);
         }
-        fail(core, lost, if why == DialFailed::Rejected { CallFailed::Rejected } else { CallFailed::Lost });
+        fail(
+            core,
+            lost,
+            if why == DialFailed::ConnectionRefused {
+                CallFailed::ConnectionRefused
+            } else {
+                CallFailed::Lost
+            },
+        );
     }
 }
 

@@ -88,7 +88,8 @@ impl Receiver {
                 return Next::Close;
             }
             stream.body = Some(body);
-            core.members.known.get_mut(&id.member).expect("it has a connection").traits = traits_of(&head);
+            core.members.known.get_mut(&id.member).expect("it has a connection").capabilities =
+                capabilities_of(&head);
             core.members.note_streams(now, id.member, true);
         }
         while let Ok(message) = stream.next() {
@@ -99,7 +100,7 @@ impl Receiver {
     }
 }
 
-fn traits_of(head: &Response) -> PeerCapabilities {
+fn capabilities_of(head: &Response) -> PeerCapabilities {
     let lock_version = head.field("x-etchd-marks-locks");
     let lock_rules = match lock_version {
         // Version 1 does not recreate deleted keys.

@@ -92,7 +92,7 @@ impl SnapshotSender {
     /// Handles a connection that has ended without a response.
     pub(super) fn handle_lost(&mut self, core: &mut Core, to: MemberId, why: DialFailed) {
         let text = match why {
-            DialFailed::Rejected => "the member's peer URL refuses connections",
+            DialFailed::ConnectionRefused => "the member's peer URL refuses connections",
             DialFailed::Other => "the connection to the member failed",
         };
         self.fail(core, to, text.to_owned());

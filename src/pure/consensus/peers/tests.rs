@@ -235,7 +235,7 @@ fn a_member_behind_a_firewall_is_gone_only_when_its_own_connections_end() {
 #[test]
 fn a_stream_reports_the_traits_of_its_sender_and_limits_unacknowledged_bytes() {
     let mut network = Network::new(3, 5);
-    assert_eq!(network.members[0].traits(id(2)), PeerCapabilities::default());
+    assert_eq!(network.members[0].capabilities(id(2)), PeerCapabilities::default());
     network.run(MOMENT);
     for (member, avoids_leading) in [(1, false), (2, true)] {
         let said = PeerCapabilities {
@@ -244,7 +244,7 @@ fn a_stream_reports_the_traits_of_its_sender_and_limits_unacknowledged_bytes() {
             is_same_release: true,
             is_etcd: false,
         };
-        assert_eq!(network.members[0].traits(id(member)), said);
+        assert_eq!(network.members[0].capabilities(id(member)), said);
     }
     assert_eq!(network.limits, [Duration::from_secs(5); 12], "each member has two streams to each other one");
 }
@@ -269,7 +269,7 @@ fn take_events(network: &mut Network, member: usize) -> Vec<PeerEvent> {
 }
 
 #[test]
-fn who_is_heard_and_who_is_not_is_notified_once() {
+fn who_is_heard_and_who_is_not_is_reported_once() {
     let mut network = Network::new(3, 6);
     network.stop(2);
     network.run(Duration::from_secs(1));
@@ -302,7 +302,7 @@ fn both_sides_are_notified_of_two_clusters_at_one_address() {
 }
 
 #[test]
-fn a_removed_member_is_notified_so_and_not_heard() {
+fn a_removed_member_is_notified_and_not_heard() {
     let mut network = Network::new(2, 7);
     network.run(MOMENT);
     network.members[0].set_members(network.now, &[], &[id(1)]);
@@ -443,7 +443,7 @@ fn a_snapshot_that_can_not_be_kept_is_rejected_before_its_end() {
 }
 
 #[test]
-fn the_reason_for_failed_snapshots_is_notified_once() {
+fn the_reason_for_failed_snapshots_is_reported_once() {
     let mut network = Network::new(2, 14);
     network.stop(1);
     for _ in 0..3 {

@@ -35,12 +35,12 @@ pub struct Raft {
     pub(super) elections: Elections,
     pub(super) sole_voter: SoleVoter,
     pub(super) reads: Reads,
-    pub(super) stranded: DeferredProposals,
+    pub(super) deferred: DeferredProposals,
     pub(super) flow: Flow,
     /// Bytes of proposals that the stream to the leader can still take.
     pub(super) forwarding_budget: usize,
     /// The term, leader and role that were last reported.
-    standing: LeadershipState,
+    leadership: LeadershipState,
     /// While this member leads: index of the entry that began its term.
     pub(super) term_start: LogIndex,
     /// The commit index at the last membership change. A member that was removed then may have applied up to it.
@@ -276,7 +276,7 @@ impl Raft {
     fn new(config: Config, log: Log) -> Raft {
         let (applied, last) = (log.applied(), log.last().1);
         let engine = elections::engine(&config, log);
-        let standing = LeadershipState::of(&engine);
+        let leadership = LeadershipState::of(&engine);
         let elections = Elections::new(&config);
         Raft {
             sole_voter: SoleVoter::new(applied, last, config.listened_ticks),
@@ -287,10 +287,10 @@ impl Raft {
             engine,
             elections,
             reads: Reads::default(),
-            stranded: DeferredProposals::default(),
+            deferred: DeferredProposals::default(),
             flow: Flow::default(),
             forwarding_budget: usize::MAX,
-            standing,
+            leadership,
             term_start: LogIndex(0),
             shared_to: LogIndex(0),
             given: last,
@@ -479,14 +479,14 @@ impl Raft {
         #[cfg(any(test, feature = "testing"))]
         self.commit_too_early();
         self.settle_repair();
-        let standing = LeadershipState::of(&self.engine);
-        if standing != self.standing {
-            let before = std::mem::replace(&mut self.standing, standing);
-            self.standing_changed(before);
+        let leadership = LeadershipState::of(&self.engine);
+        if leadership != self.leadership {
+            let before = std::mem::replace(&mut self.leadership, leadership);
+            self.leadership_changed(before);
         }
         self.count_committed();
         self.serve_reads();
-        self.pass_on_stranded();
+        self.forward_deferred();
         if !self.leads() {
             self.campaign_if_sole();
         } else if !self.is_alone() {
@@ -507,8 +507,8 @@ impl Raft {
         log.committed = log.committed.max(alone).max(by_majority);
     }
 
-    fn standing_changed(&mut self, before: LeadershipState) {
-        let now = self.standing;
+    fn leadership_changed(&mut self, before: LeadershipState) {
+        let now = self.leadership;
         self.elections.restart(now.leader != 0 || now.role == StateRole::Candidate);
         if self.leads() && (before.role, before.term) != (now.role, now.term) {
             // The engine has set `pending_conf_index` to the index before the term's first entry.

@@ -38,7 +38,7 @@ pub(super) struct Elections {
     /// Ticks without a leader after which the next campaign begins.
     timeout: u64,
     /// Set while the leader's process is known to be dead: a shorter timeout, valid until a given tick.
-    hurry: Option<FastElection>,
+    fast_election: Option<FastElection>,
     /// Ticks that the member waits longer than others, because it avoids leading.
     reluctance: u64,
     /// The last tick at which the member knew a leader, or campaigned.
@@ -54,7 +54,7 @@ pub struct Follower {
     /// The voter's id.
     pub id: MemberId,
     /// True if it has responded to a heartbeat within half an election timeout.
-    pub responses: bool,
+    pub is_responsive: bool,
     /// True while it is sent each new entry, and false after a message to it was lost.
     pub is_replicating: bool,
     /// The last entry that it is known to have.
@@ -78,7 +78,7 @@ impl Elections {
             election_ticks,
             now: 0,
             timeout: 0,
-            hurry: None,
+            fast_election: None,
             reluctance,
             led_at: 0,
             responded,
@@ -100,7 +100,7 @@ impl Elections {
     /// election is in progress, which cancels a shortened timeout.
     pub(super) fn restart(&mut self, calm: bool) {
         if calm {
-            self.hurry = None;
+            self.fast_election = None;
         }
         self.responded.clear();
         self.draw();
@@ -108,8 +108,9 @@ impl Elections {
 
     fn draw(&mut self) {
         let random = self.prng.below(self.election_ticks);
-        let hurry = self.hurry.filter(|hurry| self.now < hurry.until);
-        self.timeout = hurry.map_or(self.election_ticks + self.reluctance + random, |hurry| hurry.timeout);
+        let fast_election = self.fast_election.filter(|fast_election| self.now < fast_election.until);
+        self.timeout = fast_election
+            .map_or(self.election_ticks + self.reluctance + random, |fast_election| fast_election.timeout);
     }
 }
 
@@ -190,7 +191,7 @@ impl Raft {
         let rank = voters.clone().take_while(|voter| **voter != self.config.id).count() as u64;
         let rank = if self.config.avoids_leading { rank + voters.count() as u64 } else { rank };
         let until = self.elections.now + self.elections.election_ticks;
-        self.elections.hurry = Some(FastElection { until, timeout: 1 + rank * RANK_TICKS });
+        self.elections.fast_election = Some(FastElection { until, timeout: 1 + rank * RANK_TICKS });
         let term = self.engine.term;
         self.engine.become_follower(term, 0);
         if rank == 0 {
@@ -201,7 +202,7 @@ impl Raft {
 
     /// Goes back to the usual election timeout after [`Raft::handle_peer_dead`].
     pub fn doubt_death(&mut self) {
-        if self.elections.hurry.take().is_some() {
+        if self.elections.fast_election.take().is_some() {
             self.elections.draw();
         }
     }
@@ -252,7 +253,8 @@ impl Raft {
     /// Returns true if this member leads and should transfer leadership because its disk is stuck. If all disks
     /// are slow, a transfer gains nothing.
     pub fn is_disk_stuck(&self) -> bool {
-        let is_needed = self.followers().filter(|voter| voter.responses).count() < self.conf_state().quorum();
+        let is_needed =
+            self.followers().filter(|voter| voter.is_responsive).count() < self.conf_state().quorum();
         let elections = if is_needed { NEEDED_DISK_ELECTIONS } else { STUCK_DISK_ELECTIONS };
         let timeout = elections * self.elections.election_ticks;
         #[cfg(any(test, feature = "testing"))]
@@ -277,7 +279,7 @@ impl Raft {
             let progress = self.engine.prs().get(id.0)?;
             Some(Follower {
                 id: *id,
-                responses: self.elections.responded.contains_key(id),
+                is_responsive: self.elections.responded.contains_key(id),
                 is_replicating: progress.state == ProgressState::Replicate,
                 matched: LogIndex(progress.matched),
             })

@@ -36,13 +36,13 @@ impl Raft {
     /// Returns the bytes of proposals that wait for the next leader.
     #[cfg(any(test, feature = "testing"))]
     pub fn stranded_bytes(&self) -> usize {
-        self.stranded.bytes
+        self.deferred.bytes
     }
 
     /// Handles proposals that another member forwarded.
     pub(super) fn handle_proposals(&mut self, message: Message) -> Result<(), MessageRejected> {
         if self.is_between_leaders() {
-            return self.strand(message);
+            return self.defer(message);
         }
         if !self.leads() {
             return self.forward(message);
@@ -65,30 +65,30 @@ impl Raft {
         self.leader().is_none() || self.leads() && self.engine.lead_transferee.is_some()
     }
 
-    fn strand(&mut self, message: Message) -> Result<(), MessageRejected> {
+    fn defer(&mut self, message: Message) -> Result<(), MessageRejected> {
         let bytes: usize = message.entries.iter().map(|entry| entry.payload.len()).sum();
-        let stranded = &mut self.stranded;
-        if stranded.bytes + bytes > self.config.uncommitted_bytes_max {
+        let deferred = &mut self.deferred;
+        if deferred.bytes + bytes > self.config.uncommitted_bytes_max {
             return Err(MessageRejected::NoLeader);
         }
-        if stranded.messages.is_empty() {
-            stranded.since = self.elections.now();
+        if deferred.messages.is_empty() {
+            deferred.since = self.elections.now();
         }
-        stranded.bytes += bytes;
-        stranded.messages.push(message);
+        deferred.bytes += bytes;
+        deferred.messages.push(message);
         Ok(())
     }
 
     /// Passes the waiting proposals on to the new leader.
-    pub(super) fn pass_on_stranded(&mut self) {
-        if self.stranded.messages.is_empty() {
+    pub(super) fn forward_deferred(&mut self) {
+        if self.deferred.messages.is_empty() {
             return;
         }
-        let is_late = self.elections.now() - self.stranded.since > u64::from(self.config.election_ticks);
+        let is_late = self.elections.now() - self.deferred.since > u64::from(self.config.election_ticks);
         if is_late {
-            self.stranded = DeferredProposals::default();
+            self.deferred = DeferredProposals::default();
         } else if !self.is_between_leaders() {
-            for message in std::mem::take(&mut self.stranded).messages {
+            for message in std::mem::take(&mut self.deferred).messages {
                 // A rejected proposal is treated like a lost message.
                 let _ = self.handle_proposals(message);
             }

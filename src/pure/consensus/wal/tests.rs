@@ -646,7 +646,7 @@ fn log_that_ends_with(payload_bytes: usize) -> (Images, (u64, usize, usize)) {
 /// No header covers the last write before a crash. Only its own sectors distinguish corruption from a torn write,
 /// because each is written atomically.
 #[test]
-fn corruption_to_the_last_write_is_notified_from_a_torn_one() {
+fn a_corrupt_last_write_is_distinguished_from_a_torn_one() {
     let changed = |images: &Images, segment: u64, change: &dyn Fn(&mut [u8])| {
         let mut images = images.clone();
         let image = images.iter_mut().find(|(number, _)| *number == segment).expect("is there");

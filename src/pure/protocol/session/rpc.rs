@@ -83,7 +83,7 @@ enum Phase {
 }
 
 /// The state of a stream. There may be tens of thousands, so fields that few streams need are kept separately in
-/// `rare`.
+/// `cold`.
 #[derive(Debug)]
 struct Call {
     route: u16,
@@ -100,7 +100,7 @@ struct Call {
     /// The metadata of the request, until the application takes it.
     meta: Meta,
     assembler: Assembler,
-    rare: Option<Box<ColdFields>>,
+    cold: Option<Box<ColdFields>>,
 }
 
 impl Default for Call {
@@ -116,7 +116,7 @@ impl Default for Call {
             deadline: NEVER,
             meta: Meta::default(),
             assembler: Assembler::default(),
-            rare: None,
+            cold: None,
         }
     }
 }
@@ -143,43 +143,43 @@ struct ColdFields {
 impl Call {
     /// The bytes that the request holds of [`MemoryPurpose::Messages`], besides its metadata.
     fn message_bytes(&self) -> usize {
-        let rare = self.rare.as_ref().map_or(0, |rare| {
-            rare.held_input.capacity() + rare.http.as_ref().map_or(0, |http| http.message_bytes())
+        let cold = self.cold.as_ref().map_or(0, |cold| {
+            cold.held_input.capacity() + cold.http.as_ref().map_or(0, |http| http.message_bytes())
         });
-        self.assembler.kept_bytes() + rare
+        self.assembler.kept_bytes() + cold
     }
 
     /// The bytes that the request holds of [`MemoryPurpose::Requests`].
     fn request_bytes(&self) -> usize {
-        self.rare.as_ref().map_or(0, |rare| {
-            rare.subtype.len()
-                + rare.message.as_ref().map_or(0, |message| message.bytes.len())
-                + rare.http.as_ref().map_or(0, |http| http.request_bytes())
+        self.cold.as_ref().map_or(0, |cold| {
+            cold.subtype.len()
+                + cold.message.as_ref().map_or(0, |message| message.bytes.len())
+                + cold.http.as_ref().map_or(0, |http| http.request_bytes())
         })
     }
 
     fn subtype(&self) -> &[u8] {
-        self.rare.as_ref().map_or(&[], |rare| &rare.subtype)
+        self.cold.as_ref().map_or(&[], |cold| &cold.subtype)
     }
 
     /// True if the request is plain gRPC, and nothing has to be released with it once the application knows
     /// it.
     fn is_plain(&self) -> bool {
         let is_plain =
-            |rare: &ColdFields| rare.subtype.is_empty() && rare.http.is_none() && rare.taken_meta_bytes == 0;
-        self.rare.as_deref().is_none_or(is_plain)
+            |cold: &ColdFields| cold.subtype.is_empty() && cold.http.is_none() && cold.taken_meta_bytes == 0;
+        self.cold.as_deref().is_none_or(is_plain)
     }
 
     fn is_held(&self) -> bool {
-        self.rare.as_ref().is_some_and(|rare| rare.is_held)
+        self.cold.as_ref().is_some_and(|cold| cold.is_held)
     }
 
     fn long(&self) -> Long {
-        self.rare.as_ref().map_or(Long::None, |rare| rare.long)
+        self.cold.as_ref().map_or(Long::None, |cold| cold.long)
     }
 
-    fn rare(&mut self) -> &mut ColdFields {
-        self.rare.get_or_insert_default()
+    fn cold(&mut self) -> &mut ColdFields {
+        self.cold.get_or_insert_default()
     }
 }
 
@@ -446,7 +446,7 @@ impl Rpc {
                 let meta = mem::take(&mut call.meta);
                 let bytes = meta.text_bytes();
                 if bytes > KEPT_CAPACITY_BYTES {
-                    call.rare().taken_meta_bytes = bytes;
+                    call.cold().taken_meta_bytes = bytes;
                     self.connection.account.charge(MemoryPurpose::Watches, bytes);
                 }
                 self.connection.account.release(MemoryPurpose::Messages, bytes);
@@ -503,7 +503,7 @@ impl Rpc {
 
     pub(super) fn hold_messages(&mut self, stream: StreamId) {
         let Some(key) = self.find_outstanding(stream) else { return };
-        self.connection.app_mut(key).expect("found alive").rare().is_held = true;
+        self.connection.app_mut(key).expect("found alive").cold().is_held = true;
     }
 
     pub(super) fn release_messages(&mut self, stream: StreamId) -> bool {
@@ -512,9 +512,9 @@ impl Rpc {
         if !call.is_held() {
             return false;
         }
-        let rare = call.rare();
-        rare.is_held = false;
-        let (input, end) = (mem::take(&mut rare.held_input), mem::take(&mut rare.held_end));
+        let cold = call.cold();
+        cold.is_held = false;
+        let (input, end) = (mem::take(&mut cold.held_input), mem::take(&mut cold.held_end));
         self.connection.account.release(MemoryPurpose::Messages, input.capacity());
         self.take_data(key, &input, end, 0);
         true
@@ -622,7 +622,7 @@ impl Rpc {
         call.kind = accepted.kind;
         call.encoding = accepted.encoding;
         if !accepted.subtype.is_empty() {
-            call.rare().subtype = accepted.subtype;
+            call.cold().subtype = accepted.subtype;
         }
         call.meta = accepted.meta;
         let (meta_bytes, request_bytes) = (call.meta.text_bytes(), call.request_bytes());
@@ -667,9 +667,9 @@ impl Rpc {
             Some(call) if call.http().is_some() => self.take_body(key, bytes, end),
             Some(call) if call.is_held() => {
                 let before = call.message_bytes();
-                let rare = call.rare();
-                rare.held_input.extend_from_slice(bytes);
-                rare.held_end |= end;
+                let cold = call.cold();
+                cold.held_input.extend_from_slice(bytes);
+                cold.held_end |= end;
                 let after = call.message_bytes();
                 self.connection.account.change(MemoryPurpose::Messages, before, after);
                 // Only the connection's window is given back. The stream's window stays smaller by these
@@ -702,7 +702,7 @@ impl Rpc {
             let after = call.assembler.kept_bytes();
             let is_whole = matches!(fed, Ok(Some(_)));
             let long =
-                call.rare.as_mut().filter(|_| is_whole).map_or(Long::None, |rare| mem::take(&mut rare.long));
+                call.cold.as_mut().filter(|_| is_whole).map_or(Long::None, |cold| mem::take(&mut cold.long));
             self.connection.account.change(MemoryPurpose::Messages, before, after);
             match fed {
                 Ok(None) => {}
@@ -771,8 +771,8 @@ impl Rpc {
             .account
             .release(MemoryPurpose::Messages, call.message_bytes() + call.meta.text_bytes());
         self.connection.account.release(MemoryPurpose::Requests, call.request_bytes());
-        if let Some(rare) = &call.rare {
-            self.connection.account.release(MemoryPurpose::Watches, rare.taken_meta_bytes);
+        if let Some(cold) = &call.cold {
+            self.connection.account.release(MemoryPurpose::Watches, cold.taken_meta_bytes);
         }
         if let Some(http) = call.http() {
             let (purpose, bytes) = http.charged();
@@ -792,7 +792,7 @@ impl Rpc {
         match (call.kind, call.phase) {
             (RpcKind::ServerStream, Phase::Waiting) => {
                 let bytes = framed.bytes.len();
-                call.rare().message = Some(framed);
+                call.cold().message = Some(framed);
                 call.phase = Phase::Whole;
                 self.connection.account.charge(MemoryPurpose::Requests, bytes);
                 // The window is given back at once, because the message only waits for the end of the
@@ -832,7 +832,7 @@ impl Rpc {
             return self.end_http(key);
         }
         if call.is_held() {
-            call.rare().held_end = true;
+            call.cold().held_end = true;
             return;
         }
         let (kind, phase, inside) = (call.kind, call.phase, call.assembler.is_inside());
@@ -846,7 +846,7 @@ impl Rpc {
             }
             (_, _) if inside => self.fail(key, &Status::new(Code::Internal, "unexpected EOF")),
             (RpcKind::ServerStream, Phase::Whole) => {
-                let framed = call.rare().message.take().expect("Whole has the message");
+                let framed = call.cold().message.take().expect("Whole has the message");
                 self.connection.account.release(MemoryPurpose::Requests, framed.bytes.len());
                 // The event may wait for a long time, so it holds the connection's window from now on.
                 let held = PREFIX_BYTES + framed.bytes.len();

@@ -228,7 +228,7 @@ impl Apply {
             return Next::TermBegins { index, term };
         }
         let Some(request) = request else {
-            return Next::Applied { index, id: None, outcome: apply_former(core, &entry, work) };
+            return Next::Applied { index, id: None, outcome: apply_legacy(core, &entry, work) };
         };
         let request = with_bugs(core, request);
         if let Operation::DeleteRange(_) = &request.operation {
@@ -263,7 +263,7 @@ impl Apply {
 }
 
 /// Applies an entry in one of the formats in which etcd published a member's attributes before 3.6.
-fn apply_former(core: &mut Core, entry: &Entry, work: &mut Work) -> Outcome {
+fn apply_legacy(core: &mut Core, entry: &Entry, work: &mut Work) -> Outcome {
     match entries::decode(entry) {
         Ok(Content::Operation(operation)) => {
             let caller = Caller { name: ROOT, revision: core.applier.auth().revision() };

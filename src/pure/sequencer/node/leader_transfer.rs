@@ -77,7 +77,7 @@ impl LeaderTransfer {
     /// that it responds and keeps up.
     fn successor(&self, core: &Core, reason: TransferReason) -> Option<MemberId> {
         let has = |voter: &Follower, index: Option<&LogIndex>| {
-            voter.responses && index.is_none_or(|index| voter.matched >= *index)
+            voter.is_responsive && index.is_none_or(|index| voter.matched >= *index)
         };
         let keeps_up = |voter: &Follower| has(voter, self.committed.get(1));
         // Under steady writes a distant voter always lags, but it catches up before the transfer times out.
@@ -95,7 +95,7 @@ impl LeaderTransfer {
             let is_untried = self.attempts.is_none_or(|attempts| attempts.last_to != voter.id);
             (
                 keeps_up(voter),
-                voter.responses,
+                voter.is_responsive,
                 is_untried,
                 is_willing(voter),
                 voter.matched,

@@ -29,7 +29,7 @@ pub(super) struct Leases {
     /// Requests for the ids of all leases, which wait for a turn.
     listers: VecDeque<Ticket>,
     /// The end of the last period in which this member could not process keepalives.
-    deaf_until: Monotonic,
+    stalled_until: Monotonic,
     /// True while a connection that renews leases is not being read, because of backpressure from its earlier
     /// requests.
     pub(super) are_keepalives_held: bool,
@@ -129,15 +129,15 @@ impl Leases {
     /// Rejects the keepalives that wait for revocations if an alarm blocks those. In a corrupt cluster that can
     /// last indefinitely.
     pub(super) fn alarms_changed(&mut self, core: &mut Core) {
-        if core.applier.alarms().reject_change().is_some() {
+        if core.applier.alarms().change_error().is_some() {
             self.keepalives.drain(..).for_each(|(ticket, _)| core.reject(ticket, Rejection::Corrupt));
         }
     }
 
     /// Extends all leases, because this member has not handled clients for this long, and keepalives that arrived
     /// in time may still be queued. Overlapping stalls count once.
-    pub(super) fn did_not_listen(&mut self, time: Duration, now: Monotonic) {
-        let since_last = now.since(std::mem::replace(&mut self.deaf_until, now));
+    pub(super) fn extend_for_stall(&mut self, time: Duration, now: Monotonic) {
+        let since_last = now.since(std::mem::replace(&mut self.stalled_until, now));
         if let Some(deadlines) = &mut self.deadlines {
             deadlines.pause(time.min(since_last), time >= since_last);
         }
@@ -155,7 +155,7 @@ impl Leases {
         if time >= Duration::from_millis(DEAF_MILLISECONDS_MIN)
             && (self.are_keepalives_held || !core.is_alone && has_backlog())
         {
-            self.did_not_listen(time, core.now);
+            self.extend_for_stall(time, core.now);
         }
     }
 

@@ -46,7 +46,7 @@ pub(super) struct Membership {
     /// Set on a member that continues without the others. Changes up to this entry have no effect in Raft.
     former: Option<LogIndex>,
     /// When this learner next requests its promotion.
-    vote_at: Option<Monotonic>,
+    promote_at: Option<Monotonic>,
 }
 
 struct Wanted {
@@ -67,7 +67,7 @@ impl Membership {
     pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
         let again =
             self.wanted.front().and_then(|wanted| wanted.given).map(|(_, since)| send_again_at(core, since));
-        [again, self.leaves_at, self.vote_at].into_iter().flatten().min()
+        [again, self.leaves_at, self.promote_at].into_iter().flatten().min()
     }
 
     /// True until every pending change has been applied or has timed out.
@@ -92,7 +92,7 @@ impl Membership {
                 let text = rejection.status().message.into_owned();
                 core.effects.push_back(Effect::Response(request, PeerResponse::Failed { status, text }));
             }
-            Waiter::Vote => self.vote_rejected(core),
+            Waiter::Vote => self.promotion_failed(core),
             _ => unreachable!("a member wants no other changes of its own"),
         }
     }
@@ -136,18 +136,18 @@ impl Membership {
             || !core.has_leader()
             || lacks_space
         {
-            self.vote_at = None;
-        } else if self.vote_at.is_none_or(|at| at <= core.now) {
+            self.promote_at = None;
+        } else if self.promote_at.is_none_or(|at| at <= core.now) {
             // The read and the change that follow always end, and then set the time for the next attempt.
-            self.vote_at = Some(core.now + 3 * core.request_timeout());
+            self.promote_at = Some(core.now + 3 * core.request_timeout());
             reads.add(core, Reader::Learner);
         }
     }
 
     /// Schedules a retry of this learner's promotion, which failed because there is no quorum or too few members
     /// have started.
-    pub(super) fn vote_rejected(&mut self, core: &Core) {
-        self.vote_at = Some(core.now + PROMOTION_RETRY);
+    pub(super) fn promotion_failed(&mut self, core: &Core) {
+        self.promote_at = Some(core.now + PROMOTION_RETRY);
     }
 
     /// Checks whether enough members would be left for a quorum.
@@ -233,7 +233,7 @@ impl Membership {
         // A change without a waiter was applied or abandoned.
         self.wanted.retain(|wanted| core.requests.waiter(wanted.change.id).is_some());
         if let Some(wanted) = self.wanted.front_mut() {
-            hand_to_leader(core, transfer, wanted);
+            send_to_leader(core, transfer, wanted);
         }
     }
 
@@ -360,7 +360,7 @@ fn send_again_at(core: &Core, given: Monotonic) -> Monotonic {
 
 /// Sends a change to the leader, and resends it if the previous leader may have lost it. That is harmless: the
 /// second of two equal changes has no effect, unless a later change of the same URLs came between them.
-fn hand_to_leader(core: &mut Core, transfer: &mut LeaderTransfer, wanted: &mut Wanted) {
+fn send_to_leader(core: &mut Core, transfer: &mut LeaderTransfer, wanted: &mut Wanted) {
     let term = core.raft.term();
     let is_due = wanted.given.is_none_or(|(given, since)| {
         let is_lost = given != term || !core.leads() && core.now >= send_again_at(core, since);

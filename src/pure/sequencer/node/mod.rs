@@ -485,13 +485,15 @@ impl Node {
                 }
             }
             Event::Voters(voters) => {
-                let rules =
-                    voters.iter().map(|(_, traits)| traits.lock_rules).fold(LockRules::EntersAgain, Ord::min);
+                let rules = voters
+                    .iter()
+                    .map(|(_, capabilities)| capabilities.lock_rules)
+                    .fold(LockRules::EntersAgain, Ord::min);
                 core.is_view_outdated |= std::mem::replace(&mut core.lock_rules, rules) != rules;
-                core.has_etcd_voter = voters.iter().any(|(_, traits)| traits.is_etcd);
-                let of_release = voters.iter().filter(|(_, traits)| traits.is_same_release);
+                core.has_etcd_voter = voters.iter().any(|(_, capabilities)| capabilities.is_etcd);
+                let of_release = voters.iter().filter(|(_, capabilities)| capabilities.is_same_release);
                 core.voters_of_release = of_release.map(|(id, _)| *id).collect();
-                let avoiders = voters.into_iter().filter(|(_, traits)| traits.avoids_leading);
+                let avoiders = voters.into_iter().filter(|(_, capabilities)| capabilities.avoids_leading);
                 self.transfer.avoiders = avoiders.map(|(id, _)| id).collect();
             }
             Event::UnknownPeer(peer) => core.raft.handle_unknown_peer(peer),
@@ -509,7 +511,7 @@ impl Node {
             Event::SnapshotLoaded(state) => self.installer.loaded(core, &mut self.storage, state),
             Event::FileCorrupt(file, reason) => self.storage.file_corrupt(core, file, reason),
             Event::FileMissing(file) => self.storage.file_missing(core, file),
-            Event::Blocked(time) => self.leases.did_not_listen(time, now),
+            Event::Blocked(time) => self.leases.extend_for_stall(time, now),
             Event::KeepAlivesHeld(are_held) => self.leases.are_keepalives_held = are_held,
             Event::ApplyTimed(time) => core.counters.apply_times.set_short_apply(time),
             Event::Stopping => {
@@ -1183,7 +1185,7 @@ impl Node {
             Waiter::Member(request) => membership::respond_to_promotion(core, request, &outcome),
             Waiter::ForwardedChange => {}
             Waiter::NoSpaceAlarm => self.storage.quota.alarm_raised(core),
-            Waiter::Vote => self.membership.vote_rejected(core),
+            Waiter::Vote => self.membership.promotion_failed(core),
             Waiter::AutoCompaction(revision, since) => {
                 self.auto_compactor.ended(core, revision, since, &outcome);
             }
@@ -1236,7 +1238,7 @@ impl Node {
                     core.counters.proposals_failed += 1;
                     self.storage.quota.alarm_raised(core);
                 }
-                Waiter::Vote => self.membership.vote_rejected(core),
+                Waiter::Vote => self.membership.promotion_failed(core),
             }
         }
     }
@@ -1265,7 +1267,7 @@ impl Node {
                 Reader::Comparison => self.corruption.give_up(),
                 Reader::ListCheck(_) => self.list_check.read_ended(None),
                 Reader::Age(_) => self.data_age.note_response(core, None),
-                Reader::Learner => self.membership.vote_rejected(core),
+                Reader::Learner => self.membership.promotion_failed(core),
             }
         }
     }

@@ -204,7 +204,7 @@ pub enum Report {
         left: u64,
     },
     /// There is enough memory again.
-    MemoryHasSpace,
+    MemoryAvailable,
     /// The data exceeds the quota of this member, which is a learner and continues.
     LearnerOverQuota {
         /// Bytes of all records.

@@ -640,7 +640,7 @@ impl Decode for TxnRequest {
 
 /// The location of a bounded transaction's first error, in validation order. Validation stops at that error.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Fault {
+enum ErrorLocation {
     /// A list has too many elements.
     Count,
     Compare,
@@ -653,45 +653,45 @@ enum Fault {
 /// Decodes a transaction. For a bounded one, returns whether validation will reject it.
 fn merge_txn(txn: &mut TxnRequest, from: Source<'_>) -> Result<bool, DecodeError> {
     let mut reader = from.reader();
-    let mut first = Fault::None;
+    let mut first = ErrorLocation::None;
     while let Some(Field { number, value }) = reader.next()? {
         let Value::Bytes(message) = value else { continue };
         let from = from.nested(message)?;
         let fault = match number {
             1 => push_compare(&mut txn.compare, from)?,
             2 | 3 => {
-                let place = if number == 2 { Fault::Success } else { Fault::Failure };
+                let place = if number == 2 { ErrorLocation::Success } else { ErrorLocation::Failure };
                 let (op, inside, too_many) = push_op(txn, place, first, from, reader.left());
                 let is_rejected = merge_op(op, inside)?;
                 forget_after(op, first <= place);
                 match (too_many, is_rejected) {
-                    (true, _) => Fault::Count,
+                    (true, _) => ErrorLocation::Count,
                     (false, true) => place,
-                    (false, false) => Fault::None,
+                    (false, false) => ErrorLocation::None,
                 }
             }
-            _ => Fault::None,
+            _ => ErrorLocation::None,
         };
         first = first.min(fault);
     }
-    Ok(first != Fault::None)
+    Ok(first != ErrorLocation::None)
 }
 
 #[inline(never)]
-fn push_compare(compares: &mut Vec<Compare>, from: Source<'_>) -> Result<Fault, DecodeError> {
+fn push_compare(compares: &mut Vec<Compare>, from: Source<'_>) -> Result<ErrorLocation, DecodeError> {
     let compare: Compare = decode_from(from)?;
     if from.ops_left == UNBOUNDED {
         compares.push(compare);
-        return Ok(Fault::None);
+        return Ok(ErrorLocation::None);
     }
     let is_rejected = compare.key.is_empty();
     if compares.len() <= from.ops_left {
         compares.push(compare);
     }
     Ok(match compares.len() > from.ops_left {
-        true => Fault::Count,
-        false if is_rejected => Fault::Compare,
-        false => Fault::None,
+        true => ErrorLocation::Count,
+        false if is_rejected => ErrorLocation::Compare,
+        false => ErrorLocation::None,
     })
 }
 
@@ -705,14 +705,14 @@ const OPS_RESERVED_MAX: usize = 112;
 #[inline(never)]
 fn push_op<'t, 's>(
     txn: &'t mut TxnRequest,
-    place: Fault,
-    first: Fault,
+    place: ErrorLocation,
+    first: ErrorLocation,
     from: Source<'s>,
     bytes_left: usize,
 ) -> (&'t mut RequestOp, Source<'s>, bool) {
     let others = txn.compare.len();
     let (ops, others) = match place {
-        Fault::Success => (&mut txn.success, others.max(txn.failure.len())),
+        ErrorLocation::Success => (&mut txn.success, others.max(txn.failure.len())),
         _ => (&mut txn.failure, others.max(txn.success.len())),
     };
     if ops.len() > from.ops_left {

@@ -85,12 +85,12 @@ impl Alarms {
     }
 
     /// The error for requests that add data, if an alarm rejects them.
-    pub fn reject_more(&self) -> Option<ApplyError> {
+    pub fn growth_error(&self) -> Option<ApplyError> {
         self.rejection
     }
 
     /// The error for requests that change anything, if an alarm rejects them.
-    pub fn reject_change(&self) -> Option<ApplyError> {
+    pub fn change_error(&self) -> Option<ApplyError> {
         self.rejection.filter(|error| *error == ApplyError::Corrupt)
     }
 }

@@ -249,7 +249,7 @@ impl Applier {
     /// Applies a put without copying its request. Most writes are puts, and one always fits into a slice.
     pub fn put(&mut self, caller: Caller<'_>, put: &PutView<'_>) -> Outcome {
         assert!(self.running.is_none(), "an entry began inside another");
-        if let Some(error) = self.alarms.reject_more() {
+        if let Some(error) = self.alarms.growth_error() {
             return Outcome::Failed(error);
         }
         if let Err(error) = rules::check_put(&self.auth, &self.leases, caller, put) {
@@ -309,14 +309,14 @@ impl Applier {
 
     /// The error of the alarm that rejects an operation, if any.
     fn check_alarms(&self, operation: &Operation) -> Option<ApplyError> {
-        self.alarms.reject_more()?;
+        self.alarms.growth_error()?;
         match operation {
-            Operation::Put(_) | Operation::LeaseGrant(_) => self.alarms.reject_more(),
-            Operation::Txn(txn) if cost::of_txn(txn) > 0 => self.alarms.reject_more(),
+            Operation::Put(_) | Operation::LeaseGrant(_) => self.alarms.growth_error(),
+            Operation::Txn(txn) if cost::of_txn(txn) > 0 => self.alarms.growth_error(),
             Operation::Txn(_)
             | Operation::DeleteRange(_)
             | Operation::Compaction(_)
-            | Operation::LeaseRevoke(_) => self.alarms.reject_change(),
+            | Operation::LeaseRevoke(_) => self.alarms.change_error(),
             Operation::Range(_)
             | Operation::Alarm(_)
             | Operation::LeaseCheckpoint(_)

@@ -98,11 +98,11 @@ fn need_of_auth(operation: &AuthOperation) -> MemoryEstimate {
 
 impl Applier {
     /// The estimate for an operation. A lease revocation counts as 0 here, because it can't be rejected.
-    pub fn need(&self, operation: &Operation, outlook: EstimateContext) -> MemoryEstimate {
+    pub fn need(&self, operation: &Operation, estimate_context: EstimateContext) -> MemoryEstimate {
         match operation {
-            Operation::Put(put) => self.need_of_put(&PutView::from(put), outlook.ahead),
-            Operation::DeleteRange(delete) => self.need_of_deletes(vec![delete], outlook),
-            Operation::Txn(txn) => self.need_of_txn(txn, outlook),
+            Operation::Put(put) => self.need_of_put(&PutView::from(put), estimate_context.ahead),
+            Operation::DeleteRange(delete) => self.need_of_deletes(vec![delete], estimate_context),
+            Operation::Txn(txn) => self.need_of_txn(txn, estimate_context),
             Operation::LeaseGrant(_) => MemoryEstimate { data: LEASE_BYTES, response: 0, adds: true },
             Operation::Auth(operation) => need_of_auth(operation),
             _ => MemoryEstimate::default(),
@@ -122,14 +122,18 @@ impl Applier {
         }
     }
 
-    fn need_of_txn(&self, txn: &TxnRequest, outlook: EstimateContext) -> MemoryEstimate {
+    fn need_of_txn(&self, txn: &TxnRequest, estimate_context: EstimateContext) -> MemoryEstimate {
         let foreseen = |result| {
             let is_result = |compare| txn::foresee(compare, self) == Some(result);
-            outlook.ahead == 0
+            estimate_context.ahead == 0
                 && if result { txn.compare.iter().all(is_result) } else { txn.compare.iter().any(is_result) }
         };
         let of = |branch, is_ruled_out| {
-            if is_ruled_out { MemoryEstimate::default() } else { self.need_of_branch(branch, outlook) }
+            if is_ruled_out {
+                MemoryEstimate::default()
+            } else {
+                self.need_of_branch(branch, estimate_context)
+            }
         };
         let (a, b) = (of(&txn.success, foreseen(false)), of(&txn.failure, foreseen(true)));
         MemoryEstimate {
@@ -139,16 +143,20 @@ impl Applier {
         }
     }
 
-    fn need_of_branch(&self, branch: &[RequestOp], outlook: EstimateContext) -> MemoryEstimate {
+    fn need_of_branch(&self, branch: &[RequestOp], estimate_context: EstimateContext) -> MemoryEstimate {
         // Loose estimates must not add up to more than the budget.
-        let outlook = EstimateContext { space: outlook.space / branch.len().max(1) as u64, ..outlook };
+        let estimate_context = EstimateContext {
+            space: estimate_context.space / branch.len().max(1) as u64,
+            ..estimate_context
+        };
         let mut deletes = Vec::new();
         let others = branch.iter().map(|op| match op {
-            RequestOp::Put(put) => self.need_of_put(&PutView::from(put), outlook.ahead),
-            RequestOp::Range(range) => {
-                MemoryEstimate { response: self.list_bytes(range, outlook), ..MemoryEstimate::default() }
-            }
-            RequestOp::Txn(nested) => self.need_of_txn(nested, outlook),
+            RequestOp::Put(put) => self.need_of_put(&PutView::from(put), estimate_context.ahead),
+            RequestOp::Range(range) => MemoryEstimate {
+                response: self.list_bytes(range, estimate_context),
+                ..MemoryEstimate::default()
+            },
+            RequestOp::Txn(nested) => self.need_of_txn(nested, estimate_context),
             RequestOp::DeleteRange(delete) => {
                 deletes.push(delete);
                 MemoryEstimate::default()
@@ -156,14 +164,14 @@ impl Applier {
             RequestOp::None => MemoryEstimate::default(),
         });
         let others = others.sum();
-        [others, self.need_of_deletes(deletes, outlook)].into_iter().sum()
+        [others, self.need_of_deletes(deletes, estimate_context)].into_iter().sum()
     }
 
     /// A key that several deletes cover counts once.
     fn need_of_deletes(
         &self,
         mut deletes: Vec<&DeleteRangeRequest>,
-        outlook: EstimateContext,
+        estimate_context: EstimateContext,
     ) -> MemoryEstimate {
         deletes.sort_unstable_by_key(|delete| &delete.key);
         let (mut need, mut counted_to) = (MemoryEstimate::default(), &bytes::Bytes::new());
@@ -172,7 +180,7 @@ impl Applier {
             if delete.range_end.is_empty() && delete.key < *counted_to {
                 continue;
             }
-            need.data += self.store.tombstones_bytes(&keys, outlook.space);
+            need.data += self.store.tombstones_bytes(&keys, estimate_context.space);
             need.response += if delete.prev_kv { self.store.count(&keys) * LISTED_BYTES } else { 0 };
             if matches!(keys, KeyRange::From(_)) {
                 break;
@@ -182,7 +190,7 @@ impl Applier {
         need
     }
 
-    fn list_bytes(&self, range: &RangeRequest, outlook: EstimateContext) -> u64 {
+    fn list_bytes(&self, range: &RangeRequest, estimate_context: EstimateContext) -> u64 {
         if range.count_only {
             return 0;
         }
@@ -195,8 +203,11 @@ impl Applier {
             u64::try_from(range.limit).ok().filter(|limit| *limit > 0).map_or(all, |limit| all.min(limit));
         let of_sorting = if range.sort_order == 0 && range.sort_target == 0 { 0 } else { SORTED_BYTES };
         // A key without its value is a copy, which is about as long as a tombstone.
-        let of_copy =
-            if range.keys_only { self.store.tombstones_bytes(&keys, outlook.space) / live.max(1) } else { 0 };
+        let of_copy = if range.keys_only {
+            self.store.tombstones_bytes(&keys, estimate_context.space) / live.max(1)
+        } else {
+            0
+        };
         count * (LISTED_BYTES + of_sorting + of_copy)
     }
 }

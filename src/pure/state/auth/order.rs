@@ -32,16 +32,16 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
         (self.is_less)(&self.items[one], &self.items[other])
     }
 
-    /// Sorts `from..to`. After `timeout` bad pivots it falls back to heapsort.
-    fn sort(&mut self, mut from: usize, mut to: usize, mut timeout: u32) {
+    /// Sorts `from..to`. After `bad_pivots_left` bad pivots it falls back to heapsort.
+    fn sort(&mut self, mut from: usize, mut to: usize, mut bad_pivots_left: u32) {
         let (mut was_balanced, mut was_partitioned) = (true, true);
         while to - from > SHORT {
-            if timeout == 0 {
+            if bad_pivots_left == 0 {
                 return self.sort_by_heap(from, to);
             }
             if !was_balanced {
                 self.break_patterns(from, to);
-                timeout -= 1;
+                bad_pivots_left -= 1;
             }
             let length = to - from;
             let (mut pivot, exchanges) = self.choose_pivot(from, to);
@@ -63,10 +63,10 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
             let (before, behind) = (middle - from, to - middle);
             was_balanced = before.min(behind) >= length / 8;
             if before < behind {
-                self.sort(from, middle, timeout);
+                self.sort(from, middle, bad_pivots_left);
                 from = middle + 1;
             } else {
-                self.sort(middle + 1, to, timeout);
+                self.sort(middle + 1, to, bad_pivots_left);
                 to = middle;
             }
         }

@@ -18,12 +18,12 @@ use etchd_stdx::turns::{Queue, RoundRobinQueue};
 #[derive(Debug, Default)]
 pub struct JobQueue {
     /// Jobs of logins whose password was already compared. They take less than 1 ms.
-    short: VecDeque<Requested>,
+    short: VecDeque<QueuedJob>,
     /// All other jobs, first by the hash of the user's password, which differs even between users with equal
     /// passwords, and then by client.
-    long: RoundRobinQueue<Bytes, RoundRobinQueue<u64, VecDeque<Requested>>>,
+    long: RoundRobinQueue<Bytes, RoundRobinQueue<u64, VecDeque<QueuedJob>>>,
     /// Jobs that were dispatched and have no result yet.
-    in_flight: Vec<Requested>,
+    in_flight: Vec<QueuedJob>,
     /// The number of jobs in both queues, including abandoned ones.
     waiting: usize,
     /// The number of jobs added since the last sweep for abandoned ones.
@@ -31,7 +31,7 @@ pub struct JobQueue {
 }
 
 #[derive(Clone, Debug)]
-struct Requested {
+struct QueuedJob {
     token: u64,
     job: CredentialJob,
 }
@@ -63,11 +63,11 @@ impl JobQueue {
             // New passwords are set by administrators. All of these jobs share one turn.
             CredentialJob::HashPassword { .. } => Bytes::new(),
             CredentialJob::SignToken { .. } | CredentialJob::DrawToken { .. } => {
-                self.short.push_back(Requested { token, job });
+                self.short.push_back(QueuedJob { token, job });
                 return Ok(());
             }
         };
-        self.long.of(user).of(client).push_back(Requested { token, job });
+        self.long.of(user).of(client).push_back(QueuedJob { token, job });
         Ok(())
     }
 
@@ -102,15 +102,15 @@ impl JobQueue {
             let is_equal = matches!(&requested.job, CredentialJob::CheckPassword { password: other, .. } if *other == password);
             if is_equal {
                 let job = CredentialJob::DrawToken { fits: *fits };
-                short.push_back(Requested { token: requested.token, job });
+                short.push_back(QueuedJob { token: requested.token, job });
             }
             !is_equal
         });
     }
 
-    fn retain(&mut self, is_kept: impl Fn(&Requested) -> bool) {
+    fn retain(&mut self, is_kept: impl Fn(&QueuedJob) -> bool) {
         let mut kept = 0;
-        let mut count = |requested: &Requested| {
+        let mut count = |requested: &QueuedJob| {
             let is_kept = is_kept(requested);
             kept += usize::from(is_kept);
             is_kept

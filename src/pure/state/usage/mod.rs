@@ -9,7 +9,6 @@
 //! [`UsageStats`] for a request of a client that it knows, unless the request is for a report.
 //! Not here: counting requests, and scheduling (`clients::front`).
 
-mod board;
 mod client;
 mod crowding;
 mod latency;
@@ -17,13 +16,14 @@ pub mod messages;
 pub mod prefixes;
 mod size;
 mod sketch;
+mod usage_stats;
 
-pub use board::{Competition, LogLoad, Period, UsageStats, Window};
 pub use client::{ClientLimits, ClientTotals, Held, Holding};
 pub use crowding::{Crowding, LOOK_INTERVAL, ProcessorWaits, WaitChecker};
 pub use latency::Latencies;
 pub use size::SizeWalk;
 pub use sketch::Sketch;
+pub use usage_stats::{Competition, LogLoad, Period, UsageStats, Window};
 
 /// A metric by which clients and prefixes are ranked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use super::{Addr, Version};
 use etchd_stdx::append::{AppendBuf, Directory};
 use etchd_stdx::orphans::Orphans;
-use etchd_stdx::pool::{Allocate, Place, Pool};
+use etchd_stdx::pool::{Allocate, Pool, SlotOffset};
 use etchd_stdx::prefetch;
 use etchd_stdx::sync::{AtomicI64, AtomicPtr, AtomicU16, AtomicU64, Life, Ordering, owned};
 use etchd_stdx::types::Revision;
@@ -91,7 +91,7 @@ struct Chunk {
     /// The oldest slot that still belongs to the list.
     first: AtomicU16,
     capacity: u16,
-    place: Place,
+    place: SlotOffset,
     life: Life,
     slots: [Slot; 0],
 }
@@ -268,7 +268,7 @@ struct Front {
     first: Slot,
     life: Life,
     key_length: u32,
-    place: Place,
+    place: SlotOffset,
     key: [u8; 0],
 }
 

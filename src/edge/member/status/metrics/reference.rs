@@ -33,11 +33,11 @@ fn all_families() -> BTreeMap<String, MetricFamily> {
     let mut families = collect(&now, Some(&Process::default()));
     applies(&mut families, &[Applies { operation: "Put", success: true, seconds }]);
 
-    let (board, mut period) = (UsageStats::default(), Period::default());
+    let (usage_stats, mut period) = (UsageStats::default(), Period::default());
     period.clients.add(b"client", &[1; 5]);
     period.prefixes.add(b"/prefix/", &[1; 5]);
-    board.add(0, Duration::from_secs(1), period, &[], Monotonic(0));
-    families.0.extend(usage::collect(&board, true, Monotonic(0)).0);
+    usage_stats.add(0, Duration::from_secs(1), period, &[], Monotonic(0));
+    families.0.extend(usage::collect(&usage_stats, true, Monotonic(0)).0);
     families.0.into_iter().map(|family| (family.name().to_owned(), family)).collect()
 }
 

@@ -26,12 +26,12 @@ fn describe(measure: Measure) -> (&'static str, &'static str) {
 }
 
 /// Returns the text of these families.
-pub fn render(board: &UsageStats, has_names: bool, now: Monotonic) -> String {
-    collect(board, has_names, now).encode()
+pub fn render(usage_stats: &UsageStats, has_names: bool, now: Monotonic) -> String {
+    collect(usage_stats, has_names, now).encode()
 }
 
-pub(super) fn collect(board: &UsageStats, has_names: bool, now: Monotonic) -> Families {
-    let (report, mut families) = (board.report(Window::Minute, NAMES_KEPT, now), Families::default());
+pub(super) fn collect(usage_stats: &UsageStats, has_names: bool, now: Monotonic) -> Families {
+    let (report, mut families) = (usage_stats.report(Window::Minute, NAMES_KEPT, now), Families::default());
     for measure in Measure::ALL {
         let (name, what) = describe(measure);
         let weight = |row: &UsageRow| row.per_second(report.nanoseconds)[measure as usize];
@@ -72,12 +72,12 @@ mod tests {
 
     #[test]
     fn series_are_few_and_names_are_escaped_or_left_out() {
-        let (board, now, mut period) = (UsageStats::default(), Monotonic(0), Period::default());
+        let (usage_stats, now, mut period) = (UsageStats::default(), Monotonic(0), Period::default());
         (1..50).for_each(|client| period.clients.add(format!("c{client}").as_bytes(), &[client, 0, 0, 0, 0]));
         period.prefixes.add(b"a\n\x1b\"/", &[7, 0, 0, 0, 0]);
-        board.add(0, Duration::ZERO, period, &[], now);
+        usage_stats.add(0, Duration::ZERO, period, &[], now);
         let series = |has_names| -> Vec<String> {
-            render(&board, has_names, now)
+            render(&usage_stats, has_names, now)
                 .lines()
                 .filter(|line| line.contains("rank="))
                 .map(str::to_owned)

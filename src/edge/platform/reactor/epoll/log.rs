@@ -54,11 +54,11 @@ struct Written {
 impl LogThread {
     pub(super) fn start(data: DataDirectory, nudger: Waker) -> Result<LogThread, SetupError> {
         let writes = LogWrites::new(data, nudger.clone(), DEPTH)?;
-        let (requests, mut requested) = mailbox(DEPTH + 1);
+        let (requests, mut job_receiver) = mailbox(DEPTH + 1);
         let (mut response, results) = mailbox(DEPTH);
         let work = move || {
             loop {
-                match requested.receive() {
+                match job_receiver.receive() {
                     Some(Request::Write(job)) => {
                         let full = response.send(job.carry_out()).is_err();
                         assert!(!full, "the loop takes a result before it asks again");

@@ -240,8 +240,8 @@ impl Sockets {
 
     fn receive_ended(&mut self, conn: ConnId, cause: CloseCause, out: &mut Vec<Completion<OwnedFd>>) {
         let connection = self.connections.get_mut(conn.0).expect("checked by the caller");
-        let is_update = !mem::replace(&mut connection.ended, true);
-        if is_update && !connection.closing {
+        let is_first_end = !mem::replace(&mut connection.ended, true);
+        if is_first_end && !connection.closing {
             out.push(Completion::Closed { conn, cause });
         }
     }

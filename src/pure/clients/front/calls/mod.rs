@@ -211,7 +211,7 @@ pub(crate) struct Call {
     /// short, and waits otherwise.
     pub has_no_turn: bool,
     /// True if a snapshot has replaced the store since the call began.
-    pub began_in_former_store: bool,
+    pub began_in_previous_store: bool,
     /// The bytes for which the connection's account was charged.
     pub charged_bytes: usize,
     /// The call's weight among the long responses in progress on its connection.
@@ -401,7 +401,7 @@ impl Call {
             reserved_bytes: 0,
             request_bytes: 0,
             has_no_turn: false,
-            began_in_former_store: false,
+            began_in_previous_store: false,
             charged_bytes: 0,
             weight: 0,
             key: None,

@@ -38,7 +38,7 @@ impl Space {
         Space {
             resources: [quota, memory]
                 .map(|(limit, used)| Resource { free: limit.saturating_sub(used), limit }),
-            is_full: view.is_full() || view.alarms.reject_more().is_some(),
+            is_full: view.is_full() || view.alarms.growth_error().is_some(),
         }
     }
 

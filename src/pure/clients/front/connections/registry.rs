@@ -10,7 +10,7 @@ use super::connection::Connection;
 use crate::front::schedule::shares::Shares;
 use etchd_stdx::limits::shard::{
     HANDSHAKE_GRACE_MILLISECONDS, HANDSHAKES_MAX, SHARD_HELD_BYTES_MAX, SPARE_DESCRIPTORS_DIVISOR,
-    STALLED_LOOK_SECONDS,
+    STALL_CHECK_SECONDS,
 };
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
@@ -275,7 +275,7 @@ impl Connections {
         self.stalled_looked = end;
         if end == self.slots.len() {
             self.stalled_looked = 0;
-            self.stalled_look_at = now + Duration::from_secs(STALLED_LOOK_SECONDS);
+            self.stalled_look_at = now + Duration::from_secs(STALL_CHECK_SECONDS);
         }
         stalled
     }

@@ -91,13 +91,15 @@ impl Scheduler {
         self.pace.iter_mut().for_each(|pace| pace.set_time(now));
     }
 
-    pub(crate) fn begin_turn(&mut self, view: &View, board: &UsageStats, now: Monotonic) {
+    pub(crate) fn begin_turn(&mut self, view: &View, usage_stats: &UsageStats, now: Monotonic) {
         self.units_of_turn = 0;
         self.has_users = view.auth.is_enabled();
         self.shares.begin_turn();
         let percent = view.settings.greedy_percent;
         if percent.is_some() || self.pace.is_some() {
-            self.pace.get_or_insert_with(|| Pace::new(Arc::clone(&board.crowding), now)).begin_turn(percent);
+            self.pace
+                .get_or_insert_with(|| Pace::new(Arc::clone(&usage_stats.crowding), now))
+                .begin_turn(percent);
         }
     }
 
@@ -178,7 +180,7 @@ impl Scheduler {
             Upcoming::Rpc { route, bytes: ..=URGENT_BYTES_MAX } => {
                 match Rpc::ALL[usize::from(route)].row().class {
                     Class::Liveness => true,
-                    Class::Relief => view.is_full() || view.alarms.reject_more().is_some(),
+                    Class::Relief => view.is_full() || view.alarms.growth_error().is_some(),
                     _ => false,
                 }
             }

@@ -101,12 +101,12 @@ impl Shares {
         &mut self,
         user: Option<&str>,
         peer: &Peer,
-        board: &UsageStats,
+        usage_stats: &UsageStats,
         now: Monotonic,
     ) -> (ClientKey, Arc<ClientTotals>) {
         let name = name_of(user, peer);
         let key = self.by_name.get(&name[..]).copied().unwrap_or_else(|| {
-            let totals = board.client(&name, now);
+            let totals = usage_stats.client(&name, now);
             let name = Arc::clone(totals.name());
             let share = Share {
                 totals,
@@ -280,12 +280,12 @@ mod tests {
 
     #[test]
     fn a_client_that_has_gone_keeps_its_share_until_its_requests_get_responses() {
-        let (board, now) = (UsageStats::default(), Monotonic(0));
+        let (usage_stats, now) = (UsageStats::default(), Monotonic(0));
         let mut shares = Shares::default();
-        let (first, _) = shares.join(None, &Peer::default(), &board, now);
+        let (first, _) = shares.join(None, &Peer::default(), &usage_stats, now);
         shares.note_request(first, 10);
         shares.leave(first);
-        assert_eq!(shares.join(None, &Peer::default(), &board, now).0, first);
+        assert_eq!(shares.join(None, &Peer::default(), &usage_stats, now).0, first);
         shares.leave(first);
         shares.note_response(first, 10, 0, 0);
         assert!(shares.clients.is_empty() && shares.by_name.is_empty());
@@ -293,12 +293,12 @@ mod tests {
 
     #[test]
     fn connections_on_more_shards_give_no_larger_window() {
-        let (board, link) = (UsageStats::default(), SequencerLink::new(0));
+        let (usage_stats, link) = (UsageStats::default(), SequencerLink::new(0));
         let mut shards = [Shares::default(), Shares::default()];
         let clients = shards.each_mut().map(|shares| {
             shares.quickest = Some(0);
             shares.adapt(false, true);
-            let (client, _) = shares.join(None, &Peer::default(), &board, Monotonic(0));
+            let (client, _) = shares.join(None, &Peer::default(), &usage_stats, Monotonic(0));
             (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shares.note_request(client, 1));
             client
         });
@@ -309,9 +309,9 @@ mod tests {
 
     #[test]
     fn the_window_grows_with_the_time_of_the_quickest_write() {
-        let board = UsageStats::default();
+        let usage_stats = UsageStats::default();
         let mut shares = Shares::default();
-        let (client, _) = shares.join(None, &Peer::default(), &board, Monotonic(0));
+        let (client, _) = shares.join(None, &Peer::default(), &usage_stats, Monotonic(0));
         let mut window_after = |times: &[u64], is_shared| {
             for nanoseconds in times {
                 shares.note_request(client, 1);

@@ -130,7 +130,7 @@ pub(crate) fn handle_job_done(
             if !fits {
                 return Err(status::AUTH_FAILED);
             }
-            notify_members(to, *login, token)?;
+            propose_token(to, *login, token)?;
         }
         (State::Login(login), CredentialResult::Signed(token)) => {
             let Phase::Signing(revision) = login.phase else { unreachable!("only this phase signs") };
@@ -145,7 +145,7 @@ pub(crate) fn handle_job_done(
 
 /// Proposes the token of a login whose password matched, so that all members know it. A signed token is created
 /// later, and no member has to store it.
-fn notify_members(to: &mut Responder<'_>, login: Login, token: Secret) -> Result<(), Status> {
+fn propose_token(to: &mut Responder<'_>, login: Login, token: Secret) -> Result<(), Status> {
     let simple_token = if to.context.config.jwt.is_some() { Secret::default() } else { token };
     let request = InternalAuthenticateRequest {
         name: login.request.name.clone(),

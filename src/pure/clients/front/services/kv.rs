@@ -62,7 +62,7 @@ fn get_key(request: &mut Request<'_>, key: &[u8]) -> HandlerResult {
         RangeResponse { header, records: Vec::new(), values: Values::Included, more: false, count };
     let mut body = Body::with_capacity(0, capacity_for(record.as_slice()));
     response.encode_with(record.as_slice(), &mut body);
-    response_records(&mut admitted, body);
+    respond_with_records(&mut admitted, body);
     Ok(admitted.leave())
 }
 
@@ -126,12 +126,12 @@ pub(crate) fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Wor
         }
         call.state = State::Responding(Box::new(LongResponse::of_range(response)));
     }
-    read_answer(to, call, work)
+    read_response(to, call, work)
 }
 
 /// Runs a slice of a long response. It starts only when the call has its turn among the connection's long
 /// responses.
-pub(crate) fn read_answer(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
+pub(crate) fn read_response(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let State::Responding(response) = &mut call.state else { unreachable!("the call has its answer") };
     if call.has_no_turn && !response.announced { Slice::More } else { send_response(to, response, work) }
 }
@@ -139,13 +139,13 @@ pub(crate) fn read_answer(to: &mut Responder<'_>, call: &mut Call, work: &mut Wo
 fn respond_to_range(to: &mut Responder<'_>, response: &RangeResponse) {
     let mut body = Body::with_capacity(0, capacity_for(&response.records));
     response.encode(&mut body);
-    response_records(to, body);
+    respond_with_records(to, body);
 }
 
 /// Sends a response that may have records in files. If they are not resident, a call waits for them.
 #[inline]
-fn response_records(to: &mut Responder<'_>, body: Body) {
-    if body.has_unread() { respond_from_files(to, body) } else { to.response_body(body) }
+fn respond_with_records(to: &mut Responder<'_>, body: Body) {
+    if body.has_unread() { respond_from_files(to, body) } else { to.respond_with_body(body) }
 }
 
 #[cold]
@@ -175,7 +175,7 @@ fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut
             || !to.connection.session.begin_message(stream, length)
         {
             let Some(body) = response.gather(work) else { return Slice::More };
-            to.response_body(body);
+            to.respond_with_body(body);
             return Slice::Done;
         }
         response.announced = true;
@@ -266,7 +266,7 @@ pub(crate) fn respond_to_put(to: &mut Responder<'_>, revision: Revision, previou
     }
     let mut body = Body::new(0);
     PutResponse { header, prev_kv: previous }.encode(&mut body);
-    response_records(to, body);
+    respond_with_records(to, body);
 }
 
 pub(crate) fn delete_range(request: &mut Request<'_>) -> HandlerResult {
@@ -285,7 +285,7 @@ pub(crate) fn respond_to_delete_range(
 ) {
     let mut body = Body::new(0);
     DeleteRangeResponse { header: to.header(revision), deleted, prev_kvs: previous }.encode(&mut body);
-    response_records(to, body);
+    respond_with_records(to, body);
 }
 
 pub(crate) fn txn(request: &mut Request<'_>) -> HandlerResult {
@@ -364,7 +364,7 @@ pub(crate) fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut Work)
             response.header = to.header(*revision);
             if records_of(&response) > WHOLE_RECORDS_MAX {
                 call.state = State::Responding(Box::new(LongResponse::of_txn(response)));
-                return read_answer(to, call, work);
+                return read_response(to, call, work);
             }
             respond_to_short_txn(to, &response);
         }
@@ -406,7 +406,7 @@ fn respond_to_short_txn(to: &mut Responder<'_>, response: &TxnResponse) {
     });
     let mut body = Body::with_capacity(0, SMALL_BYTES + lists.sum::<usize>());
     response.encode(&mut body);
-    response_records(to, body);
+    respond_with_records(to, body);
 }
 
 pub(crate) fn compact(request: &mut Request<'_>) -> HandlerResult {

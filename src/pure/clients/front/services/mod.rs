@@ -187,7 +187,7 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> 
     let slice = match &mut call.state {
         State::Range { .. } => kv::read_range(to, call, work),
         State::Txn { .. } => kv::read_txn(to, call, work),
-        State::Responding(_) => kv::read_answer(to, call, work),
+        State::Responding(_) => kv::read_response(to, call, work),
         State::Hash { walk, revision } => maintenance::read_hash(to, walk, *revision, work),
         State::Size(walk) => usage::read_size(to, walk, work),
         State::RangeStream(read) => kv::read_range_stream(to, read, work),

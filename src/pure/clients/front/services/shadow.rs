@@ -25,6 +25,6 @@ pub(crate) fn report(request: &mut Request<'_>) -> HandlerResult {
     };
     let mut body = Body::new(0);
     body.out().extend(report.encode_to_vec());
-    admitted.response_body(body);
+    admitted.respond_with_body(body);
     Ok(admitted.leave())
 }

@@ -31,7 +31,7 @@ pub(crate) fn top(request: &mut Request<'_>) -> HandlerResult {
         is_leader: view.leader == config.member_id,
         state: Some(state(view)),
         members: if view.is_learner { members(view) } else { Vec::new() },
-        ..config.board.report(window, NAMES_KEPT, admitted.context.now)
+        ..config.usage_stats.report(window, NAMES_KEPT, admitted.context.now)
     };
     respond(&mut admitted, &response);
     Ok(admitted.leave())
@@ -86,5 +86,5 @@ fn invalid(why: &str) -> Status {
 fn respond(to: &mut Responder<'_>, response: &impl Message) {
     let mut body = Body::new(0);
     body.out().extend(response.encode_to_vec());
-    to.response_body(body);
+    to.respond_with_body(body);
 }

@@ -197,7 +197,7 @@ fn a_watch_is_not_rejected_for_a_token_that_could_not_be_checked() {
 /// When another token ends, the connection looks up its own again. Its use must still be reported to the
 /// sequencer.
 #[test]
-fn a_use_is_notified_also_after_another_token_ended() {
+fn a_use_is_reported_also_after_another_token_ended() {
     let mut world = world();
     let mut tokens = SimpleTokens::new(Duration::from_secs(300));
     tokens.assign("t.1".into(), "anna".into(), world.now);

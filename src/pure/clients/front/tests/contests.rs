@@ -549,7 +549,7 @@ fn a_holder_that_locks_again_makes_no_revision() {
 
 /// The second client's member applies its entry only after the first client has unlocked.
 #[test]
-fn a_later_holder_is_notified_a_higher_revision() {
+fn a_later_holder_gets_a_higher_revision() {
     let mut contest = Contest::new();
     (1..=3).for_each(|lease| contest.grant(lease));
     let [holder, first] = [1, 2].map(|lease| contest.call("lock/lock", &lock(lease)));

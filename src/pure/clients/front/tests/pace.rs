@@ -172,7 +172,7 @@ fn a_request_counts_from_its_arrival_also_if_it_wakes_the_shard() {
     let mut scene = Scene::paced();
     scene.world.now = scene.world.now + 2 * MODEST_MILLISECONDS as u32 * MILLISECOND;
     scene.call(scene.modest, RANGE, 1);
-    assert!(scene.world.front.context.config.board.crowding.modest.holds(scene.world.now));
+    assert!(scene.world.front.context.config.usage_stats.crowding.modest.holds(scene.world.now));
 }
 
 #[test]

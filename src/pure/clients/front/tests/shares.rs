@@ -131,7 +131,7 @@ fn a_client_whose_writes_are_expensive_to_apply_has_few_in_flight_and_is_charged
         };
         world.front.handle_reply(reply, &world.view);
         world.report();
-        let report = world.front.context.config.board.report(Window::Now, 9, world.now);
+        let report = world.front.context.config.usage_stats.report(Window::Now, 9, world.now);
         let greedy_row = report.clients.iter().find(|row| *row.name == *b"greedy").expect("it has written");
         assert!(greedy_row.nanoseconds > 1_000_000, "it has caused most of the millisecond");
         world.send(greedy, &calls(PUT, b"k", 5, 100));
@@ -155,7 +155,7 @@ fn the_work_of_applying_a_delete_or_a_transaction_counts_for_its_prefix() {
         );
         world.front.handle_reply(FromSequencer { units: 100_000, ..reply }, &world.view);
         world.report();
-        let report = world.front.context.config.board.report(Window::Now, 9, world.now);
+        let report = world.front.context.config.usage_stats.report(Window::Now, 9, world.now);
         let time_of = |prefix: &[u8]| {
             report.prefixes.iter().find(|row| *row.name == *prefix).map(|row| row.nanoseconds)
         };
@@ -182,7 +182,7 @@ fn a_connection_requests_one_list_about_leases_at_a_time_and_its_client_is_charg
         world.front.handle_reply(FromSequencer::new(ticket, reply), &world.view);
         assert_eq!(world.requested().len(), 1, "{method}");
         world.report();
-        let clients = world.front.context.config.board.report(Window::Now, 9, world.now).clients;
+        let clients = world.front.context.config.usage_stats.report(Window::Now, 9, world.now).clients;
         assert!(
             clients[0].name == b"lister" && clients[0].nanoseconds > 10 * clients[1].nanoseconds,
             "{method}"
@@ -317,7 +317,7 @@ fn the_board_gets_clients_and_prefixes_also_of_connections_that_are_gone() {
     world.front.handle_closed(gone, true, &world.view, world.now);
     world.send(staying, &open_stream(1, "/etcdserverpb.Watch/Watch", &[b"\x0a\x06\x0a\x04/w/1"]));
     world.report();
-    let report = world.front.context.config.board.report(Window::Now, 9, world.now);
+    let report = world.front.context.config.usage_stats.report(Window::Now, 9, world.now);
     let shown = |row: &etchd_state::usage::messages::UsageRow| {
         format!("{} {} {} {}", row.name.escape_ascii(), row.requests, row.watches, row.open_watches)
     };
@@ -360,18 +360,18 @@ fn a_line_of_the_access_log_has_the_time_of_each_stage() {
 fn the_board_knows_whether_keepalives_wait_behind_writes() {
     let mut world = World::new(usize::MAX);
     world.front.set_credits(16);
-    let board = Arc::clone(&world.front.context.config.board);
+    let usage_stats = Arc::clone(&world.front.context.config.usage_stats);
     let [writer, keeper] = ["writer", "keeper"].map(|address| world.connect_from(address));
     world.send(writer, &calls(PUT, b"k", 1, 50));
     world.send(
         keeper,
         &headers(1, false, &request::fields("/etcdserverpb.Lease/LeaseKeepAlive", "localhost")),
     );
-    assert!(!board.holds_keepalives());
+    assert!(!usage_stats.holds_keepalives());
     world.send(keeper, &calls(PUT, b"k", 3, 50));
-    assert!(board.holds_keepalives());
+    assert!(usage_stats.holds_keepalives());
     world.front.handle_closed(keeper, true, &world.view, world.now);
-    assert!(!board.holds_keepalives());
+    assert!(!usage_stats.holds_keepalives());
 }
 
 #[test]

@@ -183,7 +183,10 @@ fn a_query_to_nobody_fails() {
     let rejected = network.members[1].send_request(network.now, id(0), PeerQuery::Members);
     network.run(SECOND);
     assert!(
-        network.was_reported(1, &Effect::Responded { query: rejected, reply: Err(CallFailed::Rejected) })
+        network.was_reported(
+            1,
+            &Effect::Responded { query: rejected, reply: Err(CallFailed::ConnectionRefused) }
+        )
     );
     network.start(0, &[]);
     network.cut = [(0, 1)].into();

@@ -308,7 +308,7 @@ impl Network {
         let peers = &mut self.members[member];
         match event {
             Event::Connected => peers.handle_connected(now, connection),
-            Event::Rejected => peers.handle_dial_failed(now, connection, DialFailed::Rejected),
+            Event::Rejected => peers.handle_dial_failed(now, connection, DialFailed::ConnectionRefused),
             Event::Bytes(bytes) => peers.handle_bytes(now, connection, &bytes),
             Event::Written => peers.handle_written(now, connection),
             Event::Closed => peers.handle_closed(now, connection),

@@ -191,7 +191,7 @@ fn a_leader_that_is_removed_steps_down_with_a_write_open() {
 }
 
 #[test]
-fn a_member_that_has_without_a_response_the_new_leader_learns_of_its_removal() {
+fn a_member_that_has_not_responded_to_the_new_leader_learns_of_its_removal() {
     let mut raft = leader_of_three();
     let change = ConfChange { kind: ConfChangeKind::RemoveNode, member: THIRD, ..ConfChange::default() };
     raft.propose_conf_change(&change).unwrap();

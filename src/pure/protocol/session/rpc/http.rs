@@ -69,11 +69,11 @@ impl Http {
 
 impl Call {
     pub(super) fn http(&self) -> Option<&Http> {
-        self.rare.as_ref()?.http.as_deref()
+        self.cold.as_ref()?.http.as_deref()
     }
 
     fn http_mut(&mut self) -> Option<&mut Http> {
-        self.rare.as_mut()?.http.as_deref_mut()
+        self.cold.as_mut()?.http.as_deref_mut()
     }
 
     pub(super) fn json_mut(&mut self) -> Option<&mut Exchange> {
@@ -90,7 +90,7 @@ impl Rpc {
         let expects =
             request.field("expect").is_some_and(|value| value.eq_ignore_ascii_case(b"100-continue"));
         let call = self.connection.app_mut(key).expect("just opened");
-        call.rare().http = Some(Box::new(Http {
+        call.cold().http = Some(Box::new(Http {
             request_bytes,
             body: Vec::new(),
             body_bytes: length,
@@ -146,7 +146,7 @@ impl Rpc {
         }
         call.phase = Phase::Reported;
         let before = call.message_bytes();
-        let long = mem::take(&mut call.rare().long);
+        let long = mem::take(&mut call.cold().long);
         let body = mem::take(&mut call.http_mut().expect("called for such a request").body);
         self.connection.account.change(MemoryPurpose::Messages, before, 0);
         self.release_long(long);
@@ -198,7 +198,7 @@ impl Rpc {
     /// request's HTTP state.
     fn settle_http(&mut self, key: Key) -> Option<Box<Http>> {
         let call = self.connection.app_mut(key)?;
-        let http = call.rare().http.take();
+        let http = call.cold().http.take();
         let ended = Call { phase: Phase::Responded, delivered: call.delivered, ..Call::default() };
         let call = mem::replace(call, ended);
         self.forget(&call);
@@ -258,7 +258,7 @@ impl Rpc {
     pub(super) fn end_json(&mut self, key: Key, code: Code, text: &str) {
         // The exchange goes on until the client has taken everything.
         let http = self.settle_http(key);
-        self.connection.app_mut(key).expect("alive").rare().http = http;
+        self.connection.app_mut(key).expect("alive").cold().http = http;
         self.respond_json(key, |json| json.set_end(code, text));
     }
 

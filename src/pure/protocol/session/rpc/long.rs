@@ -108,7 +108,7 @@ impl Rpc {
     }
 
     fn set_long(&mut self, key: Key, long: Long) {
-        self.connection.app_mut(key).expect("called for a live stream").rare().long = long;
+        self.connection.app_mut(key).expect("called for a live stream").cold().long = long;
     }
 
     /// Admits long messages in the order in which they began. None is admitted while the window is extended.

@@ -316,12 +316,12 @@ impl Client {
             kind::GOAWAY => return Err("the server is closing the connection"),
             kind::RST_STREAM if is_ours => return Err("the server reset the stream"),
             kind::DATA => {
-                self.make_space(0, head.length);
+                self.credit_window(0, head.length);
                 // This bit means priority in HEADERS, but nothing in DATA.
                 let head = FrameHead { flags: head.flags & !flag::PRIORITY, ..head };
                 let mut body = frame::without_padding(head, payload).map_err(|_| MALFORMED)?;
                 if is_ours {
-                    self.make_space(head.stream, head.length);
+                    self.credit_window(head.stream, head.length);
                     while !body.is_empty() {
                         let whole = self.reading.body.feed(&mut body, self.response_bytes_max);
                         match whole.map_err(|_| TOO_LONG)? {
@@ -346,7 +346,7 @@ impl Client {
 
     /// Credits `bytes` to the receive window of the connection (0) or the stream. Updates are batched over many
     /// frames.
-    fn make_space(&mut self, stream: u32, bytes: u32) {
+    fn credit_window(&mut self, stream: u32, bytes: u32) {
         let unreturned = &mut self.unreturned[usize::from(stream != 0)];
         *unreturned += bytes;
         if *unreturned >= WINDOW_BYTES / 4 {

@@ -106,9 +106,9 @@ pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -
         services.push(Service { priority, port, host: service.target.to_string() });
     }
     let knows = PacketFlag::AUTHORITATIVE_ANSWER;
-    let queries_others = PacketFlag::RECURSION_AVAILABLE;
+    let recursion_available = PacketFlag::RECURSION_AVAILABLE;
     if services.is_empty() {
-        let is_final = answer.has_flags(knows) || answer.has_flags(queries_others);
+        let is_final = answer.has_flags(knows) || answer.has_flags(recursion_available);
         return if is_final { Answer::None } else { Answer::Failed("lame referral") };
     }
     // etcd numbers the members in this order. RFC 2782 leaves the order of equal priorities open; here they

@@ -196,7 +196,7 @@ pub struct Connection<T> {
     pub(super) output: Vec<u8>,
     /// The initial capacity of `output` after it was taken. A client usually requests as much as last time, and
     /// growing the buffer would copy it several times.
-    pub(super) output_space: usize,
+    pub(super) output_capacity: usize,
     /// The number of acknowledgements and resets in `output`.
     pub(super) control_replies: usize,
     /// Streams with data to send and window for it, in round-robin order.
@@ -267,7 +267,7 @@ impl<T: Default> Connection<T> {
             credit: 0,
             send_window: i64::from(INITIAL_WINDOW),
             output,
-            output_space: 0,
+            output_capacity: 0,
             control_replies: 0,
             ready: VecDeque::new(),
             queued_bytes: 0,
@@ -593,7 +593,7 @@ impl<T: Default> Connection<T> {
         self.endless_streams -= u32::from(stream.is_endless);
         self.note_unqueued(stream.is_endless, stream.queue_bytes());
         self.account.release(MemoryPurpose::Streams, Streams::<T>::BYTES_EACH);
-        self.account.release(stream.responses_use(), stream.queue_memory());
+        self.account.release(stream.memory_purpose(), stream.queue_memory());
         if self.streams.len() == 0 {
             // Release the capacity left over from a busy period.
             self.streams.trim();

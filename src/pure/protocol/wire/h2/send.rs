@@ -83,7 +83,7 @@ impl<T: Default> Connection<T> {
     fn with_outbound<R>(&mut self, key: Key, queue: impl FnOnce(&mut Outbound) -> R) -> Option<R> {
         let stream = self.streams.get_mut(key)?;
         if stream.out.is_none() {
-            self.account.charge(stream.responses_use(), OUTBOUND_BYTES);
+            self.account.charge(stream.memory_purpose(), OUTBOUND_BYTES);
         }
         let out = stream.out.get_or_insert_with(Outbound::new);
         assert!(matches!(out.end, End::Unknown), "nothing follows the end");
@@ -95,7 +95,7 @@ impl<T: Default> Connection<T> {
         stream.out.as_mut().expect("it was queued just now").bytes += length;
         self.queued_bytes += length;
         self.endless_queued_bytes += if stream.is_endless { length } else { 0 };
-        self.account.charge(stream.responses_use(), memory);
+        self.account.charge(stream.memory_purpose(), memory);
         self.make_ready(key);
     }
 
@@ -141,7 +141,7 @@ impl<T: Default> Connection<T> {
         if self.peer.table_update_owed {
             return false;
         }
-        let Some(id) = self.make_direct_space(key, length) else { return false };
+        let Some(id) = self.reserve_direct_frame(key, length) else { return false };
         frame::write_short_headers(&mut self.output, id, head, false);
         frame::write_data_head(&mut self.output, id, length, false);
         self.output.extend_from_slice(prefix);
@@ -161,7 +161,7 @@ impl<T: Default> Connection<T> {
         if !self.ready.is_empty() {
             return false;
         }
-        let Some(id) = self.make_direct_space(key, length) else { return false };
+        let Some(id) = self.reserve_direct_frame(key, length) else { return false };
         frame::write_data_head(&mut self.output, id, length, false);
         self.output.extend_from_slice(prefix);
         self.output.extend_from_slice(body);
@@ -170,7 +170,7 @@ impl<T: Default> Connection<T> {
 
     /// Counts a DATA frame as sent if it may be appended to the output now, and returns the id of its stream.
     #[inline]
-    fn make_direct_space(&mut self, key: Key, length: usize) -> Option<u32> {
+    fn reserve_direct_frame(&mut self, key: Key, length: usize) -> Option<u32> {
         let stream = self.streams.get_mut(key)?;
         let window = i64::from(stream.send_window).min(self.send_window);
         let fits = length as i64 <= window && length <= self.peer.frame_bytes_max;
@@ -181,7 +181,7 @@ impl<T: Default> Connection<T> {
         let id = stream.id;
         self.note_data(length, 1);
         if self.output.capacity() < OUTPUT_SPACE_MIN {
-            self.output.reserve(self.output_space.max(OUTPUT_SPACE_MIN));
+            self.output.reserve(self.output_capacity.max(OUTPUT_SPACE_MIN));
         }
         Some(id)
     }
@@ -190,7 +190,7 @@ impl<T: Default> Connection<T> {
     pub fn drop_queue(&mut self, key: Key) {
         if let Some(stream) = self.streams.get_mut(key) {
             let (is_endless, bytes) = (stream.is_endless, stream.queue_bytes());
-            self.account.release(stream.responses_use(), stream.queue_memory());
+            self.account.release(stream.memory_purpose(), stream.queue_memory());
             stream.out = None;
             self.note_unqueued(is_endless, bytes);
         }
@@ -337,7 +337,7 @@ impl<T: Default> Connection<T> {
 
     fn flush_output(&mut self, transmit: &mut Transmit) {
         if !self.output.is_empty() {
-            self.output_space = self.output.len().min(DIRECT_OUTPUT_BYTES_MAX).next_power_of_two();
+            self.output_capacity = self.output.len().min(DIRECT_OUTPUT_BYTES_MAX).next_power_of_two();
             transmit.take_copied(&mut self.output);
             self.control_replies = 0;
         }
@@ -385,11 +385,11 @@ impl<T: Default> Connection<T> {
             trailers = std::mem::replace(&mut out.end, End::Unknown);
         }
         stream.note_sent(length);
-        let (responses_use, is_endless) = (stream.responses_use(), stream.is_endless);
+        let (memory_purpose, is_endless) = (stream.memory_purpose(), stream.is_endless);
         if finished {
             stream.out = None;
         }
-        self.account.release(responses_use, freed);
+        self.account.release(memory_purpose, freed);
         self.note_unqueued(is_endless, length);
         self.note_data(length, frames);
         if end {

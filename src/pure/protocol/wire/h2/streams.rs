@@ -222,7 +222,7 @@ impl<T> Stream<T> {
     }
 
     /// The purpose to which the memory of its responses is charged.
-    pub(super) fn responses_use(&self) -> MemoryPurpose {
+    pub(super) fn memory_purpose(&self) -> MemoryPurpose {
         if self.is_endless { MemoryPurpose::Watches } else { MemoryPurpose::Responses }
     }
 

@@ -88,12 +88,12 @@ impl Admission {
         core: &Core,
         memory: &Memory,
         proposal: &Proposal,
-        prospects: ReclaimStatus,
+        reclaim_status: ReclaimStatus,
     ) -> Verdict {
         let Some(space) = memory.budget() else { return Verdict::Fits(0) };
         match space.estimate(proposal.payload.len() as u64, self.reserved(core)) {
             Some(bytes) if proposal.is_plain => Verdict::Fits(bytes),
-            _ => self.classify(core, memory, &proposal.payload, true, prospects),
+            _ => self.classify(core, memory, &proposal.payload, true, reclaim_status),
         }
     }
 
@@ -104,12 +104,12 @@ impl Admission {
         core: &Core,
         memory: &Memory,
         message: &Message,
-        prospects: ReclaimStatus,
+        reclaim_status: ReclaimStatus,
     ) -> Verdict {
         let Some(space) = memory.budget() else { return Verdict::Fits(0) };
         let verdict = match (space.estimate(bytes_of(message), self.reserved(core)), &message.entries[..]) {
             (Some(bytes), _) => Verdict::Fits(bytes),
-            (None, [entry]) => self.classify(core, memory, &entry.payload, false, prospects),
+            (None, [entry]) => self.classify(core, memory, &entry.payload, false, reclaim_status),
             (None, _) => Verdict::Waits,
         };
         if let Verdict::Fits(bytes) = verdict {
@@ -137,25 +137,25 @@ impl Admission {
         memory: &Memory,
         payload: &Bytes,
         is_own: bool,
-        prospects: ReclaimStatus,
+        reclaim_status: ReclaimStatus,
     ) -> Verdict {
         let (space, reserved) = (memory.budget().expect("the caller has looked"), self.reserved(core));
         let request = log_payload::decode(payload).ok();
         let need_after = |ahead| {
-            let outlook = EstimateContext { ahead, space: space.for_writes(core, true, is_own) };
-            let need = request
-                .as_ref()
-                .map_or_else(MemoryEstimate::default, |of| core.applier.need(&of.operation, outlook));
+            let estimate_context = EstimateContext { ahead, space: space.for_writes(core, true, is_own) };
+            let need = request.as_ref().map_or_else(MemoryEstimate::default, |of| {
+                core.applier.need(&of.operation, estimate_context)
+            });
             MemoryEstimate { response: if is_own { need.response } else { 0 }, ..need }
         };
         let now = need_after(0);
         let rule = if is_own { memory.rules().put } else { memory.rules().entry };
-        if now.adds && rule == Write::Delayed && prospects.has_checkpoints {
+        if now.adds && rule == Write::Delayed && reclaim_status.has_checkpoints {
             return Verdict::Waits;
         }
         let left = space.for_writes(core, now.adds, is_own);
         if now.data > left {
-            return if prospects.is_cleaning {
+            return if reclaim_status.is_cleaning {
                 Verdict::Waits
             } else {
                 Verdict::TooLarge { needed: now.data, left }

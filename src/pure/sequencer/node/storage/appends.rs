@@ -100,9 +100,9 @@ impl Appends {
     }
 }
 
-fn need_of(core: &Core, entry: &Entry, outlook: EstimateContext) -> MemoryEstimate {
+fn need_of(core: &Core, entry: &Entry, estimate_context: EstimateContext) -> MemoryEstimate {
     let request = (entry.kind == EntryKind::Normal).then(|| log_payload::decode(&entry.payload).ok());
-    request
-        .flatten()
-        .map_or_else(MemoryEstimate::default, |request| core.applier.need(&request.operation, outlook))
+    request.flatten().map_or_else(MemoryEstimate::default, |request| {
+        core.applier.need(&request.operation, estimate_context)
+    })
 }

@@ -319,9 +319,9 @@ impl Memory {
             (true, false) => State::Short,
             (false, _) if is_crowded => State::Crowded,
             (false, _) if lags || self.is_blocking() => State::Holding,
-            (false, _) => State::Roomy,
+            (false, _) => State::Normal,
         };
-        if state != State::Roomy {
+        if state != State::Normal {
             space.budget.admission = AdmissionMode::Exact;
         }
         self.enter(core, state, space);
@@ -354,7 +354,7 @@ impl Memory {
                 core.report(Report::EntryWaits { needed: bytes, left: space.for_entry(step) });
             }
             (None, false, Some(memory)) => core.report(Report::MemoryFull(memory)),
-            (None, true, None) => core.report(Report::MemoryHasSpace),
+            (None, true, None) => core.report(Report::MemoryAvailable),
             (None, ..) => {}
         }
         core.is_view_outdated |=

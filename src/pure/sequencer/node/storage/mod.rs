@@ -192,7 +192,7 @@ impl Storage {
             let is_full = self.is_disk_full() || self.memory.rules().put == Write::Rejected;
             // Another member may already have acknowledged a disarm. So in a cluster, as in etcd, a write
             // that fits is checked against the alarms only when it is applied.
-            if let Some(error) = core.applier.alarms().reject_more()
+            if let Some(error) = core.applier.alarms().growth_error()
                 && (core.is_alone || is_full || !Quota::has_space(core, proposal.cost))
             {
                 return MayWrite::Rejected(rejection_of(error));
@@ -227,7 +227,7 @@ impl Storage {
         } else if is_behind_held {
             MayWrite::AfterOthers
         } else {
-            match self.admission.check_own(core, &self.memory, proposal, self.prospects()) {
+            match self.admission.check_own(core, &self.memory, proposal, self.reclaim_status()) {
                 Verdict::Fits(bytes) => MayWrite::Yes(bytes),
                 Verdict::Waits => MayWrite::AfterOthers,
                 Verdict::TooLarge { needed, left } => MayWrite::TooLarge { needed, left },
@@ -236,7 +236,7 @@ impl Storage {
     }
 
     #[inline]
-    fn prospects(&self) -> ReclaimStatus {
+    fn reclaim_status(&self) -> ReclaimStatus {
         ReclaimStatus { has_checkpoints: !self.is_disk_full(), is_cleaning: self.cleaner.is_at_work() }
     }
 
@@ -318,7 +318,7 @@ impl Storage {
         let verdict = match self.memory.rules().entry {
             Write::Rejected => Verdict::TooLarge { needed: admission::bytes_of(message), left: 0 },
             _ if is_behind_held || self.holds_for_next_leader(core) => Verdict::Waits,
-            _ => self.admission.check_forwarded(core, &self.memory, message, self.prospects()),
+            _ => self.admission.check_forwarded(core, &self.memory, message, self.reclaim_status()),
         };
         if let Verdict::TooLarge { .. } = verdict {
             transfer.begin(core, TransferReason::Memory { has_space: Some(message.from) });

@@ -77,7 +77,7 @@ impl Quota {
             return;
         }
         // Replayed writes are not new. An alarm for them would outlast a quota that was lowered by mistake.
-        if !core.is_ready() || core.applier.alarms().reject_more().is_some() {
+        if !core.is_ready() || core.applier.alarms().growth_error().is_some() {
             return;
         }
         if Quota::has_dead_bytes(core, cleaner) {

@@ -42,22 +42,22 @@ impl NodeFixture {
 }
 
 fn desk_with_files() -> NodeFixture {
-    let mut desk = desk();
-    desk.put_large(1);
-    desk.settle();
-    desk.move_to_files();
-    desk
+    let mut fixture = fixture();
+    fixture.put_large(1);
+    fixture.settle();
+    fixture.move_to_files();
+    fixture
 }
 
 /// A member with more records in memory than may wait for a checkpoint.
 fn crowded_desk() -> NodeFixture {
-    let mut desk = desk();
+    let mut fixture = fixture();
     for request in 1..=6 {
-        desk.put_large(request);
-        desk.settle();
+        fixture.put_large(request);
+        fixture.settle();
     }
-    desk.measure(LIMIT);
-    desk
+    fixture.measure(LIMIT);
+    fixture
 }
 
 fn compare(target: i32, operand: CompareOperand) -> Operation {
@@ -68,75 +68,75 @@ fn compare(target: i32, operand: CompareOperand) -> Operation {
 
 #[test]
 fn segments_move_oldest_first_and_only_beyond_half_of_the_budget() {
-    let mut desk = desk();
+    let mut fixture = fixture();
     for request in 1..=3 {
-        desk.put_large(request);
-        desk.settle();
-        desk.node.storage.checkpoints.want();
-        desk.settle();
+        fixture.put_large(request);
+        fixture.settle();
+        fixture.node.storage.checkpoints.want();
+        fixture.settle();
     }
     let mut places = |budget| {
         for _ in 0..4 {
-            desk.node.storage.checkpoints.want();
-            desk.settle();
-            desk.measure(budget);
+            fixture.node.storage.checkpoints.want();
+            fixture.settle();
+            fixture.measure(budget);
         }
-        desk.node.core.applier.store().segments().map(|(_, image)| image.is_in_file()).collect::<Vec<_>>()
+        fixture.node.core.applier.store().segments().map(|(_, image)| image.is_in_file()).collect::<Vec<_>>()
     };
     assert_eq!(places(370_000), [false, false, false]);
     assert_eq!(places(350_000), [true, false, false]);
     assert_eq!(places(0), [true, true, true]);
     assert_eq!(
-        desk.reports.iter().filter(|report| matches!(report, Report::ReadsFromDisk { .. })).count(),
+        fixture.reports.iter().filter(|report| matches!(report, Report::ReadsFromDisk { .. })).count(),
         1
     );
 }
 
 #[test]
 fn writes_wait_for_a_checkpoint_instead_of_being_rejected() {
-    let mut desk = crowded_desk();
-    desk.put_large(7);
-    desk.settle();
-    assert!(!desk.replies().contains(&7) && !desk.view().is_full());
-    desk.measure(LIMIT);
-    desk.settle();
-    assert!(matches!(desk.reply(7), Reply::Applied(Outcome::Put { .. })));
+    let mut fixture = crowded_desk();
+    fixture.put_large(7);
+    fixture.settle();
+    assert!(!fixture.replies().contains(&7) && !fixture.view().is_full());
+    fixture.measure(LIMIT);
+    fixture.settle();
+    assert!(matches!(fixture.reply(7), Reply::Applied(Outcome::Put { .. })));
 }
 
 #[test]
 fn writes_that_run_ahead_go_on_with_each_file_of_a_checkpoint() {
-    let mut desk = desk();
+    let mut fixture = fixture();
     for request in 1..=3 {
-        desk.put_large(request);
-        desk.settle();
+        fixture.put_large(request);
+        fixture.settle();
     }
-    desk.measure(LIMIT);
-    desk.put_large(4);
-    desk.turn();
-    assert!(desk.in_flight.is_none(), "it waits before the memory is crowded");
-    let (token, job) = desk.jobs.remove(0);
+    fixture.measure(LIMIT);
+    fixture.put_large(4);
+    fixture.turn();
+    assert!(fixture.in_flight.is_none(), "it waits before the memory is crowded");
+    let (token, job) = fixture.jobs.remove(0);
     assert!(matches!(job, FileJob::Write { is_urgent: true, .. }));
-    desk.node.handle_file_done(token, Ok(()), desk.now);
-    desk.measure(LIMIT);
-    desk.turn();
-    assert!(desk.in_flight.is_some(), "it does not wait for the manifest");
+    fixture.node.handle_file_done(token, Ok(()), fixture.now);
+    fixture.measure(LIMIT);
+    fixture.turn();
+    assert!(fixture.in_flight.is_some(), "it does not wait for the manifest");
 }
 
 /// A member with 720 KB of live records in files, each of which also has a dead record.
 fn fragmented_desk() -> NodeFixture {
-    let mut desk = desk_as(wal::Config::standard(), |config| config.clean_units = 8);
-    desk.node.testing().set_record_segment_bytes(100_000);
-    desk.settle();
+    let mut fixture = fixture_as(wal::Config::standard(), |config| config.clean_units = 8);
+    fixture.node.testing().set_record_segment_bytes(100_000);
+    fixture.settle();
     for request in 1..=12 {
-        desk.put_large(request);
-        desk.put(100 + request, "overwritten");
-        desk.settle();
-        desk.move_to_files();
+        fixture.put_large(request);
+        fixture.put(100 + request, "overwritten");
+        fixture.settle();
+        fixture.move_to_files();
     }
-    let revision = desk.view().kv.revision();
-    desk.propose(200, Operation::Compaction(CompactionRequest { revision, physical: false }));
-    desk.settle();
-    desk
+    let revision = fixture.view().kv.revision();
+    fixture.propose(200, Operation::Compaction(CompactionRequest { revision, physical: false }));
+    fixture.settle();
+    fixture
 }
 
 impl NodeFixture {
@@ -155,54 +155,54 @@ impl NodeFixture {
 
 #[test]
 fn the_cleaner_waits_for_a_checkpoint_before_puts_do() {
-    let mut desk = fragmented_desk();
-    desk.send_request(201, SequencerRequest::Defragment);
+    let mut fixture = fragmented_desk();
+    fixture.send_request(201, SequencerRequest::Defragment);
     for request in 300..340 {
-        desk.clean_ahead_of_disk();
-        assert!(request > 300 || desk.node.storage.cleaner.is_in_pass(), "the cleaner has paused");
+        fixture.clean_ahead_of_disk();
+        assert!(request > 300 || fixture.node.storage.cleaner.is_in_pass(), "the cleaner has paused");
         let put = Operation::Put(PutRequest { key: format!("{request}").into(), ..PutRequest::default() });
-        let proposal = Proposal { cost: 100, ..desk.proposal(put) };
-        desk.send_request(request, SequencerRequest::Propose(proposal));
-        desk.turn();
-        assert!(desk.in_flight.is_some(), "put {request} does not wait for the checkpoint");
+        let proposal = Proposal { cost: 100, ..fixture.proposal(put) };
+        fixture.send_request(request, SequencerRequest::Propose(proposal));
+        fixture.turn();
+        assert!(fixture.in_flight.is_some(), "put {request} does not wait for the checkpoint");
         for _ in 0..4 {
-            desk.settle();
-            desk.measure(0);
+            fixture.settle();
+            fixture.measure(0);
         }
     }
-    assert!(matches!(desk.reply(201), Reply::Done));
+    assert!(matches!(fixture.reply(201), Reply::Done));
 }
 
 #[test]
 fn the_cleaner_does_not_wait_for_a_checkpoint_that_has_no_space() {
-    let mut desk = fragmented_desk();
-    desk.send_request(201, SequencerRequest::Defragment);
-    desk.clean_ahead_of_disk();
-    desk.node.handle_file_done(JobToken::Checkpoint, Err(NoSpace), desk.now);
-    desk.measure(0);
-    assert!(desk.node.wants_cleaning(None));
+    let mut fixture = fragmented_desk();
+    fixture.send_request(201, SequencerRequest::Defragment);
+    fixture.clean_ahead_of_disk();
+    fixture.node.handle_file_done(JobToken::Checkpoint, Err(NoSpace), fixture.now);
+    fixture.measure(0);
+    assert!(fixture.node.wants_cleaning(None));
 }
 
 #[test]
 fn a_put_at_the_quota_does_not_wait_for_the_whole_pass() {
-    let mut desk = fragmented_desk();
-    desk.node.core.config.settings.quota_bytes = Some(desk.view().db_bytes + VALUE_BYTES as u64);
-    desk.put_large(300);
-    desk.turn();
-    assert!(desk.in_flight.is_none(), "it does not fit");
-    desk.clean_ahead_of_disk();
-    assert!(desk.in_flight.is_some() && desk.node.storage.cleaner.is_in_pass());
+    let mut fixture = fragmented_desk();
+    fixture.node.core.config.settings.quota_bytes = Some(fixture.view().db_bytes + VALUE_BYTES as u64);
+    fixture.put_large(300);
+    fixture.turn();
+    assert!(fixture.in_flight.is_none(), "it does not fit");
+    fixture.clean_ahead_of_disk();
+    assert!(fixture.in_flight.is_some() && fixture.node.storage.cleaner.is_in_pass());
 }
 
 #[test]
 fn a_write_that_waits_for_a_disk_that_stands_still_times_out() {
-    let mut desk = crowded_desk();
-    desk.put_large(7);
-    desk.turn();
-    assert!(desk.node.next_timeout().is_some_and(|at| at <= desk.now + Duration::from_secs(1)));
-    desk.now = desk.now + Duration::from_secs(7);
-    desk.turn();
-    assert!(matches!(desk.reply(7), Reply::Rejected(Rejection::NotProposed)));
+    let mut fixture = crowded_desk();
+    fixture.put_large(7);
+    fixture.turn();
+    assert!(fixture.node.next_timeout().is_some_and(|at| at <= fixture.now + Duration::from_secs(1)));
+    fixture.now = fixture.now + Duration::from_secs(7);
+    fixture.turn();
+    assert!(matches!(fixture.reply(7), Reply::Rejected(Rejection::NotProposed)));
 }
 
 #[test]
@@ -216,50 +216,54 @@ fn only_an_entry_that_reads_a_value_waits_for_it() {
         (Operation::Put(keep_value), true),
     ];
     for (operation, reads) in cases {
-        let mut desk = desk_with_files();
-        desk.propose(2, operation);
-        desk.settle();
-        assert_eq!((desk.fetches.len(), desk.replies().contains(&2)), (usize::from(reads), !reads));
-        desk.fetches.drain(..).for_each(Fetch::carry_out);
-        desk.settle();
-        assert!(matches!(desk.reply(2), Reply::Applied(outcome) if outcome.revision_of_write() == Some(3)));
-        assert_eq!((desk.cache.take_faults(), desk.cache.has_loaded()), (0, reads));
+        let mut fixture = desk_with_files();
+        fixture.propose(2, operation);
+        fixture.settle();
+        assert_eq!((fixture.fetches.len(), fixture.replies().contains(&2)), (usize::from(reads), !reads));
+        fixture.fetches.drain(..).for_each(Fetch::carry_out);
+        fixture.settle();
+        assert!(
+            matches!(fixture.reply(2), Reply::Applied(outcome) if outcome.revision_of_write() == Some(3))
+        );
+        assert_eq!((fixture.cache.take_faults(), fixture.cache.has_loaded()), (0, reads));
     }
 }
 
 #[test]
 fn a_compaction_reads_all_records_only_if_members_compare_its_hash() {
     for compactions in [None, Some(Duration::from_secs(60))] {
-        let mut desk = desk_with_files();
-        desk.node.core.policy.corruption_checks.compactions = compactions;
-        desk.propose(2, Operation::Compaction(CompactionRequest { revision: 2, physical: false }));
-        desk.settle();
-        while desk.node.wants_cleaning(None) {
-            desk.node.clean(None);
-            desk.settle();
-            desk.fetches.drain(..).for_each(Fetch::carry_out);
+        let mut fixture = desk_with_files();
+        fixture.node.core.policy.corruption_checks.compactions = compactions;
+        fixture.propose(2, Operation::Compaction(CompactionRequest { revision: 2, physical: false }));
+        fixture.settle();
+        while fixture.node.wants_cleaning(None) {
+            fixture.node.clean(None);
+            fixture.settle();
+            fixture.fetches.drain(..).for_each(Fetch::carry_out);
         }
-        assert_eq!(desk.view().hashes.len(), usize::from(compactions.is_some()));
+        assert_eq!(fixture.view().hashes.len(), usize::from(compactions.is_some()));
     }
 }
 
 #[test]
 fn a_corrupt_file_ends_the_member_if_it_is_the_only_copy() {
-    let mut desk = desk_with_files();
+    let mut fixture = desk_with_files();
     let (name, corruption) = (FileName::Records(1), "a bit".to_owned());
-    find_corruption(&mut desk, name, corruption.clone());
-    assert_eq!(desk.node.status().fatal_error(), Some(&FatalError::Corrupt { name, corruption }));
+    find_corruption(&mut fixture, name, corruption.clone());
+    assert_eq!(fixture.node.status().fatal_error(), Some(&FatalError::Corrupt { name, corruption }));
 }
 
 #[test]
 fn a_mapped_file_that_was_removed_is_written_again() {
-    let (mut desk, file) = (desk_with_files(), StoredFile::Checkpoint(FileName::Records(1)));
-    desk.now = desk.now + Duration::from_secs(61);
-    desk.turn();
-    assert!(desk.jobs.iter().any(|(_, job)| matches!(job, FileJob::Find { files } if files.contains(&file))));
-    desk.files.clear();
-    desk.node.handle_event(Event::FileMissing(file), desk.now);
-    desk.settle();
-    assert!(desk.files.iter().any(|job| matches!(job, Job::Written(FileName::Records(2)))));
-    assert_eq!(desk.node.status().fatal_error(), None);
+    let (mut fixture, file) = (desk_with_files(), StoredFile::Checkpoint(FileName::Records(1)));
+    fixture.now = fixture.now + Duration::from_secs(61);
+    fixture.turn();
+    assert!(
+        fixture.jobs.iter().any(|(_, job)| matches!(job, FileJob::Find { files } if files.contains(&file)))
+    );
+    fixture.files.clear();
+    fixture.node.handle_event(Event::FileMissing(file), fixture.now);
+    fixture.settle();
+    assert!(fixture.files.iter().any(|job| matches!(job, Job::Written(FileName::Records(2)))));
+    assert_eq!(fixture.node.status().fatal_error(), None);
 }

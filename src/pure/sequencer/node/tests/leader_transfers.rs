@@ -16,11 +16,12 @@ impl NodeFixture {
     }
 
     fn hears_of_avoiders(&mut self, members: &[u64]) {
-        let traits = |id: u64| PeerCapabilities {
+        let capabilities = |id: u64| PeerCapabilities {
             avoids_leading: members.contains(&id),
             ..PeerCapabilities::default()
         };
-        self.node.handle_event(Event::Voters([8, 9].map(|id| (MemberId(id), traits(id))).into()), self.now);
+        self.node
+            .handle_event(Event::Voters([8, 9].map(|id| (MemberId(id), capabilities(id))).into()), self.now);
     }
 
     fn leader_transfers(&mut self) -> Vec<(u64, TransferReason)> {
@@ -45,76 +46,79 @@ impl NodeFixture {
 #[test]
 fn a_leader_that_stops_chooses_a_member_that_runs_and_wants_to_lead() {
     let stopped = |prepare: fn(&mut NodeFixture)| {
-        let mut desk = leader();
-        desk.is_followed_by(&[8, 9]);
-        prepare(&mut desk);
-        desk.node.handle_event(Event::Stopping, desk.now);
-        desk.leader_transfers()
+        let mut fixture = leader();
+        fixture.is_followed_by(&[8, 9]);
+        prepare(&mut fixture);
+        fixture.node.handle_event(Event::Stopping, fixture.now);
+        fixture.leader_transfers()
     };
     assert_eq!(stopped(|_| {}), [(9, TransferReason::Stop)]);
-    assert_eq!(stopped(|desk| desk.hears_of_avoiders(&[9])), [(8, TransferReason::Stop)]);
-    assert_eq!(stopped(|desk| desk.hears_of_avoiders(&[8, 9])), [(9, TransferReason::Stop)]);
-    let has_just_stopped = |desk: &mut NodeFixture| {
-        desk.is_followed_by(&[8]);
-        desk.node.handle_event(Event::Unreachable(MemberId(9)), desk.now);
+    assert_eq!(stopped(|fixture| fixture.hears_of_avoiders(&[9])), [(8, TransferReason::Stop)]);
+    assert_eq!(stopped(|fixture| fixture.hears_of_avoiders(&[8, 9])), [(9, TransferReason::Stop)]);
+    let has_just_stopped = |fixture: &mut NodeFixture| {
+        fixture.is_followed_by(&[8]);
+        fixture.node.handle_event(Event::Unreachable(MemberId(9)), fixture.now);
     };
     assert_eq!(stopped(has_just_stopped), [(8, TransferReason::Stop)]);
 }
 
 #[test]
 fn a_leader_that_avoids_leading_transfers_only_to_a_member_that_does_not() {
-    let mut desk = desk_with_raft(&[MEMBER, 8, 9], wal::Config::standard(), true, |_| {});
-    desk.settle();
-    desk.is_elected();
-    desk.hears_of_avoiders(&[8, 9]);
-    desk.leads_for(100);
-    assert_eq!(desk.leader_transfers(), []);
-    desk.hears_of_avoiders(&[9]);
-    desk.leads_for(1);
-    assert_eq!(desk.leader_transfers(), [(8, TransferReason::Reluctance)]);
+    let mut fixture = desk_with_raft(&[MEMBER, 8, 9], wal::Config::standard(), true, |_| {});
+    fixture.settle();
+    fixture.is_elected();
+    fixture.hears_of_avoiders(&[8, 9]);
+    fixture.leads_for(100);
+    assert_eq!(fixture.leader_transfers(), []);
+    fixture.hears_of_avoiders(&[9]);
+    fixture.leads_for(1);
+    assert_eq!(fixture.leader_transfers(), [(8, TransferReason::Reluctance)]);
     // The successor never campaigns. Further attempts follow after 2, 4 and 8 s.
-    desk.leads_for(150);
-    assert_eq!(desk.leader_transfers().len(), 4);
+    fixture.leads_for(150);
+    assert_eq!(fixture.leader_transfers().len(), 4);
 }
 
 #[test]
 fn all_calls_that_move_the_leader_get_responses() {
     for stops in [false, true] {
-        let mut desk = leader();
-        desk.is_followed_by(&[8, 9]);
+        let mut fixture = leader();
+        fixture.is_followed_by(&[8, 9]);
         for (request, to) in [(1, 9), (2, 8), (3, 8)] {
-            desk.send_request(request, SequencerRequest::MoveLeader(MemberId(to)));
+            fixture.send_request(request, SequencerRequest::MoveLeader(MemberId(to)));
         }
-        assert_eq!(desk.leader_transfers(), [(9, TransferReason::Operator), (8, TransferReason::Operator)]);
-        desk.is_led_by(8);
-        assert!(matches!([desk.reply(2), desk.reply(3)], [Reply::Done, Reply::Done]));
+        assert_eq!(
+            fixture.leader_transfers(),
+            [(9, TransferReason::Operator), (8, TransferReason::Operator)]
+        );
+        fixture.is_led_by(8);
+        assert!(matches!([fixture.reply(2), fixture.reply(3)], [Reply::Done, Reply::Done]));
         match stops {
-            true => desk.node.handle_event(Event::Stopping, desk.now),
-            false => desk.now = desk.now + desk.node.core.request_timeout(),
+            true => fixture.node.handle_event(Event::Stopping, fixture.now),
+            false => fixture.now = fixture.now + fixture.node.core.request_timeout(),
         }
-        desk.settle();
+        fixture.settle();
         let rejection = if stops { Rejection::Stopped } else { Rejection::TimedOut };
-        assert!(matches!(desk.reply(1), Reply::Rejected(reported) if *reported == rejection));
+        assert!(matches!(fixture.reply(1), Reply::Rejected(reported) if *reported == rejection));
     }
 }
 
 #[test]
 fn a_member_that_stops_waits_for_its_requests_only_if_a_majority_is_there() {
     for has_majority in [true, false] {
-        let mut desk = leader();
-        desk.is_followed_by(&[8]);
-        desk.put(1, "a");
-        desk.send_request(2, SequencerRequest::ReadIndex);
-        desk.settle();
+        let mut fixture = leader();
+        fixture.is_followed_by(&[8]);
+        fixture.put(1, "a");
+        fixture.send_request(2, SequencerRequest::ReadIndex);
+        fixture.settle();
         if !has_majority {
-            desk.is_followed_by(&[]);
-            desk.node.handle_event(Event::Unreachable(MemberId(8)), desk.now);
+            fixture.is_followed_by(&[]);
+            fixture.node.handle_event(Event::Unreachable(MemberId(8)), fixture.now);
         }
-        desk.node.handle_event(Event::Stopping, desk.now);
-        desk.settle();
-        assert_eq!(desk.node.is_idle(desk.now), !has_majority);
+        fixture.node.handle_event(Event::Stopping, fixture.now);
+        fixture.settle();
+        assert_eq!(fixture.node.is_idle(fixture.now), !has_majority);
         if !has_majority {
-            let replies = [desk.reply(1), desk.reply(2)];
+            let replies = [fixture.reply(1), fixture.reply(2)];
             assert!(matches!(
                 replies,
                 [Reply::Rejected(Rejection::Stopped), Reply::Rejected(Rejection::Stopped)]
@@ -125,12 +129,12 @@ fn a_member_that_stops_waits_for_its_requests_only_if_a_majority_is_there() {
 
 #[test]
 fn a_successor_with_a_write_in_flight_campaigns_when_that_has_ended() {
-    let mut desk = leader();
+    let mut fixture = leader();
     let (from, to, term) = (MemberId(8), MemberId(MEMBER), Term(5));
     let message = |kind| Message { kind, from, to, term, ..Message::default() };
-    desk.node.handle_message(message(MessageKind::Heartbeat)).expect("any member may lead");
-    desk.turn();
-    assert_eq!(desk.node.handle_message(message(MessageKind::TimeoutNow)), Err(MessageRejected::NotReady));
-    desk.settle();
-    assert!(desk.sent.contains(&MessageKind::Vote));
+    fixture.node.handle_message(message(MessageKind::Heartbeat)).expect("any member may lead");
+    fixture.turn();
+    assert_eq!(fixture.node.handle_message(message(MessageKind::TimeoutNow)), Err(MessageRejected::NotReady));
+    fixture.settle();
+    assert!(fixture.sent.contains(&MessageKind::Vote));
 }

@@ -6,7 +6,7 @@ const ELECTION: Duration = Duration::from_secs(1);
 
 /// A member whose unconfirmed list has itself as the only voter, plus these learners.
 fn doubting(learners: &[u64]) -> NodeFixture {
-    let mut desk = desk_with(wal::Config::standard());
+    let mut fixture = fixture_with(wal::Config::standard());
     let changes = [MEMBER].iter().chain(learners).zip(1..).map(|(id, index)| {
         let kind = if *id == MEMBER { ConfChangeKind::AddNode } else { ConfChangeKind::AddLearnerNode };
         let context = context::encode(&listed(*id, *id != MEMBER)).into();
@@ -15,15 +15,15 @@ fn doubting(learners: &[u64]) -> NodeFixture {
     });
     let entries: Vec<Entry> = changes.collect();
     let config = raft::Config { doubts_members: true, ..raft::Config::standard(MemberId(MEMBER), 1) };
-    desk.node.core.raft = Raft::restart(config, raft::Start::default()).expect("it has no entries");
-    desk.node.core.policy.learners_max = learners.len();
+    fixture.node.core.raft = Raft::restart(config, raft::Start::default()).expect("it has no entries");
+    fixture.node.core.policy.learners_max = learners.len();
     let commit = LogIndex(entries.len() as u64);
     let (from, to) = (MemberId(8), MemberId(MEMBER));
     let append =
         Message { kind: MessageKind::Append, from, to, term: Term(1), commit, entries, ..Message::default() };
-    desk.node.handle_message(append).expect("any member may lead");
-    desk.settle();
-    desk
+    fixture.node.handle_message(append).expect("any member may lead");
+    fixture.settle();
+    fixture
 }
 
 fn listed(id: u64, is_learner: bool) -> Member {
@@ -43,10 +43,10 @@ impl NodeFixture {
     fn is_listed(&mut self, member: u64, change: fn(&mut [Member])) {
         let mut members = self.node.status().members().to_vec();
         change(&mut members);
-        self.is_reported_members(member, QueryOrigin::ListCheck, 9, &members);
+        self.deliver_members(member, QueryOrigin::ListCheck, 9, &members);
     }
 
-    pub(super) fn is_reported_members(
+    pub(super) fn deliver_members(
         &mut self,
         member: u64,
         requester: QueryOrigin,
@@ -73,73 +73,73 @@ const ABOUT_8: FatalError = FatalError::OtherList { reporter: MemberId(8), membe
 
 #[test]
 fn a_member_leads_only_when_all_learners_but_one_have_agreed() {
-    let mut desk = doubting(&[8, 9, 10]);
-    desk.waits(10 * ELECTION);
-    desk.is_listed(10, |_| {});
-    let members = Arc::clone(desk.node.status().members());
-    desk.is_reported_members(9, QueryOrigin::ListCheck, 1234, &members);
-    assert!(desk.is_held_back(), "9 is of another cluster, and it would be a majority of three with 8");
-    desk.is_listed(9, |_| {});
-    assert!(desk.node.status().is_ready() && !desk.node.status().has_confirmed_members());
-    desk.is_listed(8, |_| {});
-    assert!(desk.node.status().has_confirmed_members());
+    let mut fixture = doubting(&[8, 9, 10]);
+    fixture.waits(10 * ELECTION);
+    fixture.is_listed(10, |_| {});
+    let members = Arc::clone(fixture.node.status().members());
+    fixture.deliver_members(9, QueryOrigin::ListCheck, 1234, &members);
+    assert!(fixture.is_held_back(), "9 is of another cluster, and it would be a majority of three with 8");
+    fixture.is_listed(9, |_| {});
+    assert!(fixture.node.status().is_ready() && !fixture.node.status().has_confirmed_members());
+    fixture.is_listed(8, |_| {});
+    assert!(fixture.node.status().has_confirmed_members());
 }
 
 #[test]
 fn a_single_voter_starts_without_its_one_learner_and_ends_if_that_has_a_vote() {
-    let mut desk = doubting(&[8]);
-    assert!(desk.is_held_back(), "the learner may still answer");
-    desk.waits(4 * ELECTION);
-    assert!(desk.node.status().is_ready());
-    desk.is_listed(8, promoted);
-    desk.waits(3 * ELECTION);
-    assert_eq!(desk.node.status().fatal_error(), Some(&ABOUT_8));
+    let mut fixture = doubting(&[8]);
+    assert!(fixture.is_held_back(), "the learner may still answer");
+    fixture.waits(4 * ELECTION);
+    assert!(fixture.node.status().is_ready());
+    fixture.is_listed(8, promoted);
+    fixture.waits(3 * ELECTION);
+    assert_eq!(fixture.node.status().fatal_error(), Some(&ABOUT_8));
 }
 
 #[test]
 fn one_member_that_knows_another_vote_outweighs_those_that_agree() {
-    let mut desk = doubting(&[8, 9]);
-    desk.is_listed(9, |_| {});
-    desk.is_listed(8, promoted);
-    desk.waits(20 * ELECTION);
-    assert!(desk.is_held_back() && desk.node.status().fatal_error().is_none(), "it may only be behind");
-    assert_eq!(desk.reports.iter().filter(|report| matches!(report, Report::OtherList { .. })).count(), 1);
-    desk.node.list_check.read_ended(Some(desk.now));
-    desk.settle();
-    assert_eq!(desk.node.status().fatal_error(), Some(&ABOUT_8));
+    let mut fixture = doubting(&[8, 9]);
+    fixture.is_listed(9, |_| {});
+    fixture.is_listed(8, promoted);
+    fixture.waits(20 * ELECTION);
+    assert!(fixture.is_held_back() && fixture.node.status().fatal_error().is_none(), "it may only be behind");
+    assert_eq!(fixture.reports.iter().filter(|report| matches!(report, Report::OtherList { .. })).count(), 1);
+    fixture.node.list_check.read_ended(Some(fixture.now));
+    fixture.settle();
+    assert_eq!(fixture.node.status().fatal_error(), Some(&ABOUT_8));
 }
 
 #[test]
 fn another_peer_url_counts_only_if_no_member_has_the_own_one() {
-    let mut desk = doubting(&[8, 9]);
-    desk.waits(ELECTION / 2);
+    let mut fixture = doubting(&[8, 9]);
+    fixture.waits(ELECTION / 2);
     for member in [8, 9] {
-        desk.is_listed(member, |members| members[1].peer_urls.clear());
+        fixture.is_listed(member, |members| members[1].peer_urls.clear());
     }
-    desk.waits(3 * ELECTION);
-    assert!(desk.is_held_back());
-    desk.is_listed(9, |_| {});
-    assert!(desk.node.status().has_confirmed_members());
+    fixture.waits(3 * ELECTION);
+    assert!(fixture.is_held_back());
+    fixture.is_listed(9, |_| {});
+    assert!(fixture.node.status().has_confirmed_members());
 }
 
 #[test]
 fn a_member_that_was_only_behind_goes_on_when_it_has_the_promotion() {
-    let mut desk = doubting(&[8]);
-    desk.waits(2 * ELECTION / 10);
-    desk.is_listed(8, promoted);
-    assert!(desk.node.status().doubts_members());
+    let mut fixture = doubting(&[8]);
+    fixture.waits(2 * ELECTION / 10);
+    fixture.is_listed(8, promoted);
+    assert!(fixture.node.status().doubts_members());
     let context = context::encode_promotion(8).into();
     let promotion = ConfChange { id: 0, kind: ConfChangeKind::AddNode, member: MemberId(8), context };
-    assert!(desk.is_sent(EntryKind::ConfChange, promotion.encode()));
-    desk.waits(ELECTION);
-    assert!(!desk.node.status().doubts_members() && desk.node.status().has_confirmed_members());
+    assert!(fixture.is_sent(EntryKind::ConfChange, promotion.encode()));
+    fixture.waits(ELECTION);
+    assert!(!fixture.node.status().doubts_members() && fixture.node.status().has_confirmed_members());
 }
 
 #[test]
 fn a_new_learner_without_a_list_contradicts_nothing() {
-    let mut desk = doubting(&[8]);
-    desk.waits(ELECTION / 10);
-    desk.is_reported_members(8, QueryOrigin::ListCheck, 9, &[]);
-    desk.waits(3 * ELECTION);
-    assert!(desk.node.status().leads());
+    let mut fixture = doubting(&[8]);
+    fixture.waits(ELECTION / 10);
+    fixture.deliver_members(8, QueryOrigin::ListCheck, 9, &[]);
+    fixture.waits(3 * ELECTION);
+    assert!(fixture.node.status().leads());
 }

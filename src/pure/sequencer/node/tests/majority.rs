@@ -3,11 +3,11 @@
 use super::*;
 
 pub(super) fn leader() -> NodeFixture {
-    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
-    desk.settle();
-    desk.is_elected();
-    desk.seen.clear();
-    desk
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    fixture.settle();
+    fixture.is_elected();
+    fixture.seen.clear();
+    fixture
 }
 
 impl NodeFixture {
@@ -36,44 +36,44 @@ impl NodeFixture {
 
 #[test]
 fn rounds_of_reads_overlap_and_none_serves_a_later_read() {
-    let mut desk = leader();
-    let [first, second, third] = [1, 2, 3].map(|request| desk.read(request));
+    let mut fixture = leader();
+    let [first, second, third] = [1, 2, 3].map(|request| fixture.read(request));
     assert!(first != second && second != third, "each read has begun a round");
-    desk.gets_response_from(8, MessageKind::HeartbeatResponse, first);
-    assert_eq!(desk.replies(), [1]);
+    fixture.gets_response_from(8, MessageKind::HeartbeatResponse, first);
+    assert_eq!(fixture.replies(), [1]);
     // The response to the second round is lost.
-    desk.gets_response_from(8, MessageKind::HeartbeatResponse, third);
-    assert_eq!(desk.replies(), [1, 2, 3]);
+    fixture.gets_response_from(8, MessageKind::HeartbeatResponse, third);
+    assert_eq!(fixture.replies(), [1, 2, 3]);
 }
 
 #[test]
 fn a_read_that_has_just_missed_a_round_waits_only_for_its_end() {
-    let mut desk = leader();
-    let first = desk.read(1);
-    desk.send_request(2, SequencerRequest::ReadIndex);
-    desk.settle();
-    assert_eq!(desk.heartbeat_context, first, "it is too early for a second round");
-    desk.receive_response(8, MessageKind::HeartbeatResponse, first.clone());
-    desk.settle();
-    assert_ne!(desk.heartbeat_context, first, "the next round needs no further event");
+    let mut fixture = leader();
+    let first = fixture.read(1);
+    fixture.send_request(2, SequencerRequest::ReadIndex);
+    fixture.settle();
+    assert_eq!(fixture.heartbeat_context, first, "it is too early for a second round");
+    fixture.receive_response(8, MessageKind::HeartbeatResponse, first.clone());
+    fixture.settle();
+    assert_ne!(fixture.heartbeat_context, first, "the next round needs no further event");
 }
 
 /// When the proxies of all members restart, each one looks dead to the others.
 #[test]
 fn a_follower_hurries_to_an_election_only_while_it_hears_a_majority() {
     let campaigns = |before: &[u64], after: &[u64]| {
-        let mut desk = leader();
-        desk.is_led_by(8);
-        let now = desk.now;
+        let mut fixture = leader();
+        fixture.is_led_by(8);
+        let now = fixture.now;
         let heard = |ids: &[u64]| Event::Connected(ids.iter().map(|id| (MemberId(*id), now)).collect());
         for event in [heard(before), Event::Gone(MemberId(8)), heard(after)] {
-            desk.node.handle_event(event, now);
+            fixture.node.handle_event(event, now);
         }
         for _ in 0..8 {
-            desk.now = desk.now + Duration::from_millis(100);
-            desk.settle();
+            fixture.now = fixture.now + Duration::from_millis(100);
+            fixture.settle();
         }
-        desk.sent.iter().filter(|kind| **kind == MessageKind::PreVote).count() / 2
+        fixture.sent.iter().filter(|kind| **kind == MessageKind::PreVote).count() / 2
     };
     assert!(campaigns(&[9], &[9]) > 1);
     assert_eq!(campaigns(&[9], &[]), 1);
@@ -82,127 +82,127 @@ fn a_follower_hurries_to_an_election_only_while_it_hears_a_majority() {
 
 #[test]
 fn a_late_response_to_a_round_still_counts() {
-    let mut desk = leader();
-    let first = desk.read(1);
+    let mut fixture = leader();
+    let first = fixture.read(1);
     for _ in 0..8 {
-        desk.now = desk.now + Duration::from_millis(100);
-        desk.settle();
+        fixture.now = fixture.now + Duration::from_millis(100);
+        fixture.settle();
     }
-    assert!(desk.heartbeat_context != first, "another round has begun");
-    desk.gets_response_from(8, MessageKind::HeartbeatResponse, first);
-    assert!(matches!(desk.reply(1), Reply::ReadIndex));
+    assert!(fixture.heartbeat_context != first, "another round has begun");
+    fixture.gets_response_from(8, MessageKind::HeartbeatResponse, first);
+    assert!(matches!(fixture.reply(1), Reply::ReadIndex));
 }
 
 /// The revoke may be lost with the leader that has proposed it.
 #[test]
 fn a_keepalive_that_waits_for_a_revoke_is_passed_to_the_next_leader() {
-    let mut desk = leader();
-    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
-    desk.settle();
-    desk.hear(MessageKind::AppendResponse);
-    desk.now = desk.now + Duration::from_millis(2_100);
-    desk.send_request(2, SequencerRequest::KeepAlive(5));
-    desk.settle();
-    desk.gets_response_from(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
-    assert_eq!(desk.node.testing().queues().expiring, 1);
-    desk.is_led_by(8);
-    desk.now = desk.now + desk.node.core.request_timeout();
-    desk.settle();
-    assert!(matches!(desk.reply(2), Reply::Rejected(_)), "the next leader has not answered in time");
+    let mut fixture = leader();
+    fixture.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
+    fixture.settle();
+    fixture.hear(MessageKind::AppendResponse);
+    fixture.now = fixture.now + Duration::from_millis(2_100);
+    fixture.send_request(2, SequencerRequest::KeepAlive(5));
+    fixture.settle();
+    fixture.gets_response_from(8, MessageKind::HeartbeatResponse, fixture.heartbeat_context.clone());
+    assert_eq!(fixture.node.testing().queues().expiring, 1);
+    fixture.is_led_by(8);
+    fixture.now = fixture.now + fixture.node.core.request_timeout();
+    fixture.settle();
+    assert!(matches!(fixture.reply(2), Reply::Rejected(_)), "the next leader has not answered in time");
 }
 
 #[test]
 fn a_put_does_not_wait_for_the_own_disk_but_a_checkpoint_does() {
-    let mut desk = leader();
-    desk.put(1, "a");
-    desk.turn();
-    desk.gets_response_from(8, MessageKind::AppendResponse, Bytes::new());
-    assert!(desk.replies().is_empty(), "only one member has the entry on disk");
-    desk.gets_response_from(9, MessageKind::AppendResponse, Bytes::new());
-    assert!(matches!(desk.reply(1), Reply::Applied(_)) && desk.in_flight.is_some());
+    let mut fixture = leader();
+    fixture.put(1, "a");
+    fixture.turn();
+    fixture.gets_response_from(8, MessageKind::AppendResponse, Bytes::new());
+    assert!(fixture.replies().is_empty(), "only one member has the entry on disk");
+    fixture.gets_response_from(9, MessageKind::AppendResponse, Bytes::new());
+    assert!(matches!(fixture.reply(1), Reply::Applied(_)) && fixture.in_flight.is_some());
 
-    desk.node.core.config.checkpoint_entries = 1;
-    (0..5).for_each(|_| desk.turn());
-    assert!(desk.jobs.iter().all(|(token, _)| *token != JobToken::Checkpoint), "{:?}", desk.jobs);
-    desk.settle();
-    assert!(desk.files.iter().any(|job| matches!(job, Job::Written(FileName::Records(_)))));
+    fixture.node.core.config.checkpoint_entries = 1;
+    (0..5).for_each(|_| fixture.turn());
+    assert!(fixture.jobs.iter().all(|(token, _)| *token != JobToken::Checkpoint), "{:?}", fixture.jobs);
+    fixture.settle();
+    assert!(fixture.files.iter().any(|job| matches!(job, Job::Written(FileName::Records(_)))));
 }
 
 #[test]
 fn a_read_is_given_up_if_it_waits_for_a_disk_that_stands_still() {
-    let mut desk = leader();
+    let mut fixture = leader();
     // These are more entries than may be applied ahead of the disk.
-    (1..3_000).for_each(|request| desk.put(request, "a"));
-    desk.turn();
-    desk.gets_response_from(8, MessageKind::AppendResponse, Bytes::new());
-    desk.gets_response_from(9, MessageKind::AppendResponse, Bytes::new());
-    desk.now = desk.now + Duration::from_millis(100);
-    desk.send_request(0, SequencerRequest::ReadIndex);
-    desk.turn();
-    desk.gets_response_from(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
-    let until = desk.now + desk.node.core.request_timeout();
-    desk.now = Monotonic(until.0 - 1);
-    desk.turn();
-    assert!(!desk.replies().contains(&0));
-    desk.now = until;
-    desk.turn();
-    assert!(matches!(desk.reply(0), Reply::Rejected(Rejection::TimedOut)));
+    (1..3_000).for_each(|request| fixture.put(request, "a"));
+    fixture.turn();
+    fixture.gets_response_from(8, MessageKind::AppendResponse, Bytes::new());
+    fixture.gets_response_from(9, MessageKind::AppendResponse, Bytes::new());
+    fixture.now = fixture.now + Duration::from_millis(100);
+    fixture.send_request(0, SequencerRequest::ReadIndex);
+    fixture.turn();
+    fixture.gets_response_from(8, MessageKind::HeartbeatResponse, fixture.heartbeat_context.clone());
+    let until = fixture.now + fixture.node.core.request_timeout();
+    fixture.now = Monotonic(until.0 - 1);
+    fixture.turn();
+    assert!(!fixture.replies().contains(&0));
+    fixture.now = until;
+    fixture.turn();
+    assert!(matches!(fixture.reply(0), Reply::Rejected(Rejection::TimedOut)));
 }
 
 #[test]
 fn a_read_waits_for_a_lagging_follower_only_while_it_has_a_leader() {
-    let mut desk = leader();
-    desk.is_led_by(8);
-    let until = desk.now + 2 * desk.node.core.request_timeout();
-    desk.read(1);
+    let mut fixture = leader();
+    fixture.is_led_by(8);
+    let until = fixture.now + 2 * fixture.node.core.request_timeout();
+    fixture.read(1);
     let response = Message {
         kind: MessageKind::ReadIndexResponse,
         from: MemberId(8),
         to: MemberId(MEMBER),
-        term: desk.node.core.raft.term(),
-        index: desk.node.core.raft.last_index().next(),
-        entries: desk.read_context.clone(),
+        term: fixture.node.core.raft.term(),
+        index: fixture.node.core.raft.last_index().next(),
+        entries: fixture.read_context.clone(),
         ..Message::default()
     };
-    desk.node.handle_message(response).expect("it is the leader");
-    while desk.now < until {
-        desk.now = desk.now + Duration::from_millis(100);
-        desk.hear(MessageKind::Heartbeat);
+    fixture.node.handle_message(response).expect("it is the leader");
+    while fixture.now < until {
+        fixture.now = fixture.now + Duration::from_millis(100);
+        fixture.hear(MessageKind::Heartbeat);
     }
-    assert_eq!(desk.replies(), [0; 0]);
-    while desk.node.core.has_leader() {
-        desk.now = desk.now + Duration::from_millis(100);
-        desk.settle();
+    assert_eq!(fixture.replies(), [0; 0]);
+    while fixture.node.core.has_leader() {
+        fixture.now = fixture.now + Duration::from_millis(100);
+        fixture.settle();
     }
-    assert!(matches!(desk.reply(1), Reply::Rejected(Rejection::TimedOut)));
+    assert!(matches!(fixture.reply(1), Reply::Rejected(Rejection::TimedOut)));
 }
 
 #[test]
 fn a_member_that_stops_takes_no_more_entries() {
-    let mut desk = leader();
-    desk.is_led_by(8);
-    let last = desk.node.core.raft.last_index();
-    desk.node.handle_event(Event::Stopped, desk.now);
-    desk.is_led_by(9);
-    assert_eq!(desk.node.core.raft.last_index(), last);
+    let mut fixture = leader();
+    fixture.is_led_by(8);
+    let last = fixture.node.core.raft.last_index();
+    fixture.node.handle_event(Event::Stopped, fixture.now);
+    fixture.is_led_by(9);
+    assert_eq!(fixture.node.core.raft.last_index(), last);
 }
 
 #[test]
 fn a_follower_acknowledges_entries_and_probes_but_not_a_commit_update() {
-    let mut desk = leader();
-    desk.is_led_by(8);
-    let (term, first) = (desk.node.core.raft.term(), desk.node.core.raft.last_index());
+    let mut fixture = leader();
+    fixture.is_led_by(8);
+    let (term, first) = (fixture.node.core.raft.term(), fixture.node.core.raft.last_index());
     let mut has_response = |kind, entries: u64, commit: u64| {
-        let (from, to, index) = (MemberId(8), MemberId(MEMBER), desk.node.core.raft.last_index());
+        let (from, to, index) = (MemberId(8), MemberId(MEMBER), fixture.node.core.raft.last_index());
         let entries =
             (1..=entries).map(|nth| Entry { index: LogIndex(index.0 + nth), term, ..Entry::default() });
         let (entries, commit) = (entries.collect(), LogIndex(first.0 + commit));
         let message =
             Message { kind, from, to, term, log_term: term, index, commit, entries, ..Message::default() };
-        desk.sent.clear();
-        desk.node.handle_message(message).expect("it leads");
-        desk.settle();
-        desk.sent.contains(&MessageKind::AppendResponse)
+        fixture.sent.clear();
+        fixture.node.handle_message(message).expect("it leads");
+        fixture.settle();
+        fixture.sent.contains(&MessageKind::AppendResponse)
     };
     assert!(has_response(MessageKind::Append, 2, 0));
     assert!(!has_response(MessageKind::Append, 0, 1));

@@ -99,62 +99,68 @@ impl NodeFixture {
 }
 
 fn desk_with_keys() -> NodeFixture {
-    let mut desk = desk();
-    assert_eq!(desk.rejection_of(0, thousand_keys()), None);
-    desk
+    let mut fixture = fixture();
+    assert_eq!(fixture.rejection_of(0, thousand_keys()), None);
+    fixture
 }
 
 fn follower_with_keys() -> NodeFixture {
-    let mut desk = follower(None);
-    assert!(desk.follows(thousand_keys()));
-    desk
+    let mut fixture = follower(None);
+    assert!(fixture.follows(thousand_keys()));
+    fixture
 }
 
 #[test]
 fn short_memory_rejects_puts_until_deletes_have_made_space() {
-    let mut desk = desk();
+    let mut fixture = fixture();
     for request in 0..2 {
-        desk.has_memory(SHORT);
-        assert_eq!(desk.rejection_of(request, put_of(30_000)), None, "the data is not what fills the memory");
+        fixture.has_memory(SHORT);
+        assert_eq!(
+            fixture.rejection_of(request, put_of(30_000)),
+            None,
+            "the data is not what fills the memory"
+        );
     }
-    desk.has_memory(LIMIT * 3 / 4);
-    assert_eq!(desk.rejection_of(2, put_of(0)), None, "the margin is left");
-    desk.has_memory(SHORT);
-    assert_eq!(desk.rejection_of(3, put_of(0)), Some(Rejection::NoSpace));
-    let view = desk.view();
+    fixture.has_memory(LIMIT * 3 / 4);
+    assert_eq!(fixture.rejection_of(2, put_of(0)), None, "the margin is left");
+    fixture.has_memory(SHORT);
+    assert_eq!(fixture.rejection_of(3, put_of(0)), Some(Rejection::NoSpace));
+    let view = fixture.view();
     assert_eq!(
         (view.shown_alarms(MEMBER, kind::NO_SPACE).len(), view.alarms.has(kind::NO_SPACE)),
         (1, false)
     );
 
-    desk.propose(
+    fixture.propose(
         4,
         Operation::DeleteRange(DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() }),
     );
-    desk.propose(5, Operation::Compaction(CompactionRequest { revision: 5, physical: false }));
-    desk.settle();
-    while desk.node.wants_cleaning(None) {
-        desk.node.clean(None);
+    fixture.propose(5, Operation::Compaction(CompactionRequest { revision: 5, physical: false }));
+    fixture.settle();
+    while fixture.node.wants_cleaning(None) {
+        fixture.node.clean(None);
     }
-    desk.settle();
-    assert!(desk.view().db_bytes < 100, "no defragmentation is needed");
-    desk.has_memory(LIMIT / 2);
-    assert!(desk.rejection_of(6, put_of(0)).is_none() && !desk.view().is_full());
-    let reported =
-        desk.reports.iter().filter(|report| matches!(report, Report::MemoryFull(_) | Report::MemoryHasSpace));
+    fixture.settle();
+    assert!(fixture.view().db_bytes < 100, "no defragmentation is needed");
+    fixture.has_memory(LIMIT / 2);
+    assert!(fixture.rejection_of(6, put_of(0)).is_none() && !fixture.view().is_full());
+    let reported = fixture
+        .reports
+        .iter()
+        .filter(|report| matches!(report, Report::MemoryFull(_) | Report::MemoryAvailable));
     assert!(
-        reported.eq(&[Report::MemoryFull(MemoryUse::within(LIMIT, SHORT, None)), Report::MemoryHasSpace])
+        reported.eq(&[Report::MemoryFull(MemoryUse::within(LIMIT, SHORT, None)), Report::MemoryAvailable])
     );
 }
 
 #[test]
 fn what_clients_hold_for_a_moment_rejects_no_put() {
-    let mut desk = desk_with_keys();
-    desk.has_memory(LIMIT / 2);
+    let mut fixture = desk_with_keys();
+    fixture.has_memory(LIMIT / 2);
     let mut is_short_after = |seconds| {
-        desk.now = desk.now + Duration::from_secs(seconds);
-        desk.node.watch_memory(desk.now, |_| MemoryUse::within(LIMIT, SHORT, None));
-        desk.node.view().full_memory.is_some()
+        fixture.now = fixture.now + Duration::from_secs(seconds);
+        fixture.node.watch_memory(fixture.now, |_| MemoryUse::within(LIMIT, SHORT, None));
+        fixture.node.view().full_memory.is_some()
     };
     assert_eq!([1, 1, 10].map(&mut is_short_after), [false, false, true]);
 }
@@ -190,185 +196,194 @@ fn a_request_is_checked_by_what_it_needs_now() {
         (lists(10), false),
     ];
     for (nth, (operation, fits)) in cases.into_iter().enumerate() {
-        let mut desk = desk_with_keys();
-        desk.has_memory(290_000);
-        assert_eq!(desk.rejection_of(1, operation), (!fits).then_some(Rejection::NoMemory), "{nth}");
-        let is_reported = desk.reports.iter().any(|report| matches!(report, Report::RequestTooLarge { .. }));
-        assert_eq!(is_reported, !fits, "{nth}");
+        let mut fixture = desk_with_keys();
+        fixture.has_memory(290_000);
+        assert_eq!(fixture.rejection_of(1, operation), (!fits).then_some(Rejection::NoMemory), "{nth}");
+        let deliver_responses =
+            fixture.reports.iter().any(|report| matches!(report, Report::RequestTooLarge { .. }));
+        assert_eq!(deliver_responses, !fits, "{nth}");
     }
 }
 
 #[test]
 fn requests_that_each_fit_alone_are_not_all_admitted() {
-    let mut desk = desk_with_keys();
-    desk.has_memory(290_000);
-    (1..=3).for_each(|nth| desk.submits(nth, Operation::DeleteRange(delete(nth * 200 - 200, nth * 200))));
-    desk.submits(4, Operation::DeleteRange(delete(999, 1_000)));
-    desk.settle();
+    let mut fixture = desk_with_keys();
+    fixture.has_memory(290_000);
+    (1..=3).for_each(|nth| fixture.submits(nth, Operation::DeleteRange(delete(nth * 200 - 200, nth * 200))));
+    fixture.submits(4, Operation::DeleteRange(delete(999, 1_000)));
+    fixture.settle();
     assert_eq!(
-        [1, 2, 3, 4].map(|request| desk.rejected(request)),
+        [1, 2, 3, 4].map(|request| fixture.rejected(request)),
         [None, None, Some(Rejection::NoMemory), None]
     );
-    assert_eq!(desk.node.core.requests.reserved_bytes(), 0);
+    assert_eq!(fixture.node.core.requests.reserved_bytes(), 0);
 }
 
 #[test]
 fn a_request_that_would_take_the_last_memory_is_not_kept() {
-    let mut desk = desk();
-    desk.has_memory(LIMIT - 15_000);
-    assert_eq!(desk.rejection_of(1, put_of(10_000)), Some(Rejection::TooManyRequests));
-    assert_eq!(desk.rejection_of(2, put_of(1)), None);
+    let mut fixture = fixture();
+    fixture.has_memory(LIMIT - 15_000);
+    assert_eq!(fixture.rejection_of(1, put_of(10_000)), Some(Rejection::TooManyRequests));
+    assert_eq!(fixture.rejection_of(2, put_of(1)), None);
 }
 
 #[test]
 fn permissions_count_as_data() {
-    let mut desk = desk();
-    desk.propose(0, Operation::Auth(AuthOperation::RoleAdd(AuthRoleAddRequest { name: "r".into() })));
+    let mut fixture = fixture();
+    fixture.propose(0, Operation::Auth(AuthOperation::RoleAdd(AuthRoleAddRequest { name: "r".into() })));
     let granted = (1..100).take_while(|nth| {
-        desk.has_memory(0);
+        fixture.has_memory(0);
         let perm = Some(Permission { key: vec![*nth; 10_000].into(), ..Permission::default() });
         let grant =
             AuthOperation::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: "r".into(), perm });
-        desk.rejection_of((*nth).into(), Operation::Auth(grant)).is_none()
+        fixture.rejection_of((*nth).into(), Operation::Auth(grant)).is_none()
     });
     assert_eq!(granted.count(), 8);
 }
 
 #[test]
 fn a_follower_makes_no_lists_for_the_clients_of_others() {
-    let mut desk = follower_with_keys();
-    desk.has_memory(SHORT);
-    let payload = desk.proposal(lists(100)).payload;
-    let index = desk.gets_entries(1, EntryKind::Normal, payload);
-    while desk.node.core.applied < index {
-        desk.turn();
-        assert_eq!(desk.node.core.applier.response_bytes(), 0);
+    let mut fixture = follower_with_keys();
+    fixture.has_memory(SHORT);
+    let payload = fixture.proposal(lists(100)).payload;
+    let index = fixture.gets_entries(1, EntryKind::Normal, payload);
+    while fixture.node.core.applied < index {
+        fixture.turn();
+        assert_eq!(fixture.node.core.applier.response_bytes(), 0);
     }
 }
 
 #[test]
 fn a_follower_that_can_not_apply_an_entry_waits_for_more_memory() {
-    let mut desk = follower_with_keys();
-    desk.has_memory(SHORT);
-    assert!(desk.follows(put_of(20_000)), "a leader of the same size stops by itself");
-    assert_eq!(desk.rejection_of(1, large_put()), Some(Rejection::NotHere));
-    desk.has_memory(SHORT);
-    assert!(!desk.follows(Operation::DeleteRange(delete(0, 1_000))));
-    desk.has_memory(SHORT);
-    assert!(!desk.view().is_left_behind, "what others hold may be given back in a moment");
-    desk.uses(SHORT, Duration::from_secs(1));
-    desk.settle();
+    let mut fixture = follower_with_keys();
+    fixture.has_memory(SHORT);
+    assert!(fixture.follows(put_of(20_000)), "a leader of the same size stops by itself");
+    assert_eq!(fixture.rejection_of(1, large_put()), Some(Rejection::NotHere));
+    fixture.has_memory(SHORT);
+    assert!(!fixture.follows(Operation::DeleteRange(delete(0, 1_000))));
+    fixture.has_memory(SHORT);
+    assert!(!fixture.view().is_left_behind, "what others hold may be given back in a moment");
+    fixture.uses(SHORT, Duration::from_secs(1));
+    fixture.settle();
     assert!(
-        desk.view().is_left_behind
-            && desk.reports.iter().any(|report| matches!(report, Report::EntryWaits { .. }))
+        fixture.view().is_left_behind
+            && fixture.reports.iter().any(|report| matches!(report, Report::EntryWaits { .. }))
     );
-    desk.sent.clear();
-    assert!(!desk.is_sent(EntryKind::Normal, Bytes::new()) && desk.sent.is_empty(), "no probe is answered");
-    desk.has_memory(LIMIT / 2);
-    assert_eq!((desk.view().kv.live_keys(), desk.view().is_left_behind), (1, false));
-    assert!(desk.follows(put_of(20_000)));
+    fixture.sent.clear();
+    assert!(
+        !fixture.is_sent(EntryKind::Normal, Bytes::new()) && fixture.sent.is_empty(),
+        "no probe is answered"
+    );
+    fixture.has_memory(LIMIT / 2);
+    assert_eq!((fixture.view().kv.live_keys(), fixture.view().is_left_behind), (1, false));
+    assert!(fixture.follows(put_of(20_000)));
 }
 
 #[test]
 fn a_follower_appends_only_the_puts_that_leave_its_reserve() {
-    let mut desk = follower_with_keys();
-    desk.has_memory(SHORT);
-    let (last, payload) = (desk.node.core.raft.last_index(), desk.proposal(put_of(13_400)).payload);
-    desk.gets_entries(4, EntryKind::Normal, payload.clone());
-    desk.gets_entries(1, EntryKind::Normal, payload);
-    assert_eq!(desk.node.core.raft.last_index().0, last.0 + 2);
-    desk.settle();
+    let mut fixture = follower_with_keys();
+    fixture.has_memory(SHORT);
+    let (last, payload) = (fixture.node.core.raft.last_index(), fixture.proposal(put_of(13_400)).payload);
+    fixture.gets_entries(4, EntryKind::Normal, payload.clone());
+    fixture.gets_entries(1, EntryKind::Normal, payload);
+    assert_eq!(fixture.node.core.raft.last_index().0, last.0 + 2);
+    fixture.settle();
     let full = SHORT + 45_000;
-    desk.has_memory(full);
-    assert!(desk.follows(Operation::DeleteRange(delete(0, 10))), "deletes may use the reserve");
+    fixture.has_memory(full);
+    assert!(fixture.follows(Operation::DeleteRange(delete(0, 10))), "deletes may use the reserve");
 
-    desk.sent.clear();
-    assert!(!desk.follows(put_of(1)) && desk.sent.is_empty());
-    desk.has_memory(full);
-    desk.uses(full, Duration::from_secs(1));
-    desk.settle();
-    assert!(desk.view().is_left_behind);
-    assert_eq!(desk.node.core.raft.last_index(), desk.node.core.applied, "a restart has nothing to replay");
-    desk.has_memory(SHORT);
-    assert!(desk.follows(put_of(1)) && !desk.view().is_left_behind);
+    fixture.sent.clear();
+    assert!(!fixture.follows(put_of(1)) && fixture.sent.is_empty());
+    fixture.has_memory(full);
+    fixture.uses(full, Duration::from_secs(1));
+    fixture.settle();
+    assert!(fixture.view().is_left_behind);
+    assert_eq!(
+        fixture.node.core.raft.last_index(),
+        fixture.node.core.applied,
+        "a restart has nothing to replay"
+    );
+    fixture.has_memory(SHORT);
+    assert!(fixture.follows(put_of(1)) && !fixture.view().is_left_behind);
 }
 
 #[test]
 fn a_follower_stops_waiting_for_the_put_of_a_former_leader() {
-    let mut desk = follower_with_keys();
-    desk.has_memory(SHORT);
-    assert!(!desk.follows(large_put()) && desk.node.storage.memory.is_blocking());
-    desk.is_elected();
-    desk.has_memory(SHORT);
-    assert!(!desk.node.storage.memory.is_blocking());
+    let mut fixture = follower_with_keys();
+    fixture.has_memory(SHORT);
+    assert!(!fixture.follows(large_put()) && fixture.node.storage.memory.is_blocking());
+    fixture.is_elected();
+    fixture.has_memory(SHORT);
+    assert!(!fixture.node.storage.memory.is_blocking());
 }
 
 #[test]
 fn a_follower_that_can_not_store_a_snapshot_sends_its_readers_away_until_it_has_caught_up() {
-    let mut desk = follower_with_keys();
-    desk.send_request(1, SequencerRequest::ReadIndex);
-    desk.node.handle_event(Event::SnapshotRejected(desk.node.core.applied.next()), desk.now);
-    desk.settle();
-    assert_eq!((desk.rejected(1), desk.view().is_left_behind), (Some(Rejection::NotHere), true));
-    assert!(desk.follows(put_of(1)));
-    assert!(!desk.view().is_left_behind);
+    let mut fixture = follower_with_keys();
+    fixture.send_request(1, SequencerRequest::ReadIndex);
+    fixture.node.handle_event(Event::SnapshotRejected(fixture.node.core.applied.next()), fixture.now);
+    fixture.settle();
+    assert_eq!((fixture.rejected(1), fixture.view().is_left_behind), (Some(Rejection::NotHere), true));
+    assert!(fixture.follows(put_of(1)));
+    assert!(!fixture.view().is_left_behind);
 }
 
 #[test]
 fn a_leader_without_memory_transfers_to_a_member_with_space() {
-    let mut desk = follower_with_keys();
-    desk.is_elected();
-    desk.has_memory(SHORT);
-    let last = desk.node.core.raft.last_index();
-    desk.gets_proposals([large_put()]);
-    assert!(desk.sent.contains(&MessageKind::TimeoutNow), "{:?}", desk.sent);
-    assert_eq!(desk.node.core.raft.last_index(), last);
+    let mut fixture = follower_with_keys();
+    fixture.is_elected();
+    fixture.has_memory(SHORT);
+    let last = fixture.node.core.raft.last_index();
+    fixture.gets_proposals([large_put()]);
+    assert!(fixture.sent.contains(&MessageKind::TimeoutNow), "{:?}", fixture.sent);
+    assert_eq!(fixture.node.core.raft.last_index(), last);
 }
 
 #[test]
 fn a_leader_reserves_memory_for_the_requests_of_other_members() {
-    let mut desk = follower_with_keys();
-    desk.is_elected();
-    desk.has_memory(290_000);
-    let last = desk.node.core.raft.last_index();
-    (0..2).for_each(|nth| desk.gets_proposals([Operation::DeleteRange(delete(nth * 400, nth * 400 + 400))]));
-    assert_eq!(desk.node.core.raft.last_index(), last.next());
+    let mut fixture = follower_with_keys();
+    fixture.is_elected();
+    fixture.has_memory(290_000);
+    let last = fixture.node.core.raft.last_index();
+    (0..2)
+        .for_each(|nth| fixture.gets_proposals([Operation::DeleteRange(delete(nth * 400, nth * 400 + 400))]));
+    assert_eq!(fixture.node.core.raft.last_index(), last.next());
 }
 
 #[test]
 fn a_leader_checks_the_proposals_of_one_message_one_by_one() {
-    let mut desk = follower_with_keys();
-    desk.is_elected();
-    desk.has_memory(290_000);
-    let last = desk.node.core.raft.last_index();
-    desk.gets_proposals([0, 400].map(|from| Operation::DeleteRange(delete(from, from + 400))));
-    assert_eq!(desk.node.core.raft.last_index(), last.next());
+    let mut fixture = follower_with_keys();
+    fixture.is_elected();
+    fixture.has_memory(290_000);
+    let last = fixture.node.core.raft.last_index();
+    fixture.gets_proposals([0, 400].map(|from| Operation::DeleteRange(delete(from, from + 400))));
+    assert_eq!(fixture.node.core.raft.last_index(), last.next());
 }
 
 #[test]
 fn a_new_leader_checks_again_what_it_could_not_forward() {
-    let mut desk = follower_with_keys();
-    desk.sent.clear();
-    while !desk.sent.contains(&MessageKind::PreVote) {
-        desk.now = desk.now + Duration::from_millis(100);
-        desk.settle();
+    let mut fixture = follower_with_keys();
+    fixture.sent.clear();
+    while !fixture.sent.contains(&MessageKind::PreVote) {
+        fixture.now = fixture.now + Duration::from_millis(100);
+        fixture.settle();
     }
-    desk.submits(1, Operation::DeleteRange(delete(0, 1_000)));
-    desk.turn();
-    assert_eq!(desk.node.core.requests.queued(), 1);
-    desk.has_memory(290_000);
-    desk.is_elected();
-    desk.settle();
-    assert_eq!(desk.rejected(1), Some(Rejection::NoMemory));
+    fixture.submits(1, Operation::DeleteRange(delete(0, 1_000)));
+    fixture.turn();
+    assert_eq!(fixture.node.core.requests.queued(), 1);
+    fixture.has_memory(290_000);
+    fixture.is_elected();
+    fixture.settle();
+    assert_eq!(fixture.rejected(1), Some(Rejection::NoMemory));
 }
 
 #[test]
 fn what_the_end_of_a_large_lease_needs_is_kept_back() {
-    let mut desk = desk();
-    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(60, 7)));
+    let mut fixture = fixture();
+    fixture.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(60, 7)));
     let long_key = Bytes::from(vec![b'k'; 1 << 20]);
-    desk.propose(2, Operation::Put(PutRequest { lease: 7, ..put(long_key) }));
-    desk.settle();
-    desk.node.watch_memory(desk.now, |_| MemoryUse::within(8 << 20, 5_500_000, None));
-    assert!(desk.node.view().full_memory.is_some_and(|memory| memory.used > 6_500_000));
+    fixture.propose(2, Operation::Put(PutRequest { lease: 7, ..put(long_key) }));
+    fixture.settle();
+    fixture.node.watch_memory(fixture.now, |_| MemoryUse::within(8 << 20, 5_500_000, None));
+    assert!(fixture.node.view().full_memory.is_some_and(|memory| memory.used > 6_500_000));
 }

@@ -9,103 +9,104 @@ use etchd_store::mvcc::{HashWalk, HistoryHash};
 #[test]
 fn the_member_compacts_by_itself() {
     let kept = AutoCompaction::Revisions(10);
-    let mut desk = desk_as(wal::Config::standard(), |config| config.settings.auto_compaction = kept);
-    desk.settle();
-    desk.reports.clear();
+    let mut fixture = fixture_as(wal::Config::standard(), |config| config.settings.auto_compaction = kept);
+    fixture.settle();
+    fixture.reports.clear();
     for n in 0..50 {
-        desk.put(n, "a");
+        fixture.put(n, "a");
     }
-    desk.settle();
-    assert_eq!(desk.view().kv.compact_revision(), -1);
+    fixture.settle();
+    assert_eq!(fixture.view().kv.compact_revision(), -1);
     let due = Monotonic(1) + Duration::from_secs(300);
-    while desk.now < due {
-        desk.now = desk.node.next_timeout().expect("a compaction is due").min(due);
-        desk.settle();
+    while fixture.now < due {
+        fixture.now = fixture.node.next_timeout().expect("a compaction is due").min(due);
+        fixture.settle();
     }
-    assert_eq!(desk.view().kv.compact_revision(), 41);
+    assert_eq!(fixture.view().kv.compact_revision(), 41);
     let ended = Report::AutoCompactionEnds { kept, revision: 41, took: Duration::ZERO, error: None };
-    assert_eq!(desk.reports, [Report::AutoCompactionBegins { kept, revision: 41 }, ended]);
+    assert_eq!(fixture.reports, [Report::AutoCompactionBegins { kept, revision: 41 }, ended]);
 }
 
 #[test]
 fn a_checkpoint_follows_a_burst_of_writes_in_the_next_pause() {
-    let mut desk = desk();
-    let segments = |desk: &NodeFixture| {
-        desk.files.iter().filter(|job| matches!(job, Job::Written(FileName::Records(_)))).count()
+    let mut fixture = fixture();
+    let segments = |fixture: &NodeFixture| {
+        fixture.files.iter().filter(|job| matches!(job, Job::Written(FileName::Records(_)))).count()
     };
-    let burst_and_wait = |desk: &mut NodeFixture, puts: u64, time: Duration| {
-        (0..puts).for_each(|n| desk.put(n, &"k".repeat(1_000)));
-        desk.settle();
-        let end = desk.now + time;
-        while let Some(at) = desk.node.next_timeout().filter(|at| *at <= end) {
-            desk.now = at;
-            desk.settle();
+    let burst_and_wait = |fixture: &mut NodeFixture, puts: u64, time: Duration| {
+        (0..puts).for_each(|n| fixture.put(n, &"k".repeat(1_000)));
+        fixture.settle();
+        let end = fixture.now + time;
+        while let Some(at) = fixture.node.next_timeout().filter(|at| *at <= end) {
+            fixture.now = at;
+            fixture.settle();
         }
     };
-    burst_and_wait(&mut desk, 100, Duration::from_secs(10));
-    assert_eq!(segments(&desk), 0, "the records are too few");
-    burst_and_wait(&mut desk, 100, Duration::from_millis(99));
-    assert_eq!(segments(&desk), 0, "the pause is too short");
-    burst_and_wait(&mut desk, 0, Duration::from_millis(100));
-    assert_eq!(segments(&desk), 1);
-    burst_and_wait(&mut desk, 1, Duration::from_secs(10));
-    assert_eq!(segments(&desk), 1, "there are few records again");
+    burst_and_wait(&mut fixture, 100, Duration::from_secs(10));
+    assert_eq!(segments(&fixture), 0, "the records are too few");
+    burst_and_wait(&mut fixture, 100, Duration::from_millis(99));
+    assert_eq!(segments(&fixture), 0, "the pause is too short");
+    burst_and_wait(&mut fixture, 0, Duration::from_millis(100));
+    assert_eq!(segments(&fixture), 1);
+    burst_and_wait(&mut fixture, 1, Duration::from_secs(10));
+    assert_eq!(segments(&fixture), 1, "there are few records again");
 }
 
 #[test]
 fn shutdown_waits_for_the_checkpoint_after_a_learner_is_added_or_rejected() {
-    let mut desk = desk_as(wal::Config::standard(), |config| config.can_be_joined = true);
-    desk.settle();
+    let mut fixture = fixture_as(wal::Config::standard(), |config| config.can_be_joined = true);
+    fixture.settle();
     for id in [101, 102] {
         let learner =
             Member { id, is_learner: true, peer_urls: vec![format!("http://m:{id}")], ..Member::default() };
         let context = context::encode(&learner).into();
         let change = ConfChange { id, kind: ConfChangeKind::AddLearnerNode, member: MemberId(id), context };
-        desk.send_request(id, SequencerRequest::ChangeMembers(change));
+        fixture.send_request(id, SequencerRequest::ChangeMembers(change));
         for _ in 0..10 {
-            desk.turn();
-            desk.complete_write();
+            fixture.turn();
+            fixture.complete_write();
         }
-        assert!(desk.replies().contains(&id));
-        assert!(!desk.node.is_idle(desk.now));
-        desk.settle();
-        assert!(desk.node.is_idle(desk.now));
-        assert_eq!(desk.reports.last(), Some(&Report::Checkpointed { applied: desk.view().applied }));
-        assert_eq!(desk.view().members.len(), 2, "the default limit rejects the second learner");
+        assert!(fixture.replies().contains(&id));
+        assert!(!fixture.node.is_idle(fixture.now));
+        fixture.settle();
+        assert!(fixture.node.is_idle(fixture.now));
+        assert_eq!(fixture.reports.last(), Some(&Report::Checkpointed { applied: fixture.view().applied }));
+        assert_eq!(fixture.view().members.len(), 2, "the default limit rejects the second learner");
     }
 }
 
 /// With data on disk, the next hash request may always arrive before the previous one has completed.
 #[test]
 fn cleaning_has_its_turn_between_the_hashes_that_other_members_request() {
-    let mut desk = desk();
-    (0..200).for_each(|n| desk.put(n, "a"));
+    let mut fixture = fixture();
+    (0..200).for_each(|n| fixture.put(n, "a"));
     let compaction = Operation::Compaction(CompactionRequest { revision: 150, physical: true });
-    let proposal = Proposal { until_clean: true, ..desk.proposal(compaction) };
-    desk.send_request(200, SequencerRequest::Propose(proposal));
-    desk.settle();
+    let proposal = Proposal { until_clean: true, ..fixture.proposal(compaction) };
+    fixture.send_request(200, SequencerRequest::Propose(proposal));
+    fixture.settle();
     for _ in 0..3 {
         assert!(
-            desk.node
-                .respond_to_member(PEER_REQUEST, &PeerQuery::HashKv { revision: 0 }, None, desk.now)
+            fixture
+                .node
+                .respond_to_member(PEER_REQUEST, &PeerQuery::HashKv { revision: 0 }, None, fixture.now)
                 .is_none()
         );
     }
-    while !desk.replies().contains(&200) {
-        desk.node.clean(None);
-        desk.settle();
+    while !fixture.replies().contains(&200) {
+        fixture.node.clean(None);
+        fixture.settle();
     }
-    assert_eq!(desk.responses.len(), 1);
-    desk.clean();
-    assert_eq!(desk.responses.len(), 3);
+    assert_eq!(fixture.responses.len(), 1);
+    fixture.clean();
+    assert_eq!(fixture.responses.len(), 3);
 }
 
 /// A node with a quota of this many bytes.
 fn desk_of(quota: u64) -> NodeFixture {
-    let mut desk = desk_as(wal::Config::standard(), |config| config.settings.quota_bytes = Some(quota));
-    desk.settle();
-    desk.seen.clear();
-    desk
+    let mut fixture = fixture_as(wal::Config::standard(), |config| config.settings.quota_bytes = Some(quota));
+    fixture.settle();
+    fixture.seen.clear();
+    fixture
 }
 
 impl NodeFixture {
@@ -128,70 +129,74 @@ impl NodeFixture {
 
 #[test]
 fn a_full_quota_raises_the_alarm_and_an_operator_ends_it() {
-    let mut desk = desk_of(10_500);
+    let mut fixture = desk_of(10_500);
     for request in 0..9 {
-        desk.put_if_space(request, "a", 1_000);
-        assert!(matches!(desk.reply(request), Reply::Applied(Outcome::Put { .. })), "{request}");
+        fixture.put_if_space(request, "a", 1_000);
+        assert!(matches!(fixture.reply(request), Reply::Applied(Outcome::Put { .. })), "{request}");
     }
-    assert!(!desk.view().alarms.has(kind::NO_SPACE));
-    desk.put_if_space(100, "a", 1_000);
-    desk.put_if_space(101, "a", 1);
-    assert!(matches!(desk.reply(100), Reply::Rejected(Rejection::NoSpace)));
-    assert!(matches!(desk.reply(101), Reply::Rejected(Rejection::NoSpace)), "whatever its size");
-    let raised = desk.view().alarms.list(kind::NONE);
+    assert!(!fixture.view().alarms.has(kind::NO_SPACE));
+    fixture.put_if_space(100, "a", 1_000);
+    fixture.put_if_space(101, "a", 1);
+    assert!(matches!(fixture.reply(100), Reply::Rejected(Rejection::NoSpace)));
+    assert!(matches!(fixture.reply(101), Reply::Rejected(Rejection::NoSpace)), "whatever its size");
+    let raised = fixture.view().alarms.list(kind::NONE);
     assert_eq!(raised.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect::<Vec<_>>(), [(MEMBER, 1)]);
-    let reported = desk.seen.iter().position(|seen| matches!(seen, Seen::Reply(100, _))).expect("was told");
+    let reported =
+        fixture.seen.iter().position(|seen| matches!(seen, Seen::Reply(100, _))).expect("was told");
     let shown =
-        desk.seen[..reported].iter().any(|seen| matches!(seen, Seen::View(view) if view.alarms.has(1)));
+        fixture.seen[..reported].iter().any(|seen| matches!(seen, Seen::View(view) if view.alarms.has(1)));
     assert!(shown, "who is refused finds the alarm");
 
     // This is etcd's procedure: compact, defragment, disarm.
     let compaction = Operation::Compaction(CompactionRequest { revision: 10, physical: false });
-    desk.propose(102, compaction);
-    desk.settle();
-    desk.send_request(103, SequencerRequest::Defragment);
-    desk.clean();
-    assert!(desk.view().db_bytes < 1_200);
+    fixture.propose(102, compaction);
+    fixture.settle();
+    fixture.send_request(103, SequencerRequest::Defragment);
+    fixture.clean();
+    assert!(fixture.view().db_bytes < 1_200);
     let disarm = AlarmRequest { action: action::DEACTIVATE, member_id: MEMBER, alarm: kind::NO_SPACE };
-    desk.propose(104, Operation::Alarm(disarm));
-    desk.settle();
-    desk.put_if_space(105, "b", 1_000);
-    assert!(matches!(desk.reply(105), Reply::Applied(Outcome::Put { .. })));
-    let reported = desk
+    fixture.propose(104, Operation::Alarm(disarm));
+    fixture.settle();
+    fixture.put_if_space(105, "b", 1_000);
+    assert!(matches!(fixture.reply(105), Reply::Applied(Outcome::Put { .. })));
+    let reported = fixture
         .reports
         .iter()
         .filter(|report| matches!(report, Report::AlarmRaised(_) | Report::AlarmDisarmed(_)));
     let expected = [Report::AlarmRaised(raised[0]), Report::AlarmDisarmed(raised[0])];
-    assert!(reported.eq(&expected), "{:?}", desk.reports);
+    assert!(reported.eq(&expected), "{:?}", fixture.reports);
 }
 
 #[test]
 fn dead_bytes_are_given_back_before_anybody_is_rejected() {
-    let mut desk = desk_of(10_500);
+    let mut fixture = desk_of(10_500);
     for request in 0..9 {
-        desk.put_if_space(request, "a", 1_000);
+        fixture.put_if_space(request, "a", 1_000);
     }
     // There are so few dead bytes that the cleaner would not remove them without a request.
-    desk.propose(99, Operation::Compaction(CompactionRequest { revision: 4, physical: false }));
-    desk.settle();
+    fixture.propose(99, Operation::Compaction(CompactionRequest { revision: 4, physical: false }));
+    fixture.settle();
     for request in 100..104 {
-        desk.put_if_space(request, "a", 1_000);
+        fixture.put_if_space(request, "a", 1_000);
     }
-    assert!(desk.replies().iter().all(|request| *request < 100), "they wait");
-    desk.clean();
+    assert!(fixture.replies().iter().all(|request| *request < 100), "they wait");
+    fixture.clean();
     for request in 100..102 {
-        assert!(matches!(desk.reply(request), Reply::Applied(Outcome::Put { .. })), "there is room for two");
+        assert!(
+            matches!(fixture.reply(request), Reply::Applied(Outcome::Put { .. })),
+            "there is room for two"
+        );
     }
     for request in 102..104 {
-        assert!(matches!(desk.reply(request), Reply::Rejected(Rejection::NoSpace)));
+        assert!(matches!(fixture.reply(request), Reply::Rejected(Rejection::NoSpace)));
     }
-    assert!(desk.view().alarms.has(kind::NO_SPACE));
+    assert!(fixture.view().alarms.has(kind::NO_SPACE));
 }
 
 #[test]
 fn a_member_whose_log_was_lost_knows_it_by_the_next_heartbeat() {
-    let mut desk = majority::leader();
-    let last = desk.node.core.raft.last_index();
+    let mut fixture = majority::leader();
+    let last = fixture.node.core.raft.last_index();
     let heartbeat = |commit| Message {
         kind: MessageKind::Heartbeat,
         from: MemberId(8),
@@ -200,11 +205,11 @@ fn a_member_whose_log_was_lost_knows_it_by_the_next_heartbeat() {
         commit,
         ..Message::default()
     };
-    desk.node.handle_message(heartbeat(last)).expect("it has that much");
-    assert_eq!(desk.node.status().fatal_error(), None);
-    desk.node.handle_message(heartbeat(last.next())).expect_err("it has less");
+    fixture.node.handle_message(heartbeat(last)).expect("it has that much");
+    assert_eq!(fixture.node.status().fatal_error(), None);
+    fixture.node.handle_message(heartbeat(last.next())).expect_err("it has less");
     assert_eq!(
-        desk.node.status().fatal_error(),
+        fixture.node.status().fatal_error(),
         Some(&FatalError::LogLost { acknowledged: last.next(), last })
     );
 }
@@ -212,19 +217,19 @@ fn a_member_whose_log_was_lost_knows_it_by_the_next_heartbeat() {
 #[test]
 fn a_member_older_than_its_cluster_ends_unless_that_has_come_down_since() {
     let version = |version: &str| Operation::ClusterVersionSet(version.to_owned());
-    let mut desk = desk_with(wal::Config::standard());
+    let mut fixture = fixture_with(wal::Config::standard());
     // This version is in the log before the member is ready, as after a downgrade.
-    desk.propose(1, version("3.8.0"));
-    desk.propose(2, version("3.7.0"));
-    desk.settle();
-    assert!(desk.node.status().is_ready());
-    assert_eq!(desk.node.status().fatal_error(), None);
-    desk.propose(3, version("3.6.0"));
-    desk.settle();
-    assert_eq!(desk.node.status().fatal_error(), None, "a cluster may be older than its members");
-    desk.propose(4, version("3.8.0"));
-    desk.settle();
-    assert_eq!(desk.node.status().fatal_error(), Some(&FatalError::TooOld("3.8.0".to_owned())));
+    fixture.propose(1, version("3.8.0"));
+    fixture.propose(2, version("3.7.0"));
+    fixture.settle();
+    assert!(fixture.node.status().is_ready());
+    assert_eq!(fixture.node.status().fatal_error(), None);
+    fixture.propose(3, version("3.6.0"));
+    fixture.settle();
+    assert_eq!(fixture.node.status().fatal_error(), None, "a cluster may be older than its members");
+    fixture.propose(4, version("3.8.0"));
+    fixture.settle();
+    assert_eq!(fixture.node.status().fatal_error(), Some(&FatalError::TooOld("3.8.0".to_owned())));
 }
 
 #[test]
@@ -239,11 +244,11 @@ fn the_cluster_version_rises_only_as_the_policy_allows() {
         (Keep, "3.5.0", other, true, None),
         (Raise, "3.5.0", alone, false, Some("3.7.0")),
     ] {
-        let mut desk = desk();
-        desk.node.core.policy.version_policy = Keep;
-        desk.propose(1, Operation::ClusterVersionSet(current.to_owned()));
-        desk.settle();
-        let core = &mut desk.node.core;
+        let mut fixture = fixture();
+        fixture.node.core.policy.version_policy = Keep;
+        fixture.propose(1, Operation::ClusterVersionSet(current.to_owned()));
+        fixture.settle();
+        let core = &mut fixture.node.core;
         (core.policy.version_policy, core.has_etcd_voter) = (policy, has_etcd_voter);
         let expected = expected.map(|version| Operation::ClusterVersionSet(version.to_owned()));
         assert_eq!(versions::decide(core, others), expected, "{policy:?} from {current}");
@@ -253,42 +258,44 @@ fn the_cluster_version_rises_only_as_the_policy_allows() {
 #[test]
 fn a_downgrade_is_over_when_the_last_member_has_come_down() {
     let set = |enabled, ver: &str| Operation::DowngradeInfoSet(DowngradeInfoSet { enabled, ver: ver.into() });
-    let mut desk = desk();
-    desk.propose(1, set(true, "3.6.0"));
-    desk.settle();
-    let view = desk.view();
+    let mut fixture = fixture();
+    fixture.propose(1, set(true, "3.6.0"));
+    fixture.settle();
+    let view = fixture.view();
     let found = (view.cluster_version.as_deref(), view.downgrade_target.as_deref());
     assert_eq!(found, (Some("3.6.0"), Some("3.6.0")), "older members may come");
 
-    let mut desk = desk_with(wal::Config::standard());
+    let mut fixture = fixture_with(wal::Config::standard());
     // A newer member has left this version in the log.
-    desk.propose(1, Operation::ClusterVersionSet("3.8.0".to_owned()));
-    desk.propose(2, set(true, "3.7.0"));
-    desk.propose(3, Operation::ClusterVersionSet("3.7.0".to_owned()));
-    desk.settle();
+    fixture.propose(1, Operation::ClusterVersionSet("3.8.0".to_owned()));
+    fixture.propose(2, set(true, "3.7.0"));
+    fixture.propose(3, Operation::ClusterVersionSet("3.7.0".to_owned()));
+    fixture.settle();
     let newer = [(MemberId(8), (3, 8))];
-    assert_eq!(versions::decide(&mut desk.node.core, &newer), None, "one is still to come down");
-    versions::decide(&mut desk.node.core, &[]).into_iter().for_each(|decision| desk.propose(4, decision));
-    desk.settle();
-    let view = desk.view();
+    assert_eq!(versions::decide(&mut fixture.node.core, &newer), None, "one is still to come down");
+    versions::decide(&mut fixture.node.core, &[])
+        .into_iter()
+        .for_each(|decision| fixture.propose(4, decision));
+    fixture.settle();
+    let view = fixture.view();
     let found = (view.cluster_version.as_deref(), view.downgrade_target.as_deref());
     assert_eq!(found, (Some("3.7.0"), None));
-    assert!(desk.reports.contains(&Report::Downgraded("3.7.0".to_owned())));
+    assert!(fixture.reports.contains(&Report::Downgraded("3.7.0".to_owned())));
 }
 
 #[test]
 fn other_members_get_hashes_as_from_etcd() {
-    let mut desk = desk();
+    let mut fixture = fixture();
     for n in 0..9 {
-        desk.put(n, &format!("k{}", n % 3));
+        fixture.put(n, &format!("k{}", n % 3));
     }
-    desk.settle();
+    fixture.settle();
     let mut request = |revision| {
         let waits =
-            desk.node.respond_to_member(PEER_REQUEST, &PeerQuery::HashKv { revision }, None, desk.now);
+            fixture.node.respond_to_member(PEER_REQUEST, &PeerQuery::HashKv { revision }, None, fixture.now);
         assert_eq!(waits, None);
-        desk.clean();
-        desk.responses.pop().expect("it is told")
+        fixture.clean();
+        fixture.responses.pop().expect("it is told")
     };
     let hash = |response| match response {
         PeerResponse::HashKv { present: 10, hash } => hash,
@@ -299,12 +306,12 @@ fn other_members_get_hashes_as_from_etcd() {
     assert_ne!(past.hash, present.hash);
     let rejected = |text: &str| PeerResponse::Failed { status: 400, text: text.to_owned() };
     assert_eq!(request(11), rejected("mvcc: required revision is a future revision"));
-    desk.propose(100, Operation::Compaction(CompactionRequest { revision: 5, physical: false }));
-    desk.settle();
+    fixture.propose(100, Operation::Compaction(CompactionRequest { revision: 5, physical: false }));
+    fixture.settle();
     let mut request = |revision| {
-        desk.node.respond_to_member(PEER_REQUEST, &PeerQuery::HashKv { revision }, None, desk.now);
-        desk.clean();
-        desk.responses.pop().expect("it is told")
+        fixture.node.respond_to_member(PEER_REQUEST, &PeerQuery::HashKv { revision }, None, fixture.now);
+        fixture.clean();
+        fixture.responses.pop().expect("it is told")
     };
     assert_eq!(hash(request(5)), past, "the same after a compaction as before");
     assert_eq!(request(4), rejected("mvcc: required revision has been compacted"));
@@ -312,13 +319,13 @@ fn other_members_get_hashes_as_from_etcd() {
 
 #[test]
 fn hashes_of_compactions_are_taken_before_anything_goes_and_ten_are_remembered() {
-    let mut desk = desk();
+    let mut fixture = fixture();
     for n in 0..40 {
-        desk.put(n, &format!("k{}", n % 3));
+        fixture.put(n, &format!("k{}", n % 3));
     }
-    desk.settle();
-    let hash_at = |desk: &mut NodeFixture, revision| {
-        let view = desk.node.view().kv;
+    fixture.settle();
+    let hash_at = |fixture: &mut NodeFixture, revision| {
+        let view = fixture.node.view().kv;
         let mut walk = HashWalk::new(&view, revision);
         match walk.step(&view, &mut Work::new(u32::MAX)) {
             Step::Done(hash) => HistoryHash { revision, compact_revision: walk.compact_revision(), hash },
@@ -327,15 +334,15 @@ fn hashes_of_compactions_are_taken_before_anything_goes_and_ten_are_remembered()
     };
     let mut before = Vec::new();
     for revision in 20..32 {
-        before.push(hash_at(&mut desk, revision));
+        before.push(hash_at(&mut fixture, revision));
         let compaction = Operation::Compaction(CompactionRequest { revision, physical: false });
-        desk.propose(100 + revision.unsigned_abs(), compaction);
-        desk.settle();
-        desk.clean();
+        fixture.propose(100 + revision.unsigned_abs(), compaction);
+        fixture.settle();
+        fixture.clean();
     }
-    assert_eq!(*desk.view().hashes, before[2..]);
+    assert_eq!(*fixture.view().hashes, before[2..]);
     assert_eq!((before[2].revision, before[2].compact_revision), (22, 21));
-    let report = desk.reports.last().expect("what was done is said");
+    let report = fixture.reports.last().expect("what was done is said");
     assert!(
         matches!(report, Report::Compacted { revision: 31, hash: Some(hash), .. } if *hash == before[11])
     );
@@ -343,52 +350,52 @@ fn hashes_of_compactions_are_taken_before_anything_goes_and_ten_are_remembered()
     // A compaction that arrives while the first hash is being computed gets no hash, and nothing is cleaned too
     // early.
     for revision in [33, 35] {
-        desk.propose(200, Operation::Compaction(CompactionRequest { revision, physical: false }));
+        fixture.propose(200, Operation::Compaction(CompactionRequest { revision, physical: false }));
     }
-    let first = hash_at(&mut desk, 33);
-    desk.settle();
-    desk.clean();
-    let newest = desk.view().hashes.last().copied();
+    let first = hash_at(&mut fixture, 33);
+    fixture.settle();
+    fixture.clean();
+    let newest = fixture.view().hashes.last().copied();
     assert_eq!(newest, Some(first));
 }
 
 #[test]
-fn a_slow_apply_is_notified() {
-    let mut desk =
-        desk_as(wal::Config::standard(), |config| config.settings.slow_apply = Duration::from_millis(100));
-    desk.settle();
+fn a_slow_apply_is_reported() {
+    let mut fixture =
+        fixture_as(wal::Config::standard(), |config| config.settings.slow_apply = Duration::from_millis(100));
+    fixture.settle();
     for n in 0..5_000 {
-        desk.put(n, &format!("k{n:05}"));
+        fixture.put(n, &format!("k{n:05}"));
     }
-    desk.settle();
+    fixture.settle();
     let delete = || {
         let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
         Operation::DeleteRange(all)
     };
-    desk.propose(9_001, delete());
-    desk.turn();
-    desk.complete_write();
-    while !desk.replies().contains(&9_001) {
-        desk.turn();
-        desk.now = desk.now + Duration::from_millis(10);
+    fixture.propose(9_001, delete());
+    fixture.turn();
+    fixture.complete_write();
+    while !fixture.replies().contains(&9_001) {
+        fixture.turn();
+        fixture.now = fixture.now + Duration::from_millis(10);
     }
-    let reported = desk
+    let reported = fixture
         .reports
         .iter()
         .filter(|report| matches!(report, Report::SlowApply { operation: "DeleteRange", .. }));
-    assert_eq!((reported.count(), desk.node.status().counters().slow_applies), (1, 1));
-    desk.propose(9_002, delete());
-    desk.settle();
-    assert_eq!(desk.node.status().counters().slow_applies, 1, "nothing was there to delete");
+    assert_eq!((reported.count(), fixture.node.status().counters().slow_applies), (1, 1));
+    fixture.propose(9_002, delete());
+    fixture.settle();
+    assert_eq!(fixture.node.status().counters().slow_applies, 1, "nothing was there to delete");
 }
 
 #[test]
 fn a_follower_stops_if_its_log_never_gave_the_leader_a_vote() {
-    let mut desk = desk_with(wal::Config::standard());
+    let mut fixture = fixture_with(wal::Config::standard());
     let own = Member { id: MEMBER, peer_urls: vec!["http://m:7".to_owned()], ..Member::default() };
     let members = vec![(MemberId(MEMBER), context::encode(&own).into())];
-    desk.node.core.raft = Raft::bootstrap(raft::Config::standard(MemberId(MEMBER), 1), members);
-    desk.settle();
-    desk.is_led_by(8);
-    assert_eq!(desk.node.status().fatal_error(), Some(&FatalError::Diverged { leader: MemberId(8) }));
+    fixture.node.core.raft = Raft::bootstrap(raft::Config::standard(MemberId(MEMBER), 1), members);
+    fixture.settle();
+    fixture.is_led_by(8);
+    assert_eq!(fixture.node.status().fatal_error(), Some(&FatalError::Diverged { leader: MemberId(8) }));
 }

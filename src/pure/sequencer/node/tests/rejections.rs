@@ -15,70 +15,70 @@ impl NodeFixture {
 
 #[test]
 fn writes_are_rejected_behind_a_long_backlog_and_after_the_stop() {
-    let mut desk = desk();
-    desk.node.testing().hold_applies(true);
-    (0..=limits::request::APPLY_BACKLOG_ENTRIES_MAX).for_each(|request| desk.put(request + 2, "a"));
-    desk.settle();
-    desk.put(0, "a");
-    assert_eq!(desk.rejection(0), Rejection::TooManyRequests);
-    desk.node.handle_event(Event::Stopped, desk.now);
-    desk.put(1, "a");
-    assert_eq!(desk.rejection(1), Rejection::Stopped);
+    let mut fixture = fixture();
+    fixture.node.testing().hold_applies(true);
+    (0..=limits::request::APPLY_BACKLOG_ENTRIES_MAX).for_each(|request| fixture.put(request + 2, "a"));
+    fixture.settle();
+    fixture.put(0, "a");
+    assert_eq!(fixture.rejection(0), Rejection::TooManyRequests);
+    fixture.node.handle_event(Event::Stopped, fixture.now);
+    fixture.put(1, "a");
+    assert_eq!(fixture.rejection(1), Rejection::Stopped);
 }
 
 #[test]
 fn a_new_member_needs_a_url_of_its_own_and_a_cluster_that_it_can_reach() {
-    let mut desk = desk();
+    let mut fixture = fixture();
     let cases =
         [(1, "http://LOCALHOST:7", Rejection::UrlTaken), (2, "http://localhost:8", Rejection::Unhealthy)];
     for (id, url, rejection) in cases {
         let context =
             context::encode(&Member { id, peer_urls: vec![url.into()], ..Member::default() }).into();
         let change = ConfChange { id, kind: ConfChangeKind::AddNode, member: MemberId(id), context };
-        desk.send_request(id, SequencerRequest::ChangeMembers(change));
-        assert_eq!(desk.rejection(id), rejection);
+        fixture.send_request(id, SequencerRequest::ChangeMembers(change));
+        assert_eq!(fixture.rejection(id), rejection);
     }
 }
 
 #[test]
 fn a_write_over_the_quota_is_rejected_if_its_alarm_is_never_committed() {
-    let mut desk = leader();
-    desk.node.core.config.settings.quota_bytes = Some(1_000);
-    let proposal = Proposal { cost: 2_000, ..desk.proposal(Operation::Put(PutRequest::default())) };
-    desk.send_request(1, SequencerRequest::Propose(proposal));
-    desk.clean();
-    assert!(desk.replies().is_empty(), "it waits for the alarm");
-    desk.now = desk.now + desk.node.core.request_timeout();
-    assert_eq!(desk.rejection(1), Rejection::NoSpace);
+    let mut fixture = leader();
+    fixture.node.core.config.settings.quota_bytes = Some(1_000);
+    let proposal = Proposal { cost: 2_000, ..fixture.proposal(Operation::Put(PutRequest::default())) };
+    fixture.send_request(1, SequencerRequest::Propose(proposal));
+    fixture.clean();
+    assert!(fixture.replies().is_empty(), "it waits for the alarm");
+    fixture.now = fixture.now + fixture.node.core.request_timeout();
+    assert_eq!(fixture.rejection(1), Rejection::NoSpace);
 }
 
 #[test]
 fn a_keepalive_does_not_wait_for_a_revoke_that_an_alarm_prevents() {
-    let mut desk = desk();
-    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
-    desk.settle();
+    let mut fixture = fixture();
+    fixture.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
+    fixture.settle();
     let alarm = AlarmRequest { action: action::ACTIVATE, member_id: MEMBER, alarm: kind::CORRUPT };
-    desk.node.testing().hold_applies(true);
-    desk.propose(2, Operation::Alarm(alarm));
-    desk.settle();
-    desk.now = desk.now + Duration::from_millis(2_100);
-    desk.send_request(3, SequencerRequest::KeepAlive(5));
-    assert_eq!(desk.node.testing().queues().expiring, 1);
-    desk.node.testing().hold_applies(false);
-    assert_eq!(desk.rejection(3), Rejection::Corrupt);
+    fixture.node.testing().hold_applies(true);
+    fixture.propose(2, Operation::Alarm(alarm));
+    fixture.settle();
+    fixture.now = fixture.now + Duration::from_millis(2_100);
+    fixture.send_request(3, SequencerRequest::KeepAlive(5));
+    assert_eq!(fixture.node.testing().queues().expiring, 1);
+    fixture.node.testing().hold_applies(false);
+    assert_eq!(fixture.rejection(3), Rejection::Corrupt);
 }
 
 #[test]
 fn a_keepalive_fails_if_the_checkpoint_of_its_lease_is_not_made_void() {
-    let mut desk = leader();
-    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(60, 5)));
-    desk.propose(2, Operation::LeaseCheckpoint(vec![LeaseCheckpoint { id: 5, remaining_ttl: 30 }]));
-    desk.settle();
-    desk.hear(MessageKind::AppendResponse);
-    desk.send_request(3, SequencerRequest::KeepAlive(5));
-    desk.settle();
-    desk.gets_response_from(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
-    assert_eq!(desk.node.testing().queues().waiting, 1);
-    desk.now = desk.now + desk.node.core.request_timeout();
-    assert_eq!(desk.rejection(3), Rejection::TimedOut);
+    let mut fixture = leader();
+    fixture.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(60, 5)));
+    fixture.propose(2, Operation::LeaseCheckpoint(vec![LeaseCheckpoint { id: 5, remaining_ttl: 30 }]));
+    fixture.settle();
+    fixture.hear(MessageKind::AppendResponse);
+    fixture.send_request(3, SequencerRequest::KeepAlive(5));
+    fixture.settle();
+    fixture.gets_response_from(8, MessageKind::HeartbeatResponse, fixture.heartbeat_context.clone());
+    assert_eq!(fixture.node.testing().queues().waiting, 1);
+    fixture.now = fixture.now + fixture.node.core.request_timeout();
+    assert_eq!(fixture.rejection(3), Rejection::TimedOut);
 }

@@ -43,39 +43,42 @@ impl NodeFixture {
 }
 
 pub(super) fn follower(quota_bytes: Option<u64>) -> NodeFixture {
-    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |config| {
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |config| {
         config.settings.quota_bytes = quota_bytes
     });
-    desk.settle();
-    desk.is_led_by(8);
-    desk
+    fixture.settle();
+    fixture.is_led_by(8);
+    fixture
 }
 
 #[test]
 fn a_learner_over_its_quota_warns_and_raises_no_alarm() {
-    let mut desk = follower(Some(100_000));
-    let becomes = |desk: &mut NodeFixture, kind| {
+    let mut fixture = follower(Some(100_000));
+    let becomes = |fixture: &mut NodeFixture, kind| {
         let change = ConfChange { id: 0, kind, member: MemberId(MEMBER), context: Bytes::new() };
-        desk.node.core.raft.apply_conf_change(Some(&change)).expect("there are other voters");
+        fixture.node.core.raft.apply_conf_change(Some(&change)).expect("there are other voters");
     };
-    becomes(&mut desk, ConfChangeKind::AddLearnerNode);
-    desk.sent.clear();
-    assert!(desk.follows(large_put()) && !desk.node.storage.is_ineligible_to_vote(&desk.node.core));
-    assert!((0..3).all(|_| desk.follows(large_put())));
+    becomes(&mut fixture, ConfChangeKind::AddLearnerNode);
+    fixture.sent.clear();
+    assert!(fixture.follows(large_put()) && !fixture.node.storage.is_ineligible_to_vote(&fixture.node.core));
+    assert!((0..3).all(|_| fixture.follows(large_put())));
     assert!(
-        !desk.sent.contains(&MessageKind::Propose)
-            && desk.node.storage.is_ineligible_to_vote(&desk.node.core)
+        !fixture.sent.contains(&MessageKind::Propose)
+            && fixture.node.storage.is_ineligible_to_vote(&fixture.node.core)
     );
-    let warnings = desk
+    let warnings = fixture
         .reports
         .iter()
         .filter(|report| matches!(report, Report::LearnerOverQuota { quota: 100_000, .. }));
     assert_eq!(warnings.count(), 1);
-    becomes(&mut desk, ConfChangeKind::AddNode);
-    assert!(desk.follows(large_put()) && !desk.sent.contains(&MessageKind::Propose), "it is still starting");
-    desk.node.core.startup = Startup::Ready;
+    becomes(&mut fixture, ConfChangeKind::AddNode);
     assert!(
-        desk.follows(large_put()) && desk.sent.contains(&MessageKind::Propose),
+        fixture.follows(large_put()) && !fixture.sent.contains(&MessageKind::Propose),
+        "it is still starting"
+    );
+    fixture.node.core.startup = Startup::Ready;
+    assert!(
+        fixture.follows(large_put()) && fixture.sent.contains(&MessageKind::Propose),
         "a voter does as in etcd"
     );
 }
@@ -83,24 +86,24 @@ fn a_learner_over_its_quota_warns_and_raises_no_alarm() {
 #[test]
 fn a_new_segment_of_the_log_leaves_space_for_the_checkpoint() {
     let bytes = 128 * 1024;
-    let mut desk = desk_with(wal::Config {
+    let mut fixture = fixture_with(wal::Config {
         segment_bytes_first: bytes,
         segment_bytes: bytes,
         ..wal::Config::standard()
     });
-    desk.settle();
+    fixture.settle();
     let mut left = Vec::new();
     for request in 0..10 {
-        desk.propose(request, large_put());
-        while !desk.replies().contains(&request) {
-            desk.turn();
-            for (token, job) in std::mem::take(&mut desk.jobs) {
+        fixture.propose(request, large_put());
+        while !fixture.replies().contains(&request) {
+            fixture.turn();
+            for (token, job) in std::mem::take(&mut fixture.jobs) {
                 if let FileJob::MakeLogSegment { leaves, .. } = job {
                     left.push(leaves);
                 }
-                desk.node.handle_file_done(token, Ok(()), desk.now);
+                fixture.node.handle_file_done(token, Ok(()), fixture.now);
             }
-            desk.complete_write();
+            fixture.complete_write();
         }
     }
     assert!(

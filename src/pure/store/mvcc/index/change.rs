@@ -8,8 +8,8 @@ use super::{HEIGHT_MAX, Index, Root};
 use crate::mvcc::versions::EntryRef;
 use etchd_stdx::types::Revision;
 
-/// When keys are added in ascending order, a split leaves `1 / SPACE_PART` of a node free.
-const SPACE_PART: usize = 8;
+/// When keys are added in ascending order, a split leaves `1 / SLACK_DIVISOR` of a node free.
+const SLACK_DIVISOR: usize = 8;
 /// Two neighbouring leaves are joined if they hold at most this many keys together.
 const JOINED_KEYS: usize = KEYS_MAX * 3 / 4;
 /// An inner node with fewer subtrees is joined with its neighbour, or gets some of its subtrees.
@@ -134,7 +134,7 @@ impl Index {
         let (first, totals) = if height == 0 {
             let (left, right) = (self.leaf(left), self.leaf(right));
             let is_last = left.search(key) == Err(KEYS_MAX);
-            let middle = if is_last { KEYS_MAX - KEYS_MAX / SPACE_PART } else { KEYS_MAX / 2 };
+            let middle = if is_last { KEYS_MAX - KEYS_MAX / SLACK_DIVISOR } else { KEYS_MAX / 2 };
             left.split(middle, right);
             let first = right.item(0).entry;
             left.narrow(Fences { high: Some(first), ..fences });
@@ -143,7 +143,7 @@ impl Index {
         } else {
             let (left, right) = (self.inner(left), self.inner(right));
             let is_last = left.search(key) == CHILDREN_MAX - 1;
-            let middle = if is_last { CHILDREN_MAX - CHILDREN_MAX / SPACE_PART } else { CHILDREN_MAX / 2 };
+            let middle = if is_last { CHILDREN_MAX - CHILDREN_MAX / SLACK_DIVISOR } else { CHILDREN_MAX / 2 };
             (
                 share(left, right, &left.children().collect::<Vec<_>>(), middle, fences),
                 [left.sum(), right.sum()],

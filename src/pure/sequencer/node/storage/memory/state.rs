@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum State {
     #[default]
-    Roomy,
+    Normal,
     /// Writes are too far ahead of the checkpoints, or the next entry waits for a checkpoint to free memory.
     Holding,
     /// New and rewritten records together have used up the backlog.
@@ -51,7 +51,7 @@ impl State {
     pub(super) fn rules(self) -> Rules {
         use {Cleaning::*, Write::*};
         let (put, entry, cleaning) = match self {
-            State::Roomy => (Taken, Taken, Usual),
+            State::Normal => (Taken, Taken, Usual),
             State::Holding => (Delayed, Delayed, Usual),
             State::Crowded => (Delayed, Delayed, Paused),
             State::Short => (Rejected, Taken, Thorough),

@@ -10,7 +10,7 @@ use etchd_backup_core::names::{Object, Time};
 use etchd_backup_core::replay::{Problem, Source};
 
 #[derive(Clone, Default)]
-pub(super) struct Place {
+pub(super) struct Storage {
     /// An object that was truncated to zero bytes has no contents.
     pub objects: BTreeMap<Object, Option<Bytes>>,
     /// The capacity in objects, if it is limited.
@@ -21,7 +21,7 @@ pub(super) struct Place {
     pub is_large: bool,
 }
 
-impl Place {
+impl Storage {
     /// The length of an object, with one byte for its envelope.
     pub(crate) fn length(&self, object: &Object) -> Option<u64> {
         self.objects.get(object).map(|contents| contents.as_ref().map_or(0, |it| it.len() as u64 + 1))
@@ -40,7 +40,7 @@ impl Place {
     }
 }
 
-impl Source for Place {
+impl Source for Storage {
     fn load(&self, base: &Object, changes: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
         if self.is_large {
             return Err(Problem::Other("it is too large".to_owned()));

@@ -178,7 +178,7 @@ pub struct UsageStats {
 impl fmt::Debug for UsageStats {
     /// Omits the statistics, which contain key and user names.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Board").finish_non_exhaustive()
+        formatter.debug_struct("UsageStats").finish_non_exhaustive()
     }
 }
 
@@ -297,49 +297,50 @@ mod tests {
     }
 
     /// Adds one request of ten units for each of these clients.
-    fn add(board: &UsageStats, clients: &[&str], cpu: Duration, now: Monotonic) -> Competition {
+    fn add(usage_stats: &UsageStats, clients: &[&str], cpu: Duration, now: Monotonic) -> Competition {
         let mut period = Period::default();
         for name in clients {
             period.clients.add(name.as_bytes(), &[1, 0, 10, 0, 0]);
             super::add(&mut period.total, &[1, 0, 10, 0, 0]);
         }
-        board.add(1, cpu, period, &[], now)
+        usage_stats.add(1, cpu, period, &[], now)
     }
 
     #[test]
     fn each_window_has_what_happened_in_it() {
-        let board = UsageStats::default();
-        (1_000..5_000).for_each(|second| _ = add(&board, &["a"], Duration::ZERO, at(second)));
+        let usage_stats = UsageStats::default();
+        (1_000..5_000).for_each(|second| _ = add(&usage_stats, &["a"], Duration::ZERO, at(second)));
         let counted = |now| {
-            Window::ALL
-                .map(|(window, _)| board.report(window, 1, now).clients.first().map_or(0, |row| row.requests))
+            Window::ALL.map(|(window, _)| {
+                usage_stats.report(window, 1, now).clients.first().map_or(0, |row| row.requests)
+            })
         };
         assert_eq!(counted(at(5_000)), [2, 60, 3_800]);
-        assert_eq!(board.report(Window::Hour, 1, at(5_000)).nanoseconds, at(3_800).0);
+        assert_eq!(usage_stats.report(Window::Hour, 1, at(5_000)).nanoseconds, at(3_800).0);
         assert_eq!(counted(at(5_035)), [0, 30, 3_800]);
         assert_eq!(counted(at(9_000)), [0, 0, 0]);
     }
 
     #[test]
     fn the_clients_with_the_most_open_watches_are_reported_also_if_they_do_nothing() {
-        let board = UsageStats::default();
+        let usage_stats = UsageStats::default();
         let _held = [("a", 2), ("b", 9), ("c", 5), ("d", 0)].map(|(name, watches)| {
-            let mut holding = Holding::new(board.client(name.as_bytes(), at(1)), Held::Watches);
+            let mut holding = Holding::new(usage_stats.client(name.as_bytes(), at(1)), Held::Watches);
             holding.set(watches);
             holding
         });
-        add(&board, &["c"], Duration::ZERO, at(1));
-        let clients = board.report(Window::Now, 2, at(1)).clients;
+        add(&usage_stats, &["c"], Duration::ZERO, at(1));
+        let clients = usage_stats.report(Window::Now, 2, at(1)).clients;
         let shown: Vec<_> = clients.iter().map(|row| (row.name[0], row.requests, row.open_watches)).collect();
         assert_eq!(shown, [(b'c', 1, 5), (b'b', 0, 9)]);
     }
 
     #[test]
     fn the_time_of_a_core_is_divided_by_the_work() {
-        let board = UsageStats::default();
-        add(&board, &["a", "a", "b"], Duration::from_micros(3), at(1));
-        add(&board, &["c"], Duration::from_secs(1), at(1));
-        let report = board.report(Window::Now, 9, at(1));
+        let usage_stats = UsageStats::default();
+        add(&usage_stats, &["a", "a", "b"], Duration::from_micros(3), at(1));
+        add(&usage_stats, &["c"], Duration::from_secs(1), at(1));
+        let report = usage_stats.report(Window::Now, 9, at(1));
         let times: Vec<u64> = report.clients.iter().map(|row| row.nanoseconds).collect();
         assert_eq!(times, [2_000, 1_000, 10 * UNIT_NANOSECONDS_MAX]);
         assert_eq!(report.core_nanoseconds, [0, 1_000_003_000]);
@@ -347,8 +348,9 @@ mod tests {
 
     #[test]
     fn clients_compete_for_as_long_as_the_other_one_counts_as_active() {
-        let board = UsageStats::default();
-        let until = |clients: &[&str], second| add(&board, clients, Duration::ZERO, at(second)).for_cores;
+        let usage_stats = UsageStats::default();
+        let until =
+            |clients: &[&str], second| add(&usage_stats, clients, Duration::ZERO, at(second)).for_cores;
         assert_eq!([until(&["a"], 1), until(&["a"], 2)], [at(0); 2]);
         assert_eq!([until(&["b"], 3), until(&["b"], 50)], [at(2 + COMPETITION_SECONDS); 2]);
         assert_eq!(until(&["a", "b"], 100), at(100 + COMPETITION_SECONDS));
@@ -356,13 +358,13 @@ mod tests {
 
     #[test]
     fn a_client_is_forgotten_only_when_it_is_gone_and_its_requests_count_no_more() {
-        let (board, limits) =
+        let (usage_stats, limits) =
             (UsageStats::default(), ClientLimits { requests_per_second: Some(1), ..ClientLimits::NONE });
-        let connected = board.client(b"connected", at(1));
-        assert!(board.client(b"again", at(1)).admit_request(&limits, at(1)).is_ok());
-        (0..100_u8).for_each(|other| drop(board.client(&[other], at(1))));
-        assert!(board.figures().clients.len() <= 4);
-        assert!(Arc::ptr_eq(&connected, &board.client(b"connected", at(1))));
-        assert!(board.client(b"again", at(1)).admit_request(&limits, at(1)).is_err());
+        let connected = usage_stats.client(b"connected", at(1));
+        assert!(usage_stats.client(b"again", at(1)).admit_request(&limits, at(1)).is_ok());
+        (0..100_u8).for_each(|other| drop(usage_stats.client(&[other], at(1))));
+        assert!(usage_stats.figures().clients.len() <= 4);
+        assert!(Arc::ptr_eq(&connected, &usage_stats.client(b"connected", at(1))));
+        assert!(usage_stats.client(b"again", at(1)).admit_request(&limits, at(1)).is_err());
     }
 }
