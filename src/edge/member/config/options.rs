@@ -555,8 +555,7 @@ fn read_environment(
         match read(flag, value) {
             Ok(read) => {
                 options.set.insert(flag.name, read);
-                let value =
-                    if flag.name == "discovery-password" { "(hidden)" } else { without_key(flag, value) };
+                let value = if is_password(flag.name, value) { "(hidden)" } else { without_key(flag, value) };
                 notices.push(Notice::UsedVariable { variable: variable.clone(), value: value.to_owned() });
             }
             // etcd 3.7 ignores these variables, because it has no flags for them.
@@ -689,6 +688,11 @@ fn rejection(flag: &Flag) -> String {
 fn read(flag: &Flag, text: &str) -> Result<Value, ValueError> {
     read_as_kind(flag, text)
         .map_err(|error| ValueError(format!("{error} (expected {})", flag.kind.expected())))
+}
+
+/// True if this value of a flag is or contains a password.
+pub(crate) fn is_password(flag: &str, value: &str) -> bool {
+    flag == "discovery-password" || flag == "discovery-user" && value.contains(':')
 }
 
 /// Redacts a private key that was given instead of its file name, so that no message can leak it. As in etcd,
@@ -1029,7 +1033,12 @@ mod tests {
     #[test]
     fn secrets_in_variables_reach_no_message() {
         let key = "-----BEGIN PRIVATE KEY-----\nsecret";
-        let (options, notices) = serve(&[], &[("ETCD_KEY_FILE", key), ("ETCD_DISCOVERY_PASSWORD", "secret")]);
+        let variables = [
+            ("ETCD_KEY_FILE", key),
+            ("ETCD_DISCOVERY_PASSWORD", "secret"),
+            ("ETCD_DISCOVERY_USER", "u:secret"),
+        ];
+        let (options, notices) = serve(&[], &variables);
         assert!(!format!("{notices:?} {}", options.text("key-file")).contains("secret"), "{notices:?}");
         assert_eq!(options.text("discovery-password"), "secret");
     }

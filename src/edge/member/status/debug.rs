@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::http::{Response, Step};
 use super::metrics::Process;
+use crate::config::options::is_password;
 use etchd_consensus::raft::RaftStatus;
 use etchd_platform::profile;
 
@@ -151,28 +152,22 @@ fn arguments() -> Vec<String> {
 
 /// Redacts the values of secret flags, and credentials in URLs.
 fn without_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
-    const SECRETS: [&str; 2] = ["discovery-password", "discovery-token"];
     const HIDDEN: &str = "[hidden]";
-    let mut is_secret = false;
+    let is_secret = |name: &str, value: &str| name == "discovery-token" || is_password(name, value);
+    // The flag whose value the next argument may be.
+    let mut previous = String::new();
     arguments
         .map(|argument| {
-            if std::mem::take(&mut is_secret) {
+            if is_secret(&std::mem::take(&mut previous), &argument) {
                 return HIDDEN.to_owned();
             }
-            let flag = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
-            let (name, value) =
-                match flag.map(|flag| flag.split_once('=').map_or((flag, None), |(a, b)| (a, Some(b)))) {
-                    Some((name, value)) => (name, value),
-                    None => ("", None),
-                };
-            match value {
-                Some(_) if SECRETS.contains(&name) => format!("--{name}={HIDDEN}"),
-                None if SECRETS.contains(&name) => {
-                    is_secret = true;
-                    argument
-                }
-                _ => without_logins(&argument),
+            let flag = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')).unwrap_or_default();
+            match flag.split_once('=') {
+                Some((name, value)) if is_secret(name, value) => return format!("--{name}={HIDDEN}"),
+                Some(_) => {}
+                None => flag.clone_into(&mut previous),
             }
+            without_logins(&argument)
         })
         .collect()
 }
@@ -206,6 +201,10 @@ mod tests {
             (
                 "--discovery-password x --name --discovery-password",
                 "--discovery-password [hidden] --name --discovery-password",
+            ),
+            (
+                "--discovery-user u:x --discovery-user=u:x",
+                "--discovery-user [hidden] --discovery-user=[hidden]",
             ),
             ("-discovery-token --name", "-discovery-token [hidden]"),
             (
