@@ -19,6 +19,7 @@
 
 mod abandoned;
 mod admission;
+mod budgets;
 mod calls;
 mod config;
 mod connections;
@@ -54,6 +55,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use budgets::Budgets;
 use connections::connection::Connection;
 use connections::output::Output;
 use connections::registry::Connections;
@@ -198,9 +200,9 @@ impl Front {
         }
         self.context.recorder.slow_log.threshold = view.settings.slow_request;
         self.context.recorder.slow_log.has_whole_keys = view.settings.access_log.has_whole_keys;
-        let space = view.request_budget / self.context.config.shards;
-        self.context.sequencer.set_bytes_max(space);
-        self.context.watches.hub.set_queues_bytes_max(space.min(self.context.config.hub.queues_bytes_max));
+        let budgets = Budgets::of(view, &self.context.config);
+        self.context.sequencer.set_bytes_max(budgets.proposals);
+        self.context.watches.hub.set_queues_bytes_max(budgets.watch_queues);
         self.context.limits_memory = view.settings.client_limits.bytes.is_some();
         let request_units = self.context.scheduler.units_of_turn();
         self.context.scheduler.begin_turn(view, &self.context.config.usage_stats, now);

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::front::budgets::Budgets;
+use crate::front::config::Config;
 use etchd_protocol::session::StreamId;
 use etchd_sequencer::node::{Install, View};
 use etchd_stdx::limits::mvcc::QUOTA_BYTES_DEFAULT;
@@ -97,10 +99,10 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    pub(super) fn of(view: &View, resource: Resource, shards: usize) -> Budget {
+    pub(super) fn of(view: &View, resource: Resource, config: &Config) -> Budget {
+        let budgets = Budgets::of(view, config);
         let limit = match resource {
-            // Responses may hold as much as they leave free, which is half of what would be free without them.
-            Resource::Memory => view.spare_memory.max(view.request_budget as u64),
+            Resource::Memory => budgets.pinned,
             Resource::OrphansInFiles if view.full_disk.is_some() => 0,
             // A single response pins no more than the store's size at the time.
             _ => view.settings.quota_bytes.unwrap_or(view.db_bytes.max(QUOTA_BYTES_DEFAULT)),
@@ -109,7 +111,7 @@ impl Budget {
         let beside_load =
             view.memory.filter(|_| view.install == Install::NoData && resource != Resource::Memory);
         let limit = beside_load.map_or(limit, |memory| memory.orphans_beside_load() / 2);
-        let is_tight = view.spare_memory < view.request_budget as u64 || beside_load.is_some();
+        let is_tight = budgets.is_tight || beside_load.is_some();
         // If memory has only just run out, the member is not marked as full yet.
         let timeout = match is_tight && view.full_memory.is_none() {
             true => Duration::from_millis(URGENT_GRACE_MILLISECONDS),
@@ -119,7 +121,7 @@ impl Budget {
             resource,
             limit,
             orphans: view.kv.orphans().bytes(resource == Resource::OrphansInFiles),
-            shards: shards as u64,
+            shards: config.shards as u64,
             timeout,
             includes_readers: is_tight || resource != Resource::Memory,
         }

@@ -18,6 +18,7 @@ use std::time::Duration;
 use ledger::{Budget, Ledger, Resource};
 use scan::Scan;
 
+use super::budgets::Budgets;
 use super::calls::snapshot_space::{Space, must_abort};
 use super::calls::{Call, State};
 use super::connections::registry::Connections;
@@ -108,7 +109,7 @@ impl Pinned {
         let orphans = view.kv.orphans();
         let budgets @ [memory, in_memory, _] =
             [Resource::Memory, Resource::OrphansInMemory, Resource::OrphansInFiles]
-                .map(|resource| Budget::of(view, resource, context.config.shards));
+                .map(|resource| Budget::of(view, resource, &context.config));
         let mut scan = self.scan.take().unwrap_or_else(|| {
             self.settled_at = Some(orphans.created());
             Scan::new(memory.copy_space().min(in_memory.copy_space()))
@@ -131,7 +132,7 @@ impl Pinned {
 #[inline]
 fn needs_scans(context: &Context, connections: &Connections, view: &View) -> bool {
     let buffered = connections.held_bytes() + context.watches.hub.counts().queued_bytes;
-    buffered * context.config.shards > view.request_budget / 2 || !view.kv.orphans().is_empty()
+    buffered > Budgets::of(view, &context.config).scan_above || !view.kv.orphans().is_empty()
 }
 
 /// The snapshot downloads that hold back a compaction whose space is needed.
