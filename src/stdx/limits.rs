@@ -692,7 +692,7 @@ pub mod shard {
     /// Maximum bytes that a shard's sessions buffer for their clients: unfinished requests, messages and unsent
     /// responses, excluding values that the key space holds anyway.
     ///
-    /// Above this, each connection gets an equal share of half the limit. On a connection over its share, new
+    /// Above this, each client gets an equal share of half the limit. On a connection over its share, new
     /// streams are rejected with REFUSED_STREAM, streams are reset when they add to an incomplete message, and
     /// HTTP/1 bodies are rejected with 503. Stalled clients are disconnected sooner, including those that do not
     /// finish their requests. The other connections are served normally, and together hold at most another half of

@@ -271,8 +271,8 @@ impl Session {
         }
     }
 
-    /// Handles a client that has closed its side of the connection, or a failed socket. Every request is
-    /// cancelled.
+    /// Handles a client that has closed its side of the connection, or a failed socket. Requests are cancelled,
+    /// except that a pending unary response over HTTP/1 is still sent.
     pub fn handle_disconnect(&mut self) {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.handle_disconnect(),

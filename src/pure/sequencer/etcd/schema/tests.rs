@@ -96,13 +96,13 @@ fn etcds_own_pairs_are_written_and_read() {
         ),
         ("authUsers", b"root".to_vec(), b"\x0a\x04root\x12\x07$2a$10$\x1a\x04root\x22\x00".to_vec()),
         ("authRoles", b"r1".to_vec(), bytes("0a027231 1208 0802 120161 1a0163 1203 120162")),
-        ("alarm", bytes("08070801"), Vec::new()),
+        ("alarm", bytes("08071001"), Vec::new()),
     ];
-    for (bucket, key, value) in &pairs[..6] {
+    for (bucket, key, value) in &pairs {
         found.read(bucket, key, value).unwrap();
     }
     assert_eq!(found.leases, [Lease { id: 0x6fbc_a1fc_2077_8805, ttl: 3_000, remaining_ttl: 0 }]);
-    for (bucket, key, value) in &pairs[..6] {
+    for (bucket, key, value) in &pairs {
         assert!(pairs_of(&found, &[])(bucket).contains(&(key.clone(), value.clone())), "{bucket}");
     }
 }
