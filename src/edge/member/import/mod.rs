@@ -5,6 +5,10 @@
 //! Gives: a data directory and an exit code.
 //! Always true: the source is only read. The new directory is renamed into place only when all of it is durable.
 //! Not here: etcd's formats (`sequencer::etcd`), and what a checkpoint is (`state::checkpoint`).
+//!
+//! The database and the WAL are combined as etcd would. A manifest commits the progress every 32 MiB, so a killed import
+//! can resume. Entries in etcd's WAL that are newer than its database become the new member's WAL, and are applied at
+//! its first startup. `steps` defines the order of all file operations, which the simulator also uses.
 
 mod installer;
 mod options;

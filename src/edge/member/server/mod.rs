@@ -4,6 +4,15 @@
 //! Always true: clients are served only after the member has replayed its WAL and published its client URLs.
 //! Monitoring always gets a response.
 //! Not here: what a core does (`member::shard`), and how data is read (`member::recovery`).
+//!
+//! Startup loads the latest checkpoint on several threads, and concurrently recovers the WAL after it, which must reach
+//! its end mark (`wal/end_mark.rs`). It rewrites any tail that is not known to be durable. A new member first locates
+//! its peers (`discovery`, `join`). A member with data of an earlier release has its peers confirm its member list
+//! before it serves (`node/list_check.rs`).
+//!
+//! Clients that connect meanwhile wait. Only if startup has to import data or install a snapshot does
+//! `listeners/unready.rs` reject them with the reason. It also serves `--listen-metrics-urls` until the cores take over,
+//! which they do even without a quorum.
 
 mod announce;
 mod check;

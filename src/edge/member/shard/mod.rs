@@ -7,6 +7,19 @@
 //! write ends the process before any further completion is handled. A core is woken after its message was queued,
 //! never before.
 //! Not here: the meaning of bytes, and of Raft's terms.
+//!
+//! An idle core sleeps until it is woken:
+//! - Requests wake the first core, and replies wake their shard.
+//! - A new revision wakes every shard that has synced watchers. To avoid a lost wakeup, a shard announces that it has
+//!   watchers before it loads its last view and sleeps.
+//! - All shards wake after a compaction or a change to users or roles, when the member loses or finds a leader, and
+//!   when it falls behind or catches up.
+//! - A reader that finishes wakes no thread. The first core polls instead, after 1 ms for an epoch and after 20 ms for
+//!   a pinned revision.
+//!
+//! Turns are longer during a write burst or while a follower catches up, when each can receive, write and apply about
+//! 4 MiB. Smaller batches would reduce throughput on slow disks. They are also longer on a shard whose watchers lag,
+//! because it serves more of them per turn. `tests/turns.py` counts the instructions of the longest turns.
 
 mod agenda;
 pub mod assemble;

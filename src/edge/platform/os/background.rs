@@ -3,6 +3,9 @@
 //! Owns: the thread and its queue.
 //! Always true: each job runs once. The jobs of one loop run in order, unless the queue is full.
 //! Not here: file I/O (`disk`), which can block on a disk.
+//!
+//! A loop itself trims memory only while less than the margin is free or writes are rejected, and prefaults only records
+//! of 64 KiB or more.
 
 use std::cell::Cell;
 use std::io;

@@ -2,6 +2,9 @@
 //!
 //! These connections are few and long-lived, so the core that owns them also does their handshakes. It never reads
 //! the certificate files, which may be on a stalled volume.
+//!
+//! Instead, each outbound connection wakes the `etchd-reload` thread, which reloads changed certificate and CA files.
+//! Handshakes use the cached copies until it finishes.
 
 use std::io::{BufRead, IoSlice, Write};
 use std::sync::Arc;

@@ -1,4 +1,13 @@
 //! Decides when to take a checkpoint, and releases the WAL before it once it is complete.
+//!
+//! A checkpoint is due:
+//! - when the WAL has grown by 32 MiB or `--snapshot-count` entries, or writes pause after 4 MiB of new records;
+//! - when cleaning has made 32 MiB of the revision files obsolete, or it would free space on a full disk;
+//! - on defragmentation;
+//! - after an entry that adds a learner, which a restart must not replay with another `--max-learners`.
+//!
+//! Cleaning rewrites segments in memory, and the next checkpoint writes their files. The cleaner pauses when it is too
+//! far ahead of them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
