@@ -245,7 +245,7 @@ fn log_cost<I: HostIo + Faults>(make: impl Fn(HostOptions) -> I, disk: Disk<'_>)
     let mut reject = !disk.flag;
     io.set_fault_hook(Some(Box::new(move |operation, result| {
         let rejected = operation == Operation::LogWrite && std::mem::take(&mut reject);
-        if rejected { REFUSED } else { result }
+        if rejected { UNSUPPORTED } else { result }
     })));
     let mut out = Vec::new();
     let mut write = |io: &mut I, number: u64| {
@@ -266,7 +266,7 @@ fn log_cost<I: HostIo + Faults>(make: impl Fn(HostOptions) -> I, disk: Disk<'_>)
 }
 
 /// The negated error EOPNOTSUPP.
-const REFUSED: i32 = -95;
+const UNSUPPORTED: i32 = -95;
 
 fn logs() {
     let parent = std::env::var_os("BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);

@@ -23,7 +23,7 @@ use etchd_state::api::status::{AUTH_FAILED, AUTH_NOT_ENABLED};
 /// The metadata key of the auth token.
 pub const TOKEN: &str = "token";
 /// The error text if nothing listens at an address.
-pub const REFUSED: &str = "connection refused";
+pub const CONNECTION_REFUSED: &str = "connection refused";
 /// The error text if a name does not resolve, or an address is unreachable.
 pub const NOT_CONNECTED: &str = "no connection";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
@@ -131,7 +131,7 @@ impl Stream {
 
 fn not_dialled(reason: DialFailed) -> OpenError {
     OpenError::Failed(match reason {
-        DialFailed::ConnectionRefused => REFUSED.to_owned(),
+        DialFailed::ConnectionRefused => CONNECTION_REFUSED.to_owned(),
         DialFailed::Other => NOT_CONNECTED.to_owned(),
     })
 }

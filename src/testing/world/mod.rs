@@ -801,7 +801,7 @@ impl World {
                 let by = self.prng.below(2 * hour).cast_signed() - hour.cast_signed();
                 self.machines[member].wall_ahead += by;
             }
-            plan::Fault::Refuse => self.refuse_connections(),
+            plan::Fault::RefuseConnections => self.refuse_connections(),
             plan::Fault::Stall => {
                 // A cluster continues without one member. A leader that was paused does not know this when it
                 // wakes.

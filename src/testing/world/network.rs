@@ -32,7 +32,7 @@ const DIALLED: usize = 1;
 pub(super) struct Network {
     links: Vec<Link>,
     /// All connection requests are rejected before this time.
-    refuses_until: Time,
+    refuse_connections_until: Time,
     /// True if rejected connection requests are silently dropped.
     silently: bool,
     /// One-way partitions between members, as `(from, to, until)`.
@@ -331,7 +331,7 @@ impl World {
             self.counts.dials_barred += 1;
             return self.reject(link);
         }
-        if self.network.refuses_until > self.now {
+        if self.network.refuse_connections_until > self.now {
             self.counts.dials_refused += 1;
             if !self.network.silently {
                 self.reject(link);
@@ -394,7 +394,7 @@ impl World {
     /// Rejects all connections for a while.
     pub(super) fn refuse_connections(&mut self) {
         self.network.silently = self.prng.chance(1, 2);
-        self.network.refuses_until = self.now + self.delay(100 * MILLI, 4 * SECOND);
+        self.network.refuse_connections_until = self.now + self.delay(100 * MILLI, 4 * SECOND);
     }
 
     /// Separates some members from the others for a while, in one direction or in both.
@@ -717,7 +717,7 @@ impl World {
 
     /// Heals the network. Links that have lost data are reset.
     pub(super) fn heal_network(&mut self) {
-        self.network.refuses_until = 0;
+        self.network.refuse_connections_until = 0;
         self.network.cuts.clear();
         self.network.unreachable.clear();
         for link in 0..self.network.links.len() {

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::server::Client;
-use etchd_platform::grpc_client::{NOT_CONNECTED, REFUSED};
+use etchd_platform::grpc_client::{CONNECTION_REFUSED, NOT_CONNECTED};
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::RangeRequest;
@@ -69,7 +69,7 @@ fn check_with_retries(servers: &Servers, endpoint: &str) -> Result<Duration, Cal
     loop {
         match check(servers, endpoint) {
             last if Clock.now().since(began) >= servers.timeout() => return last,
-            Err(CallError::Failed(why)) if why == REFUSED || why == NOT_CONNECTED => {}
+            Err(CallError::Failed(why)) if why == CONNECTION_REFUSED || why == NOT_CONNECTED => {}
             Err(CallError::Rejected(rejection)) if rejection.code == Code::Unavailable as u32 => {}
             other => return other,
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use prost::Message;
 
-use etchd_platform::grpc_client::{Connection, REFUSED};
+use etchd_platform::grpc_client::{CONNECTION_REFUSED, Connection};
 use etchd_state::api::codec::{Encode, encode};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{Code, USER_EMPTY};
@@ -137,7 +137,7 @@ impl Client {
                     }
                 }
             }
-            if failures.iter().any(|(_, why)| why != REFUSED) {
+            if failures.iter().any(|(_, why)| why != CONNECTION_REFUSED) {
                 return report(&failures);
             }
             sleep(Duration::from_millis(CONNECT_PAUSE_MILLISECONDS));

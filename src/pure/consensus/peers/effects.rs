@@ -29,7 +29,7 @@ pub struct PeerRequest {
 /// Why there is no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallFailed {
-    /// The connection was refused.
+    /// Connection refused.
     ConnectionRefused,
     /// No complete response arrived in time.
     Lost,
