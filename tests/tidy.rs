@@ -42,6 +42,7 @@ rules! {
     the_map_names_every_crate_and_each_crate_its_modules
     the_map_and_the_headers_of_crates_name_only_what_exists
     no_stub_and_no_forgotten_debugging
+    names_and_comments_use_the_fields_terms
     decisions_are_numbered_and_have_a_status
     links_resolve
     the_index_lists_every_page
@@ -437,6 +438,69 @@ fn the_map_and_the_headers_of_crates_name_only_what_exists() {
         for place in places(&read(Path::new(&file))) {
             if !directories.iter().any(|directory| is_tracked(&Path::new(directory).join(place))) {
                 complaints.push(format!("{file} names {place}, which git does not track"));
+            }
+        }
+    }
+    complain(complaints);
+}
+
+/// The words of a line in lower case, with identifiers split into their parts, and a space around each.
+fn words(line: &str) -> String {
+    let (mut words, mut previous) = (String::from(" "), ' ');
+    for letter in line.chars() {
+        if letter.is_uppercase() && previous.is_lowercase() {
+            words.push(' ');
+        }
+        words.push(if letter.is_alphabetic() { letter.to_ascii_lowercase() } else { ' ' });
+        previous = letter;
+    }
+    words + " "
+}
+
+fn names_and_comments_use_the_fields_terms() {
+    const VAGUE: [(&str, &str); 15] = [
+        ("answer,answers,answered,answering", "response, respond or reply"),
+        ("refuse,refuses,refused,refusing,refusal,refusals", "reject or rejection"),
+        ("asker,askers", "requester or client"),
+        ("room", "space, capacity or budget"),
+        ("folder,folders", "directory"),
+        ("damage,damaged", "corrupt or corruption"),
+        ("question,questions", "query or request"),
+        ("judge,judges,judged,judging", "check or classify"),
+        ("news", "event or update"),
+        ("trouble,troubles", "fault or condition"),
+        ("under way", "in flight"),
+        ("hand over,hands over,handed over", "transfer"),
+        ("patience,entrance", "timeout, listener"),
+        ("fate,wish,wishes", "outcome, options"),
+        ("mend,mended,unfit", "repair, invalid"),
+    ];
+    /// Comments may use these as ordinary verbs.
+    const VAGUE_IN_NAMES: (&str, &str) =
+        ("ask,asks,asked,asking,tell,tells,told", "request, query, notify or report");
+    /// Terms of TCP and HTTP/2.
+    const TERMS: [&str; 5] =
+        ["connection refused", "refuse connections", "dials refused", "refused stream", "streams refused"];
+    /// Log fields, whose names users rely on.
+    const FIELDS: [&str; 3] = ["folder = %", "refused = ?", "damage = reason"];
+    let mut complaints = Vec::new();
+    for path in [files("src", "rs"), files("bench", "rs")].concat() {
+        // DNS has questions and answers.
+        if path.iter().any(|part| part == "dns" || part == "dns.rs") {
+            continue;
+        }
+        let source = read(&path);
+        // Strings are output, which keeps its wording. This also skips the lines that continue a string.
+        let lines = source.split('\n').zip([""].into_iter().chain(source.split('\n'))).zip(1..);
+        for ((line, _), number) in lines.filter(|((_, before), _)| !before.ends_with('\\')) {
+            let code = line.replace("\\\"", "").split('"').step_by(2).collect::<Vec<_>>().join(" ");
+            let code = FIELDS.iter().fold(code, |code, field| code.replace(field, ""));
+            let words = TERMS.iter().fold(words(&code), |words, term| words.replace(term, ""));
+            let in_names = (!line.contains("//")).then_some(&VAGUE_IN_NAMES);
+            for (vague, better) in VAGUE.iter().chain(in_names) {
+                if let Some(word) = vague.split(',').find(|word| words.contains(&format!(" {word} "))) {
+                    complaints.push(format!("{}:{number}: `{word}`: say {better}", path.display()));
+                }
             }
         }
     }
