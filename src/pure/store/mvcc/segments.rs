@@ -67,24 +67,25 @@ impl Addr {
         Addr(WITH_LENGTH | (number << OFFSET_BITS | offset) << LENGTH_BITS | length)
     }
 
+    /// The `bits` bits that start at bit `shift`, or `None` if the address has the layout without a length.
     #[inline]
-    fn field(self, below: u32, bits: u32) -> Option<usize> {
-        (self.0 & WITH_LENGTH != 0).then_some((self.0 >> below & ((1 << bits) - 1)) as usize)
+    fn packed_field(self, shift: u32, bits: u32) -> Option<usize> {
+        (self.0 & WITH_LENGTH != 0).then_some((self.0 >> shift & ((1 << bits) - 1)) as usize)
     }
 
     #[inline]
     pub(super) fn number(self) -> u32 {
-        self.field(LENGTH_BITS + OFFSET_BITS, NUMBER_BITS).unwrap_or((self.0 >> 32) as usize) as u32
+        self.packed_field(LENGTH_BITS + OFFSET_BITS, NUMBER_BITS).unwrap_or((self.0 >> 32) as usize) as u32
     }
 
     #[inline]
     pub(super) fn offset(self) -> usize {
-        self.field(LENGTH_BITS, OFFSET_BITS).unwrap_or(self.0 as u32 as usize)
+        self.packed_field(LENGTH_BITS, OFFSET_BITS).unwrap_or(self.0 as u32 as usize)
     }
 
     #[inline]
     fn length(self) -> Option<usize> {
-        self.field(0, LENGTH_BITS)
+        self.packed_field(0, LENGTH_BITS)
     }
 }
 

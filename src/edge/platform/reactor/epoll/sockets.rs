@@ -345,7 +345,7 @@ impl Sockets {
         if blocked && !mem::replace(&mut connection.reports_space, true) {
             // If the socket has become ready meanwhile, that is reported at once.
             if let Err(error) = connection.watch(conn, epoll, libc::EPOLL_CTL_MOD, libc::EPOLLOUT) {
-                connection.end_send();
+                connection.abandon_send();
                 ready.push(Completion::Closed { conn, cause: CloseCause::SendFailed(error) });
             }
         }
@@ -361,7 +361,7 @@ impl Sockets {
                 out.push(Completion::Sent { conn });
             }
             Sent::Failed(error) => {
-                connection.end_send();
+                connection.abandon_send();
                 out.push(Completion::Closed { conn, cause: CloseCause::SendFailed(error) });
             }
         }
@@ -412,7 +412,8 @@ impl Connection {
         }
     }
 
-    fn end_send(&mut self) {
+    /// Discards the rest of the send in progress, after an error.
+    fn abandon_send(&mut self) {
         self.sending = false;
         self.send.abandon();
     }

@@ -297,13 +297,14 @@ impl HeadReader {
     #[inline]
     pub fn finish(&mut self, now: Monotonic) -> Result<Accepted, Rejected> {
         let Some(Plain { route, kind, encoding, timeout, meta }) = self.repeated.take() else {
-            return self.finish_new(now);
+            return self.finish_uncached(now);
         };
         let deadline = timeout.map(|timeout| now + timeout);
         Ok(Accepted { route, kind, encoding, subtype: Box::default(), deadline, meta })
     }
 
-    fn finish_new(&mut self, now: Monotonic) -> Result<Accepted, Rejected> {
+    /// Accepts or rejects headers that are not in the cache, and caches them if they can be reused.
+    fn finish_uncached(&mut self, now: Monotonic) -> Result<Accepted, Rejected> {
         let subtype = std::mem::take(&mut self.subtype).into_boxed_slice();
         let verdict = self.evaluate();
         let mut meta = std::mem::take(&mut self.meta);
@@ -333,7 +334,7 @@ impl HeadReader {
                 let deadline = timeout.map(|timeout| now + timeout);
                 Ok(Accepted { route, kind, encoding, subtype, deadline, meta })
             }
-            (Ok(_), _) => unreachable!("judge refuses what is no RPC"),
+            (Ok(_), _) => unreachable!("evaluate rejects a request that is not an RPC"),
             (Err((http_status, status)), _) => Err(Rejected { http_status, status, subtype }),
         }
     }

@@ -164,7 +164,7 @@ impl Transmit {
     pub(crate) fn take_copied(&mut self, source: &mut Vec<u8>) {
         if self.copied.is_empty() {
             std::mem::swap(&mut self.copied, source);
-            self.note_copied(0);
+            self.push_copied_part(0);
         } else {
             self.copy(|copied| copied.extend_from_slice(source));
             source.clear();
@@ -175,7 +175,7 @@ impl Transmit {
     pub(crate) fn copy(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.copied.len();
         write(&mut self.copied);
-        self.note_copied(start);
+        self.push_copied_part(start);
     }
 
     /// Appends a piece without copying its bytes.
@@ -184,7 +184,8 @@ impl Transmit {
         self.parts.push(Part::Piece(piece));
     }
 
-    fn note_copied(&mut self, start: usize) {
+    /// Adds `copied[start..]` to the parts to send, merging it with the last part if they are adjacent.
+    fn push_copied_part(&mut self, start: usize) {
         let end = self.copied.len();
         if start == end {
             return;
