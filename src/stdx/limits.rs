@@ -383,7 +383,7 @@ pub mod leases {
     /// The leader's backlog, in entries, at which a client of another member may have used up its credits. Its
     /// keepalives are then queued behind its writes, which the leader cannot see.
     pub const BACKLOG_ENTRIES_MIN: u64 = super::request::PROPOSALS_OUTSTANDING_MAX as u64 / 4;
-    /// The same threshold, in bytes of uncommitted entries.
+    /// The counterpart of [`BACKLOG_ENTRIES_MIN`] in bytes of uncommitted entries.
     pub const BACKLOG_BYTES_MIN: usize = super::request::PROPOSAL_BYTES_OUTSTANDING_MAX / 8;
 }
 

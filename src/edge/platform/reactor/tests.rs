@@ -974,7 +974,7 @@ fn an_interrupted_write_is_made_again<K: Kind>() {
         _ => result,
     })));
     write_ten(&mut world, &log);
-    // The same with inline writes.
+    // Repeat the ten writes inline.
     world.io.log_writes().assume_alone();
     for token in 10..20 {
         log_write(&mut world, token, 4096 * token, 1, 4096);

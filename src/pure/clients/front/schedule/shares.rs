@@ -31,8 +31,8 @@ use etchd_stdx::time::Monotonic;
 /// Requests that a client may have outstanding for each credit that is still free, and likewise for bytes. A sole
 /// client thus gets seven eighths of the credits, and some are always left for another one.
 const CREDITS_FOR_EACH_FREE_ONE: usize = 7;
-/// The same for keepalives and other urgent requests. They overtake their client's other requests, and still leave
-/// a sixteenth of the credits to other clients.
+/// [`CREDITS_FOR_EACH_FREE_ONE`] for keepalives and other urgent requests. They overtake their client's other
+/// requests, and still leave a sixteenth of the credits to other clients.
 const URGENT_CREDITS_FOR_EACH_FREE_ONE: usize = 15;
 
 /// A client of this shard. It is valid while the client has a connection here, or waits for the sequencer.

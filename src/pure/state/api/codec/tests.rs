@@ -271,8 +271,7 @@ fn a_txn_with_too_many_operations_keeps_no_more_than_shows_it() {
     }
     let exact: Bytes = b"\x12\x00".repeat(128).into();
     assert_eq!(decode_txn(&exact, 128).expect("decodes").success.len(), 128);
-    // The same holds for nested transactions: memory grows with the sum of the list lengths per level, not with
-    // their product.
+    // In nested transactions, memory grows with the sum of the list lengths per level, not with their product.
     let ops = |message: &[u8], count: usize| {
         let op = pb_field(0x12, message);
         op.repeat(count)
