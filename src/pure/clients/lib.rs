@@ -21,7 +21,7 @@
 //! | Sending a response and filling in its header | `Responder` in `front/request.rs` |
 //! | Scheduling long reads | `next_to_read` in `front/calls/mod.rs`; `front/reads.rs` runs the slice |
 //! | Waiting for a previous version that is only on disk | `watch/unread.rs` |
-//! | All limits on client memory, and how they add up | `front/budgets.rs` |
+//! | All limits on client memory, and how they add up | `front/memory.rs` |
 //! | Aborting a response under memory pressure | `front/headroom.rs` |
 //! | Rejected logins | `front/services/auth.rs` |
 //! | Request admission when authentication is enabled | `front/admission.rs`; `check_caller` in `pure/state/apply/mod.rs` checks writes at apply time |

@@ -18,7 +18,7 @@ pub(super) fn give_up_proposals(
     connections: &mut Connections,
 ) {
     // Only proposals have a payload.
-    for (key, call) in calls.iter().filter(|(_, call)| call.outstanding_bytes > 0) {
+    for (key, call) in calls.iter().filter(|(_, call)| call.in_flight.payload > 0) {
         let is_abandoned = match &call.state {
             State::Withdrawal(_) => false,
             State::Contender(contender) => contender.is_abandoned,

@@ -17,11 +17,12 @@ use super::leaderless::Leaderless;
 use super::locks::contender::Contender;
 use super::locks::waiting_lines::WaitingLines;
 use super::locks::withdrawal::{GrantedKeys, Withdrawal};
+use super::memory::MemoryLedger;
 use super::record::Recorder;
 use super::schedule::Scheduler;
 use super::sequencer::SequencerLink;
 use super::watches::Watches;
-use etchd_protocol::session::{HttpRequest, Pressure, StreamId};
+use etchd_protocol::session::{HttpRequest, StreamId};
 use etchd_sequencer::node::{Proposal, Rejection, Reply, SequencerRequest, View};
 use etchd_state::api::log_payload::{self, Header};
 use etchd_state::api::rpcs::Priority;
@@ -63,8 +64,7 @@ pub(super) struct Context {
     pub(super) granted_keys: GrantedKeys,
     pub(super) scheduler: Scheduler,
     pub(super) recorder: Recorder,
-    /// True while the memory of each client has a limit.
-    pub(super) limits_memory: bool,
+    pub(super) memory: MemoryLedger,
     pub(super) authenticator: Authenticator,
     /// Password and token jobs, which run on separate threads. Each is identified by the call that waits for it.
     pub(super) credential_jobs: JobQueue,
@@ -129,7 +129,7 @@ impl Context {
             granted_keys: GrantedKeys::default(),
             scheduler: Scheduler::default(),
             recorder: Recorder::new(&config),
-            limits_memory: false,
+            memory: MemoryLedger::new(config.held_bytes_max()),
             authenticator: Authenticator::new(config.jwt.clone()),
             credential_jobs: JobQueue::default(),
             http: VecDeque::new(),
@@ -154,11 +154,11 @@ impl Context {
     pub(super) fn send_request(&mut self, key: Key, request: SequencerRequest) {
         let call = self.calls.get_mut(key).expect("only a call that is there can wait for a reply");
         self.recorder.note_sequencer_request(call, &request);
-        call.outstanding_bytes = self.sequencer.send_request(key, request);
-        self.scheduler.note_request(call.origin.client, call.outstanding_bytes);
-        if call.reserved_bytes > 0 {
-            self.scheduler.shares.reserve(call.origin.client, call.reserved_bytes, &mut self.sequencer);
+        if let SequencerRequest::Propose(proposal) = &request {
+            call.in_flight.payload = proposal.payload.len();
         }
+        self.sequencer.send_request(key, request, call.in_flight);
+        self.scheduler.note_request(call.origin.client, call.in_flight);
     }
 
     /// Starts the ReadIndex that early reads wait for, unless one is in flight. It is charged to the client of
@@ -199,23 +199,11 @@ impl Context {
         connection.may_make(weight)
     }
 
-    /// Reports to a connection's session whether the shard or its client is short of memory. `shared` is
-    /// `Connections::shared_bytes`.
-    #[inline]
-    pub(super) fn set_pressure(&self, connection: &mut Connection, shared: Option<usize>, view: &View) {
-        let share = shared.map(|bytes| bytes / self.scheduler.shares.parts_of_memory(connection.client));
-        let excess = |most| connection.memory.client().held(Held::Bytes).saturating_sub(most) as usize;
-        connection.session.set_pressure(Pressure {
-            is_shard_full: share.is_some_and(|share| connection.held_bytes > share),
-            client_excess: view.settings.client_limits.bytes.map_or(0, excess),
-        });
-    }
-
     /// Records a connection's usage and the limits that it has hit, and schedules it if events remain for the next
     /// turn.
     pub(super) fn note(&mut self, connection: &mut Connection) {
         self.recorder.meter.note(connection);
-        connection.memory.set(if self.limits_memory { connection.session.held_bytes() as u64 } else { 0 });
+        self.memory.record(connection);
         connection.session.drain_bounds(&mut self.recorder.counters.bounds_reached);
         if connection.session.has_calls() || connection.can_resume_deferred() || self.has_turn(connection) {
             self.scheduler.wait(connection);

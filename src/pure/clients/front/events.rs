@@ -218,7 +218,7 @@ fn count_request(scope: &mut ConnectionScope<'_>, rpc: Rpc) -> Result<(), Status
     }
     if limits.bytes.is_some() {
         // Earlier requests from the same batch may have long responses.
-        scope.connection.memory.set(scope.connection.session.held_bytes() as u64);
+        scope.context.memory.record(scope.connection);
     }
     let admitted = scope.connection.memory.client().admit_request(limits, scope.context.now);
     scope.context.recorder.counters.over_limits += u64::from(admitted.is_err());

@@ -4,6 +4,7 @@
 //!
 //! - `connections`: the open connections, their timers, and the order in which they send;
 //! - `context`: the state that requests use, such as `calls`, `sequencer` and `watches`;
+//! - `memory`: the ledger and the budgets of the memory that clients occupy;
 //! - `schedule`: client identities, whose events run next, and each client's share under contention;
 //! - `record`: the counters, the statistics of `etchd top`, the access log and the spans;
 //! - `request`: a request as a value, which is admitted (`identity`, `admission`) before it does anything;
@@ -19,7 +20,6 @@
 
 mod abandoned;
 mod admission;
-mod budgets;
 mod calls;
 mod config;
 mod connections;
@@ -34,6 +34,7 @@ mod http_policy;
 mod identity;
 mod leaderless;
 mod locks;
+mod memory;
 mod overtaking;
 mod peer;
 mod permitted;
@@ -55,7 +56,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use budgets::Budgets;
 use connections::connection::Connection;
 use connections::output::Output;
 use connections::registry::Connections;
@@ -149,7 +149,6 @@ impl Front {
     pub fn new(config: Config) -> Front {
         let mut connections = Connections::default();
         connections.set_live_max(config.connections_max);
-        connections.set_held_bytes_max(config.held_bytes_max());
         Front {
             context: Context::new(config),
             connections,
@@ -200,10 +199,10 @@ impl Front {
         }
         self.context.recorder.slow_log.threshold = view.settings.slow_request;
         self.context.recorder.slow_log.has_whole_keys = view.settings.access_log.has_whole_keys;
-        let budgets = Budgets::of(view, &self.context.config);
-        self.context.sequencer.set_bytes_max(budgets.proposals);
-        self.context.watches.hub.set_queues_bytes_max(budgets.watch_queues);
-        self.context.limits_memory = view.settings.client_limits.bytes.is_some();
+        let Context { memory, sequencer, watches, config, .. } = &mut self.context;
+        memory.update_budgets(view, config);
+        sequencer.set_bytes_max(memory.budgets.proposals);
+        watches.hub.set_queues_bytes_max(memory.budgets.watch_queues);
         let request_units = self.context.scheduler.units_of_turn();
         self.context.scheduler.begin_turn(view, &self.context.config.usage_stats, now);
         for key in self.connections.take_due(now) {
@@ -230,7 +229,7 @@ impl Front {
         while let Some(key) = self.connections.poll_silent(now) {
             self.close(key, Some(Bound::Descriptors));
         }
-        for key in self.connections.take_stalled(&self.context.scheduler.shares, now) {
+        for key in self.connections.take_stalled(&self.context.memory, &self.context.scheduler.shares, now) {
             self.close(key, Some(Bound::Stalled));
         }
         let Context { calls, config, leaderless, wants_leader, scheduler, .. } = &mut self.context;
@@ -256,11 +255,10 @@ impl Front {
         self.serve_watches(view, request_units);
         for _ in 0..self.context.scheduler.waiting() {
             let Some(key) = self.context.scheduler.poll(&self.context.sequencer) else { break };
-            let shared = self.connections.shared_bytes();
             self.visit(key, |context, connection| {
                 connection.is_in_input = false;
                 connection.is_read_ahead = false;
-                context.set_pressure(connection, shared, view);
+                context.memory.set_pressure(connection, &context.scheduler.shares);
                 events::take(&mut ConnectionScope { context, connection, view }, now);
             });
         }
@@ -270,7 +268,7 @@ impl Front {
         if self.context.has_abandoned_renewals {
             abandoned::give_up_renewals(&mut self.context);
         }
-        if self.pinned.has_work(&self.context, &self.connections, view) {
+        if self.pinned.has_work(&self.context, view) {
             for victim in self.pinned.turn(&mut self.context, &mut self.connections, view) {
                 self.abort(victim);
             }
@@ -437,11 +435,10 @@ impl Front {
         self.set_time(now);
         self.follow(view);
         self.context.recorder.counters.received_bytes += bytes.len() as u64;
-        let shared = self.connections.shared_bytes();
         self.visit(key, |context, connection| {
             connection.received_bytes += bytes.len() as u64;
             connection.received_at = now;
-            context.set_pressure(connection, shared, view);
+            context.memory.set_pressure(connection, &context.scheduler.shares);
             connection.session.handle_bytes(now, bytes);
             services::kv::get_ahead(&connection.session, &view.kv, &mut context.found_ahead);
             events::take(&mut ConnectionScope { context, connection, view }, now);
@@ -471,13 +468,12 @@ impl Front {
     pub fn handle_sent(&mut self, key: Key, view: &View, now: Monotonic) {
         self.set_time(now);
         self.follow(view);
-        let shared = self.connections.shared_bytes();
         self.visit(key, |context, connection| {
             connection.is_sending = false;
             connection.oversized_send = 0;
             // Below this limit, memory pressure blocks no call.
             if connection.held_bytes > limits::account::RESPONSES_BYTES_MAX {
-                context.set_pressure(connection, shared, view);
+                context.memory.set_pressure(connection, &context.scheduler.shares);
             }
             context.recorder.sent(connection, now);
             // There may be space for more responses, and for events that were held back.
@@ -688,8 +684,8 @@ impl Front {
     /// The shard's current gauge values.
     pub fn gauges(&self) -> Gauges {
         Gauges {
-            held_bytes: self.connections.held_bytes(),
-            outstanding: self.context.sequencer.outstanding(),
+            held_bytes: self.context.memory.held_bytes(),
+            outstanding: self.context.sequencer.in_flight.requests,
             watch: self.context.watches.hub.counts(),
             paused: self.context.scheduler.paused(),
         }
@@ -760,6 +756,7 @@ impl Front {
     /// Removes a connection. Only its calls that await a sequencer reply remain.
     fn forget(&mut self, key: Key) {
         let Some(mut connection) = self.connections.remove(key) else { return };
+        self.context.memory.remove(&connection);
         self.context.has_abandoned = true;
         for call in std::mem::take(&mut connection.calls).into_values() {
             self.context.give_up(&mut connection, call, &status::CONTEXT_CANCELED);
@@ -827,8 +824,8 @@ impl Front {
             fullest.unfinished_bytes = fullest.unfinished_bytes.max(session.unfinished_bytes);
         }
         Queues {
-            requests: self.context.sequencer.outstanding(),
-            request_bytes: self.context.sequencer.outstanding_bytes(),
+            requests: self.context.sequencer.in_flight.requests,
+            request_bytes: self.context.sequencer.in_flight.payload_bytes,
             session: fullest,
             watch_bytes: self.context.watches.hub.queued_event_bytes_max(),
         }

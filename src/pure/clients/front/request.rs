@@ -17,6 +17,7 @@ use super::connections::connection::Connection;
 use super::context::Context;
 use super::identity::{Identity, StreamUser};
 use super::permitted::Subscriber;
+use super::sequencer::InFlightBytes;
 use crate::watch::{StreamKey, WatchCreate};
 use etchd_protocol::session::{Bound, Meta, Piece, SharedBytes};
 use etchd_sequencer::node::{Proposal, SequencerRequest, View};
@@ -317,9 +318,8 @@ impl Admitted<'_, '_> {
     /// their responses.
     pub(super) fn propose_reserving(self, proposal: Proposal, response_bytes: usize) -> Handled {
         let Responder { context, origin, .. } = self.responder;
-        let call = context
-            .calls
-            .insert(Call { reserved_bytes: response_bytes, ..Call::new(*origin, State::Requested) });
+        let in_flight = InFlightBytes { payload: 0, response: response_bytes };
+        let call = context.calls.insert(Call { in_flight, ..Call::new(*origin, State::Requested) });
         context.send_request(call, SequencerRequest::Propose(proposal));
         Handled(Next::Nothing)
     }

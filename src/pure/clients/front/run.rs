@@ -116,7 +116,7 @@ fn run(request: &mut Request<'_>) {
 
 fn readings(request: &mut Request<'_>) -> Readings {
     let ConnectionScope { context, connection, .. } = request.scope();
-    let (units, proposed_bytes) = (context.scheduler.work.used(), context.sequencer.outstanding_bytes());
+    let (units, proposed_bytes) = (context.scheduler.work.used(), context.sequencer.in_flight.payload_bytes);
     Readings { unsent_bytes: connection.session.unsent_bytes(), units, proposed_bytes }
 }
 
@@ -284,12 +284,9 @@ pub(super) fn take_reply(
 ) {
     context.recorder.replied(call, connection.as_deref_mut(), &message, context.now);
     let FromSequencer { reply, units, .. } = message;
-    context.sequencer.note_response(call.outstanding_bytes);
-    if call.reserved_bytes > 0 {
-        context.scheduler.shares.release(call.origin.client, call.reserved_bytes, &mut context.sequencer);
-    }
+    context.sequencer.in_flight.remove(call.in_flight);
     let took = context.now.0.saturating_sub(call.origin.begun.0);
-    context.scheduler.note_response(call.origin.client, call.outstanding_bytes, took, units);
+    context.scheduler.note_response(call.origin.client, call.in_flight, took, units);
     if context.handle_late_reply(call, &reply) {
         if let Some(connection) = connection
             && call.charged_bytes > 0
@@ -298,8 +295,7 @@ pub(super) fn take_reply(
         }
         return;
     }
-    // Only proposals have a payload.
-    let is_proposal = call.outstanding_bytes > 0;
+    let is_proposal = call.in_flight.payload > 0;
     let is_lost = matches!(&reply, Reply::Rejected(rejection) if rejection.is_loss());
     let mut has_client = false;
     if let Some(connection) = connection {

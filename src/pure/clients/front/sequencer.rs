@@ -15,37 +15,52 @@ use etchd_stdx::slab::Key;
 /// The request number in tickets that belong to no call. No call has this number.
 const OF_NO_CALL: u64 = u64::MAX;
 
-/// A number of requests to the sequencer, and the bytes of their payloads.
+/// The bytes that one request to the sequencer occupies until its reply arrives.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Outstanding {
+pub(crate) struct InFlightBytes {
+    /// Non-zero only for proposals.
+    pub payload: usize,
+    /// Reserved for the response. They take credits, but are not written to the log.
+    pub response: usize,
+}
+
+/// The requests of a shard or of a client that await the sequencer's reply.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct InFlight {
     pub(super) requests: usize,
+    pub(super) payload_bytes: usize,
+    /// Includes the bytes that are reserved for responses.
     pub(super) bytes: usize,
 }
 
-impl Outstanding {
-    pub(super) fn add(&mut self, bytes: usize) {
+impl InFlight {
+    pub(super) fn add(&mut self, InFlightBytes { payload, response }: InFlightBytes) {
         self.requests += 1;
-        self.bytes += bytes;
+        self.payload_bytes += payload;
+        self.bytes += payload + response;
     }
 
-    pub(super) fn remove(&mut self, bytes: usize) {
+    pub(super) fn remove(&mut self, InFlightBytes { payload, response }: InFlightBytes) {
         self.requests -= 1;
-        self.bytes -= bytes;
+        self.payload_bytes -= payload;
+        self.bytes -= payload + response;
     }
+}
+
+/// A number of requests and of bytes that may be sent to the sequencer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Credits {
+    pub(super) requests: usize,
+    pub(super) bytes: usize,
 }
 
 /// The shard's end of the link.
 pub(super) struct SequencerLink {
     shard: u16,
     requests: VecDeque<ToSequencer>,
-    /// The requests that await a reply.
-    outstanding: Outstanding,
-    /// The bytes that are reserved for their responses.
-    reserved_bytes: usize,
-    /// The maximum number of outstanding requests.
-    credits: usize,
-    /// The maximum outstanding bytes, including reserved ones.
-    bytes_max: usize,
+    pub(super) in_flight: InFlight,
+    /// The limit for `in_flight`.
+    credits: Credits,
     /// True while a notice awaits its reply. The next notice is sent only after that.
     is_notifying: bool,
     /// Requests that their clients have abandoned, for the next notice.
@@ -60,26 +75,18 @@ impl SequencerLink {
         SequencerLink {
             shard,
             requests: VecDeque::new(),
-            outstanding: Outstanding::default(),
-            reserved_bytes: 0,
-            credits: PROPOSALS_OUTSTANDING_MAX,
-            bytes_max: PROPOSAL_BYTES_OUTSTANDING_MAX,
+            in_flight: InFlight::default(),
+            credits: Credits { requests: PROPOSALS_OUTSTANDING_MAX, bytes: PROPOSAL_BYTES_OUTSTANDING_MAX },
             is_notifying: false,
             given_up: Vec::new(),
             read_indexes: VecDeque::new(),
         }
     }
 
-    /// Sends a request for a call, whose key becomes the ticket. Returns the bytes that stay outstanding until the
-    /// reply arrives.
-    pub(super) fn send_request(&mut self, call: Key, request: SequencerRequest) -> usize {
-        let bytes = match &request {
-            SequencerRequest::Propose(proposal) => proposal.payload.len(),
-            _ => 0,
-        };
-        self.outstanding.add(bytes);
+    /// Sends a request for a call, whose key becomes the ticket.
+    pub(super) fn send_request(&mut self, call: Key, request: SequencerRequest, bytes: InFlightBytes) {
+        self.in_flight.add(bytes);
         self.requests.push_back(ToSequencer { ticket: self.ticket(call), request });
-        bytes
     }
 
     fn ticket(&self, call: Key) -> Ticket {
@@ -88,7 +95,7 @@ impl SequencerLink {
 
     /// Sends a request that belongs to no call.
     fn send_detached(&mut self, request: SequencerRequest) {
-        self.outstanding.add(0);
+        self.in_flight.add(InFlightBytes::default());
         let ticket = Ticket { shard: self.shard, request: OF_NO_CALL };
         self.requests.push_back(ToSequencer { ticket, request });
     }
@@ -136,7 +143,7 @@ impl SequencerLink {
 
     /// Handles a reply that belongs to no call.
     pub(super) fn handle_reply(&mut self, reply: &Reply) {
-        self.note_response(0);
+        self.in_flight.remove(InFlightBytes::default());
         match reply {
             Reply::ReadIndex => self.read_indexes.push_back(Ok(())),
             Reply::Rejected(rejection) => self.read_indexes.push_back(Err(*rejection)),
@@ -144,24 +151,9 @@ impl SequencerLink {
         }
     }
 
-    /// Records the reply to a request with a payload of this many bytes.
-    pub(super) fn note_response(&mut self, bytes: usize) {
-        self.outstanding.remove(bytes);
-    }
-
-    /// Reserves bytes for the response to an outstanding request.
-    pub(super) fn reserve(&mut self, bytes: usize) {
-        self.reserved_bytes += bytes;
-    }
-
-    /// Undoes [`SequencerLink::reserve`].
-    pub(super) fn release(&mut self, bytes: usize) {
-        self.reserved_bytes -= bytes;
-    }
-
     /// Sets the memory budget for outstanding requests, in bytes.
     pub(super) fn set_bytes_max(&mut self, bytes: usize) {
-        self.bytes_max = bytes.min(PROPOSAL_BYTES_OUTSTANDING_MAX);
+        self.credits.bytes = bytes.min(PROPOSAL_BYTES_OUTSTANDING_MAX);
     }
 
     /// True if the shard may send more requests.
@@ -172,31 +164,21 @@ impl SequencerLink {
 
     /// True if requests that need no credit have exceeded the limit.
     pub(super) fn is_overdrawn(&self) -> bool {
-        self.outstanding.requests > self.credits + usize::from(self.is_notifying)
+        self.in_flight.requests > self.credits.requests + usize::from(self.is_notifying)
     }
 
     /// How much more the shard may send.
-    pub(super) fn free(&self) -> Outstanding {
-        Outstanding {
-            requests: self.credits.saturating_sub(self.outstanding.requests),
-            bytes: self.bytes_max.saturating_sub(self.outstanding.bytes + self.reserved_bytes),
+    pub(super) fn free(&self) -> Credits {
+        Credits {
+            requests: self.credits.requests.saturating_sub(self.in_flight.requests),
+            bytes: self.credits.bytes.saturating_sub(self.in_flight.bytes),
         }
-    }
-
-    /// The number of requests that await a reply.
-    pub(super) fn outstanding(&self) -> usize {
-        self.outstanding.requests
-    }
-
-    /// The payload bytes of requests that await a reply.
-    pub(super) fn outstanding_bytes(&self) -> usize {
-        self.outstanding.bytes
     }
 
     /// Sets fewer credits than the server has, so that tests can use them up.
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn set_credits(&mut self, credits: usize) {
         assert!(credits <= PROPOSALS_OUTSTANDING_MAX, "the mailboxes have no room for more");
-        self.credits = credits;
+        self.credits.requests = credits;
     }
 }

@@ -224,7 +224,7 @@ impl World {
         store.end_txn();
         let view = view(&mut store);
         let mut front = front();
-        front.connections.set_held_bytes_max(held_bytes_max);
+        front.context.memory = memory::MemoryLedger::new(held_bytes_max);
         World {
             front,
             view,

@@ -26,6 +26,7 @@ use long_response::LongResponse;
 use range_stream::StreamRead;
 use snapshot::{Pins, SnapshotRead};
 
+use super::sequencer::InFlightBytes;
 use crate::front::admission::Admission;
 use crate::front::connections::watch_holding::WatchHolding;
 use crate::front::identity::StreamUser;
@@ -201,10 +202,8 @@ pub(crate) struct Call {
     /// For a stream of requests, the number of messages that wait (see [`State::Message`]). Later messages
     /// wait behind them.
     pub messages_waiting: usize,
-    /// The payload bytes of the call's outstanding request to the sequencer.
-    pub outstanding_bytes: usize,
-    /// The bytes reserved for the response until the sequencer replies.
-    pub reserved_bytes: usize,
+    /// The size of the call's request to the sequencer.
+    pub in_flight: InFlightBytes,
     /// The bytes of the client's message.
     pub request_bytes: usize,
     /// True if other long responses on the connection are ahead of this one. It is then sent now only if it is
@@ -397,8 +396,7 @@ impl Call {
             origin,
             state,
             messages_waiting: 0,
-            outstanding_bytes: 0,
-            reserved_bytes: 0,
+            in_flight: InFlightBytes::default(),
             request_bytes: 0,
             has_no_turn: false,
             began_in_previous_store: false,

@@ -34,7 +34,7 @@ pub(crate) struct Connection {
     pub user: Option<Arc<str>>,
     /// The stream and the user of the latest login, for the slow-request log.
     pub login: Option<Box<(StreamId, Arc<str>)>>,
-    /// The connection's share of its client's memory. It is maintained only while that memory has a limit.
+    /// The connection's share of its client's memory.
     pub memory: Holding,
     /// The connection's usage counters for the meter, except for bytes. `collected_bytes` is how many bytes the
     /// meter has already collected.
@@ -89,11 +89,12 @@ pub(crate) struct Connection {
     pub awaits_end: bool,
     /// When bytes were last received, or else when the connection was accepted.
     pub received_at: Monotonic,
-    /// This field and the next three cache what `Connections` last recorded: the connection's timer, whether it is
-    /// in its handshake, since when it has been idle, and how many bytes it holds.
+    /// This field and the next two cache what `Connections` last recorded: the connection's timer, whether it is
+    /// in its handshake, and since when it has been idle.
     pub timer: Option<Monotonic>,
     pub is_in_handshake: bool,
     pub silent_since: Option<Monotonic>,
+    /// The bytes with which the shard's `MemoryLedger` counts the connection.
     pub held_bytes: usize,
     /// The number of bytes that were passed on to be sent.
     pub sent_bytes: u64,

@@ -2,8 +2,7 @@
 //!
 //! Owns: the connections, their timers, and the queues of connections that have something to send.
 //! Takes: connections that open, change and close. Gives: what the event loop must do for each of them.
-//! Always true: a connection is in each queue at most once, and the shard's total includes the bytes that it
-//! holds.
+//! Always true: a connection is in each queue at most once.
 //! Not here: whose events are next (`schedule`), what requests do (`services`), and HTTP framing
 //! (`pure/protocol/session`).
 

@@ -1,16 +1,16 @@
-//! A shard's connections, their total memory, and their timers.
+//! A shard's connections and their timers.
 //!
-//! Totals and timers reflect the state that [`Connections::note`] last recorded for each connection. A connection
+//! Counts and timers reflect the state that [`Connections::note`] last recorded for each connection. A connection
 //! is taken out of its slot while it is being served.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::connection::Connection;
+use crate::front::memory::MemoryLedger;
 use crate::front::schedule::shares::Shares;
 use etchd_stdx::limits::shard::{
-    HANDSHAKE_GRACE_MILLISECONDS, HANDSHAKES_MAX, SHARD_HELD_BYTES_MAX, SPARE_DESCRIPTORS_DIVISOR,
-    STALL_CHECK_SECONDS,
+    HANDSHAKE_GRACE_MILLISECONDS, HANDSHAKES_MAX, SPARE_DESCRIPTORS_DIVISOR, STALL_CHECK_SECONDS,
 };
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
@@ -34,8 +34,6 @@ pub(crate) struct Connections {
     /// since.
     handshakes: VecDeque<(Monotonic, Key)>,
     handshakes_live: usize,
-    held_bytes: usize,
-    held_bytes_max: usize,
     /// The time of the next check for stalled connections, and the slot where it continues.
     stalled_look_at: Monotonic,
     stalled_looked: usize,
@@ -52,8 +50,6 @@ impl Default for Connections {
             timers: BTreeSet::new(),
             handshakes: VecDeque::new(),
             handshakes_live: 0,
-            held_bytes: 0,
-            held_bytes_max: SHARD_HELD_BYTES_MAX,
             stalled_look_at: Monotonic(0),
             stalled_looked: 0,
         }
@@ -101,7 +97,6 @@ impl Connections {
         let connection = self.take(key)?;
         self.live -= 1;
         self.handshakes_live -= usize::from(connection.is_in_handshake);
-        self.held_bytes -= connection.held_bytes;
         if let Some(at) = connection.timer {
             self.timers.remove(&(at, key));
         }
@@ -111,16 +106,13 @@ impl Connections {
         Some(connection)
     }
 
-    /// Updates the totals and timers from a connection's current state.
+    /// Updates the counts and timers from a connection's current state.
     pub(crate) fn note(&mut self, connection: &mut Connection) {
         let is_silent = connection.session.is_silent() && !connection.is_sending;
         let is_in_handshake = connection.session.is_in_handshake();
         if is_silent || connection.silent_since.is_some() || is_in_handshake != connection.is_in_handshake {
             self.note_stage(connection, is_silent, is_in_handshake);
         }
-        let held = connection.session.held_bytes() + connection.oversized_send;
-        self.held_bytes = self.held_bytes - connection.held_bytes + held;
-        connection.held_bytes = held;
         self.arm(connection);
     }
 
@@ -159,22 +151,6 @@ impl Connections {
     /// The connection in the first used slot at or after `slot`.
     pub(crate) fn at_or_after(&self, slot: usize) -> Option<&Connection> {
         self.slots.get(slot..)?.iter().find_map(|slot| slot.as_deref())
-    }
-
-    /// Bytes that all connections hold for their clients.
-    pub(crate) fn held_bytes(&self) -> usize {
-        self.held_bytes
-    }
-
-    /// Sets the total bytes that connections may hold before the shard is under memory pressure.
-    pub(crate) fn set_held_bytes_max(&mut self, bytes: usize) {
-        self.held_bytes_max = bytes;
-    }
-
-    /// The byte budget that clients share equally under memory pressure, or `None` without pressure. Connections
-    /// below their share are still served, and together add at most this much on top.
-    pub(crate) fn shared_bytes(&self) -> Option<usize> {
-        (self.held_bytes > self.held_bytes_max).then_some(self.held_bytes_max / 2)
     }
 
     /// When the next connection timer or check is due.
@@ -258,17 +234,19 @@ impl Connections {
     }
 
     /// Checks periodically for stalled connections, one batch of slots per turn.
-    pub(crate) fn take_stalled(&mut self, shares: &Shares, now: Monotonic) -> Vec<Key> {
+    pub(crate) fn take_stalled(
+        &mut self,
+        memory: &MemoryLedger,
+        shares: &Shares,
+        now: Monotonic,
+    ) -> Vec<Key> {
         let mut stalled = Vec::new();
         if self.stalled_look_at > now {
             return stalled;
         }
-        let shared = self.shared_bytes();
         let end = self.slots.len().min(self.stalled_looked + STALLED_LOOKS_PER_TURN);
         for connection in self.slots[self.stalled_looked..end].iter_mut().flatten() {
-            if connection
-                .is_stalled(shared.map(|bytes| bytes / shares.parts_of_memory(connection.client)), now)
-            {
+            if connection.is_stalled(memory.share(connection, shares), now) {
                 stalled.push(connection.key);
             }
         }

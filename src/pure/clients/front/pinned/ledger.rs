@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::front::budgets::Budgets;
-use crate::front::config::Config;
+use crate::front::memory::Budgets;
 use etchd_protocol::session::StreamId;
 use etchd_sequencer::node::{Install, View};
 use etchd_stdx::limits::mvcc::QUOTA_BYTES_DEFAULT;
@@ -99,8 +98,7 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    pub(super) fn of(view: &View, resource: Resource, config: &Config) -> Budget {
-        let budgets = Budgets::of(view, config);
+    pub(super) fn of(view: &View, resource: Resource, budgets: Budgets, shards: usize) -> Budget {
         let limit = match resource {
             Resource::Memory => budgets.pinned,
             Resource::OrphansInFiles if view.full_disk.is_some() => 0,
@@ -121,7 +119,7 @@ impl Budget {
             resource,
             limit,
             orphans: view.kv.orphans().bytes(resource == Resource::OrphansInFiles),
-            shards: config.shards as u64,
+            shards: shards as u64,
             timeout,
             includes_readers: is_tight || resource != Resource::Memory,
         }

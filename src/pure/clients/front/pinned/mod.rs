@@ -18,7 +18,6 @@ use std::time::Duration;
 use ledger::{Budget, Ledger, Resource};
 use scan::Scan;
 
-use super::budgets::Budgets;
 use super::calls::snapshot_space::{Space, must_abort};
 use super::calls::{Call, State};
 use super::connections::registry::Connections;
@@ -59,14 +58,12 @@ pub(super) struct Pinned {
 impl Pinned {
     /// True if [`Pinned::turn`] has to be called.
     #[inline]
-    pub(super) fn has_work(&self, context: &Context, connections: &Connections, view: &View) -> bool {
+    pub(super) fn has_work(&self, context: &Context, view: &View) -> bool {
         #[cfg(any(test, feature = "testing"))]
         if self.is_disabled {
             return false;
         }
-        self.next_timeout.is_some()
-            || needs_scans(context, connections, view)
-            || !context.calls.snapshot_pins.is_empty()
+        self.next_timeout.is_some() || needs_scans(context, view) || !context.calls.snapshot_pins.is_empty()
     }
 
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
@@ -83,7 +80,7 @@ impl Pinned {
     ) -> Vec<Victim> {
         let mut victims = slow_snapshots(context, connections, view);
         let snapshots_due = (!context.calls.snapshot_pins.is_empty()).then_some(context.now + IDLE_PAUSE);
-        if !needs_scans(context, connections, view) {
+        if !needs_scans(context, view) {
             *self =
                 Pinned { next_timeout: snapshots_due, paused_until: self.paused_until, ..Pinned::default() };
             return victims;
@@ -109,7 +106,7 @@ impl Pinned {
         let orphans = view.kv.orphans();
         let budgets @ [memory, in_memory, _] =
             [Resource::Memory, Resource::OrphansInMemory, Resource::OrphansInFiles]
-                .map(|resource| Budget::of(view, resource, &context.config));
+                .map(|resource| Budget::of(view, resource, context.memory.budgets, context.config.shards));
         let mut scan = self.scan.take().unwrap_or_else(|| {
             self.settled_at = Some(orphans.created());
             Scan::new(memory.copy_space().min(in_memory.copy_space()))
@@ -130,9 +127,9 @@ impl Pinned {
 
 /// True if there are orphans, or if the shard's buffers approach its share of the budget.
 #[inline]
-fn needs_scans(context: &Context, connections: &Connections, view: &View) -> bool {
-    let buffered = connections.held_bytes() + context.watches.hub.counts().queued_bytes;
-    buffered > Budgets::of(view, &context.config).scan_above || !view.kv.orphans().is_empty()
+fn needs_scans(context: &Context, view: &View) -> bool {
+    context.memory.is_near_pinned_budget(context.watches.hub.counts().queued_bytes)
+        || !view.kv.orphans().is_empty()
 }
 
 /// The snapshot downloads that hold back a compaction whose space is needed.

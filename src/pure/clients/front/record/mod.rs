@@ -272,7 +272,7 @@ impl Recorder {
         now: Monotonic,
     ) {
         // Only proposals have a payload.
-        let (bytes, units) = (call.outstanding_bytes, u64::from(message.units));
+        let (bytes, units) = (call.in_flight.payload, u64::from(message.units));
         let usual = if bytes > 0 { write_units(bytes) } else { 0 };
         if let Some(connection) = on {
             connection.usage[Measure::Time as usize] += usual.max(units);

@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::connections::connection::Connection;
-use super::sequencer::SequencerLink;
+use super::sequencer::{InFlightBytes, SequencerLink};
 use etchd_protocol::session::Upcoming;
 use etchd_sequencer::node::View;
 use etchd_state::api::rpcs::{Class, Rpc};
@@ -122,16 +122,22 @@ impl Scheduler {
         units
     }
 
-    /// Records a request to the sequencer. `bytes` is non-zero only for proposals.
+    /// Records a request to the sequencer.
     #[inline]
-    pub(crate) fn note_request(&mut self, client: ClientKey, bytes: usize) {
-        self.charge_pace(client, if bytes > 0 { PROPOSAL_UNITS } else { 0 });
+    pub(crate) fn note_request(&mut self, client: ClientKey, bytes: InFlightBytes) {
+        self.charge_pace(client, if bytes.payload > 0 { PROPOSAL_UNITS } else { 0 });
         self.shares.note_request(client, bytes);
     }
 
     /// Records the reply to such a request. `nanoseconds` is its latency, and `units` the sequencer's work for it.
     #[inline]
-    pub(crate) fn note_response(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
+    pub(crate) fn note_response(
+        &mut self,
+        client: ClientKey,
+        bytes: InFlightBytes,
+        nanoseconds: u64,
+        units: u32,
+    ) {
         self.charge_pace(client, units.saturating_sub(PROPOSAL_UNITS));
         self.shares.note_response(client, bytes, nanoseconds, units);
     }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use super::pace::Bucket;
 use crate::front::peer::Peer;
-use crate::front::sequencer::{Outstanding, SequencerLink};
+use crate::front::sequencer::{Credits, InFlight, InFlightBytes, SequencerLink};
 use etchd_state::usage::{ClientTotals, UsageStats};
 use etchd_stdx::limits::shares::{
     APPLY_UNITS_MAX, BYTE_NANOSECONDS, PROPOSAL_NANOSECONDS, SHARED_APPLY_UNITS_MAX, WINDOW_BYTES_MIN,
@@ -54,11 +54,8 @@ pub(super) struct Share {
     pub is_user: bool,
     connections: usize,
     /// All requests awaiting the sequencer's reply. `proposals` is the number of proposals among them.
-    outstanding: Outstanding,
+    in_flight: InFlight,
     proposals: usize,
-    /// The bytes that are reserved for their responses. They take credits, but no part of the window, because
-    /// they are not written to the log.
-    reserved_bytes: usize,
     /// The last turn in which the client's requests were handled, and their units of work in it.
     worked: (u64, u32),
     pub bucket: Bucket,
@@ -76,7 +73,7 @@ pub(crate) struct Shares {
     pub(super) is_core_shared: bool,
     /// While several clients are writing: the proposals that each may have in flight, split evenly among its
     /// shards.
-    window: Option<Outstanding>,
+    window: Option<Credits>,
     /// The limit, if any, on the expected total apply work of a client's proposals in flight.
     apply_units_max: Option<usize>,
     /// The shortest time that a proposal took since the shares were last adapted, in nanoseconds.
@@ -112,9 +109,8 @@ impl Shares {
                 totals,
                 is_user: user.is_some(),
                 connections: 0,
-                outstanding: Outstanding::default(),
+                in_flight: InFlight::default(),
                 proposals: 0,
-                reserved_bytes: 0,
                 worked: (0, 0),
                 bucket: Bucket::default(),
                 apply_units: 0,
@@ -135,19 +131,19 @@ impl Shares {
     }
 
     fn forget_if_gone(&mut self, client: ClientKey) {
-        let is_gone = |share: &Share| share.connections == 0 && share.outstanding.requests == 0;
+        let is_gone = |share: &Share| share.connections == 0 && share.in_flight.requests == 0;
         if self.clients.get(client).is_some_and(is_gone) {
             let share = self.clients.remove(client).expect("it was just seen");
             self.by_name.remove(share.totals.name());
         }
     }
 
-    /// Records a request to the sequencer. `bytes` is non-zero only for proposals.
+    /// Records a request to the sequencer.
     #[inline]
-    pub(super) fn note_request(&mut self, client: ClientKey, bytes: usize) {
+    pub(super) fn note_request(&mut self, client: ClientKey, bytes: InFlightBytes) {
         let Some(share) = self.clients.get_mut(client) else { return };
-        share.outstanding.add(bytes);
-        if bytes > 0 {
+        share.in_flight.add(bytes);
+        if bytes.payload > 0 {
             share.proposals += 1;
             if share.proposals == 1 {
                 share.totals.note_writing(true);
@@ -161,10 +157,16 @@ impl Shares {
 
     /// Records the reply to such a request. `nanoseconds` is its latency, and `units` the sequencer's work for it.
     #[inline]
-    pub(super) fn note_response(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
+    pub(super) fn note_response(
+        &mut self,
+        client: ClientKey,
+        bytes: InFlightBytes,
+        nanoseconds: u64,
+        units: u32,
+    ) {
         let Some(share) = self.clients.get_mut(client) else { return };
-        share.outstanding.remove(bytes);
-        if bytes > 0 {
+        share.in_flight.remove(bytes);
+        if bytes.payload > 0 {
             share.apply_units = (share.apply_units + units as usize) / 2;
             share.proposals -= 1;
             if share.proposals == 0 {
@@ -177,22 +179,6 @@ impl Shares {
         }
     }
 
-    /// Reserves bytes for the response to one of the client's outstanding requests.
-    pub(crate) fn reserve(&mut self, client: ClientKey, bytes: usize, link: &mut SequencerLink) {
-        link.reserve(bytes);
-        if let Some(share) = self.clients.get_mut(client) {
-            share.reserved_bytes += bytes;
-        }
-    }
-
-    /// Undoes [`Shares::reserve`].
-    pub(crate) fn release(&mut self, client: ClientKey, bytes: usize, link: &mut SequencerLink) {
-        link.release(bytes);
-        if let Some(share) = self.clients.get_mut(client) {
-            share.reserved_bytes -= bytes;
-        }
-    }
-
     /// True if the client may send another request to the sequencer.
     #[inline]
     pub(crate) fn has_space(&self, client: ClientKey, link: &SequencerLink) -> bool {
@@ -201,7 +187,8 @@ impl Shares {
             && self.apply_units_max.is_none_or(|most| share.proposals * share.apply_units < most)
             && self.window.is_none_or(|window| {
                 let parts = share.totals.writing_shards();
-                share.proposals * parts < window.requests && share.outstanding.bytes * parts < window.bytes
+                share.proposals * parts < window.requests
+                    && share.in_flight.payload_bytes * parts < window.bytes
             })
     }
 
@@ -216,8 +203,8 @@ impl Shares {
     #[inline]
     fn has_credit(&self, share: &Share, link: &SequencerLink, for_each_free_one: usize) -> bool {
         let free = link.free();
-        share.outstanding.requests < for_each_free_one * free.requests
-            && share.outstanding.bytes + share.reserved_bytes < for_each_free_one * free.bytes
+        share.in_flight.requests < for_each_free_one * free.requests
+            && share.in_flight.bytes < for_each_free_one * free.bytes
     }
 
     pub(super) fn begin_turn(&mut self) {
@@ -253,7 +240,7 @@ impl Shares {
     /// Sets the limits that apply until the next call.
     pub(crate) fn adapt(&mut self, is_core_shared: bool, is_log_shared: bool) {
         self.is_core_shared = is_core_shared;
-        let window = self.quickest.take().map(|quickest| Outstanding {
+        let window = self.quickest.take().map(|quickest| Credits {
             requests: WINDOW_PROPOSALS_MIN.max((quickest / PROPOSAL_NANOSECONDS) as usize),
             bytes: WINDOW_BYTES_MIN.max((quickest / BYTE_NANOSECONDS) as usize),
         });
@@ -267,6 +254,10 @@ impl Shares {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn proposal(payload: usize) -> InFlightBytes {
+        InFlightBytes { payload, response: 0 }
+    }
 
     #[test]
     fn a_client_is_its_user_or_its_certificate_and_address_or_its_address() {
@@ -283,11 +274,11 @@ mod tests {
         let (usage_stats, now) = (UsageStats::default(), Monotonic(0));
         let mut shares = Shares::default();
         let (first, _) = shares.join(None, &Peer::default(), &usage_stats, now);
-        shares.note_request(first, 10);
+        shares.note_request(first, proposal(10));
         shares.leave(first);
         assert_eq!(shares.join(None, &Peer::default(), &usage_stats, now).0, first);
         shares.leave(first);
-        shares.note_response(first, 10, 0, 0);
+        shares.note_response(first, proposal(10), 0, 0);
         assert!(shares.clients.is_empty() && shares.by_name.is_empty());
     }
 
@@ -299,11 +290,11 @@ mod tests {
             shares.quickest = Some(0);
             shares.adapt(false, true);
             let (client, _) = shares.join(None, &Peer::default(), &usage_stats, Monotonic(0));
-            (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shares.note_request(client, 1));
+            (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shares.note_request(client, proposal(1)));
             client
         });
         assert!(!shards[0].has_space(clients[0], &link));
-        (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shards[1].note_response(clients[1], 1, 0, 0));
+        (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shards[1].note_response(clients[1], proposal(1), 0, 0));
         assert!(shards[0].has_space(clients[0], &link));
     }
 
@@ -314,8 +305,8 @@ mod tests {
         let (client, _) = shares.join(None, &Peer::default(), &usage_stats, Monotonic(0));
         let mut window_after = |times: &[u64], is_shared| {
             for nanoseconds in times {
-                shares.note_request(client, 1);
-                shares.note_response(client, 1, *nanoseconds, 0);
+                shares.note_request(client, proposal(1));
+                shares.note_response(client, proposal(1), *nanoseconds, 0);
             }
             shares.adapt(false, is_shared);
             shares.window.map(|window| window.requests)

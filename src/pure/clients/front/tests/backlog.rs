@@ -166,7 +166,7 @@ fn txns_in_flight(ops: Vec<RequestOp>) -> usize {
     world.view.request_budget = FREE_SPACE_BYTES;
     world.settle();
     send_calls(&mut world, client, "/etcdserverpb.KV/Txn", &write_txn(ops));
-    let in_flight = world.front.context.sequencer.outstanding();
+    let in_flight = world.front.context.sequencer.in_flight.requests;
 
     let other = world.keys.insert(());
     let peer = Peer { address: Some("10.0.0.2".into()), ..Peer::default() };
@@ -223,5 +223,5 @@ fn one_nested_transaction_does_not_reserve_everything() {
     let txn = write_txn(vec![nest(vec![RequestOp::DeleteRange(delete); 36]); 36]);
     world.send(client, &call(1, "/etcdserverpb.KV/Txn", &txn));
     let link = &world.front.context.sequencer;
-    assert!(link.outstanding() == 1 && link.free().bytes > FREE_SPACE_BYTES / 2);
+    assert!(link.in_flight.requests == 1 && link.free().bytes > FREE_SPACE_BYTES / 2);
 }

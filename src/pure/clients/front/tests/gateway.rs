@@ -77,7 +77,7 @@ fn lists_in_json_are_made_as_they_are_taken() {
         }
         // The references to the records, and the bytes that wait in the session.
         let references = 2 * listed.keys * size_of::<etchd_store::mvcc::RecordRef>();
-        let held = front.connections.held_bytes();
+        let held = front.gauges().held_bytes;
         assert!(
             held < CLIENTS * (references + 2 * limits::http2::STREAM_SEND_BYTES_MAX),
             "{held} bytes are held"
