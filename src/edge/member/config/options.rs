@@ -258,9 +258,12 @@ impl Options {
         }
     }
 
-    /// The value of any flag. Durations are numbers of nanoseconds, and lists are joined with commas.
+    /// The value of any flag, without a password. Durations are numbers of nanoseconds, and lists are joined with commas.
     pub fn shown(&self, name: &str) -> serde_json::Value {
         match self.value(name) {
+            Value::Text(text) if is_password(name, &text) => {
+                text.split_once(':').filter(|_| name == "discovery-user").map_or("", |(user, _)| user).into()
+            }
             Value::Text(text) => text.into(),
             Value::Bool(value) => value.into(),
             Value::Int(number) | Value::Duration(number) => number.into(),

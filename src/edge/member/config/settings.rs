@@ -38,14 +38,12 @@ impl Config {
             Allowed::All => "*".to_owned(),
             Allowed::These(origins) => origins.iter().cloned().collect::<Vec<_>>().join(","),
         };
-        let user = options.text("discovery-user");
         // The effective values of these can differ from the given ones.
-        let derived: [(&str, Json); 12] = [
+        let derived: [(&str, Json); 11] = [
             ("advertise-client-urls", self.addresses.advertise_client_urls.join(",").into()),
             ("auto-compaction-retention", retention),
             ("cors", origins.into()),
             ("data-dir", self.storage.layout.data_dir.display().to_string().into()),
-            ("discovery-user", user.split(':').next().unwrap_or_default().into()),
             ("initial-advertise-peer-urls", self.addresses.advertise_peer_urls.join(",").into()),
             ("log-level", level.into()),
             ("raft-read-timeout", nanoseconds(self.cluster.timeouts.read)),
@@ -64,9 +62,6 @@ pub fn given(options: &Options) -> String {
     let is_shown = |name: &str| options.is_set(name) && !LEFT_OUT.contains(&name);
     let flags = FLAGS.iter().filter(|flag| is_shown(flag.name) && !matches!(flag.class, Class::Alias(_)));
     let texts = flags.map(|flag| match options.shown(flag.name) {
-        Json::String(text) if flag.name == "discovery-user" => {
-            format!("--{}={}", flag.name, text.split(':').next().unwrap_or_default())
-        }
         Json::String(text) => format!("--{}={text}", flag.name),
         other => format!("--{}={other}", flag.name),
     });
