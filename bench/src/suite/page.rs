@@ -5,7 +5,7 @@ use super::published::{Gain, value};
 use super::result::{Figure, Results};
 use crate::report::table::{number, time};
 
-/// The rows of the headline table and the chart.
+/// The candidates for the headline table and the chart.
 const HEADLINES: [&str; 8] = [
     "cluster-open-put-p50",
     "cluster-open-put-p99",
@@ -19,11 +19,17 @@ const HEADLINES: [&str; 8] = [
 /// The markers that delimit the headline table in a document.
 const MARKS: [&str; 2] = ["<!-- etchd-bench: begin -->", "<!-- etchd-bench: end -->"];
 
-/// The headline rows that were run, failures first.
+/// The headline rows that were run and differ significantly, failures first, and then the suite's worst such row.
 pub fn headlines(results: &Results) -> Vec<&Figure> {
+    let gain = |figure: &Figure| Gain::of(figure, 1);
+    let is_significant = |figure: &&Figure| gain(figure).is_none_or(|gain| !gain.is_noise);
     let find = |name: &&str| results.figures.iter().find(|one| one.row.name == *name);
-    let mut figures: Vec<&Figure> = HEADLINES.iter().filter_map(find).collect();
+    let mut figures: Vec<&Figure> = HEADLINES.iter().filter_map(find).filter(is_significant).collect();
     figures.sort_by_key(|figure| figure.error.is_none());
+    let gains =
+        results.figures.iter().filter(is_significant).filter_map(|one| Some((gain(one)?.quotient, one)));
+    let worst = gains.min_by(|one, other| one.0.total_cmp(&other.0)).map(|(_, figure)| figure);
+    figures.extend(worst.filter(|figure| !HEADLINES.contains(&figure.row.name)));
     figures
 }
 
@@ -190,9 +196,24 @@ pub(super) mod tests {
     fn only_what_is_between_the_marks_changes() {
         let new = with_headlines(&format!("head\n{}\nold\n{}\ntail", MARKS[0], MARKS[1]), &results());
         let table = "| measurement | a | \\<b\\>\\| | \\<b\\>\\| gain |\n|---|---|---|---|\n\
-                     | CPU per put, 1 member, 1,000 in flight, etcd's Go client (`benchmark`) | 9 µs | 3 µs | about 3 |\n";
+                     | CPU per put, 1 member, 1,000 in flight, etcd's Go client (`benchmark`) | 9 µs | 3 µs | about 3 |\n\
+                     | disk space per key | 6 B | 3 B | about 2 |\n";
         assert_eq!(new, Ok(format!("head\n{}\n\n{table}\n{}\ntail", MARKS[0], MARKS[1])));
         assert!(with_headlines(MARKS[0], &results()).is_err());
+    }
+
+    #[test]
+    fn headlines_omit_noise_and_end_with_the_worst_row() {
+        let (steady, noisy) = (&[2.0; 3][..], &[1.0, 3.0, 9.0][..]);
+        let figures = vec![
+            figure("put-hot-cpu", &[steady, &[3.0; 3]]),
+            figure("put-new-cpu", &[steady, &[1.0, 4.0, 9.0]]),
+            figure("failover", &[noisy, steady]),
+            figure("go-put-cpu", &[&[9.0; 3], steady]),
+        ];
+        let results = Results { figures, ..results() };
+        let names: Vec<&str> = headlines(&results).iter().map(|figure| figure.row.name).collect();
+        assert_eq!(names, ["go-put-cpu", "put-hot-cpu"]);
     }
 
     #[test]

@@ -65,7 +65,7 @@ mod tests {
         let bars = svg.lines().filter(|line| line.starts_with("<rect class=\"c"));
         let widths: Vec<&str> =
             bars.filter_map(|bar| bar.split("width=\"").nth(1)?.split('"').next()).collect();
-        assert_eq!(widths, ["146.0", "438.0"]);
+        assert_eq!(widths, ["146.0", "438.0", "146.0", "292.0"]);
         assert!(svg.contains(">about 3 &lt;b&gt;|<") && !svg.contains("<b>"), "{svg}");
     }
 }

@@ -55,7 +55,8 @@ pub struct Gain {
     pub quotient: f64,
     /// The 95 % confidence interval; `None` if there are too few rounds.
     between: Option<[f64; 2]>,
-    is_noise: bool,
+    /// True if the confidence interval includes 1.
+    pub is_noise: bool,
     measure: Measure,
 }
 
