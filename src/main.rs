@@ -6,14 +6,14 @@ use std::path::Path;
 use etchd_cli::{inspect, keys, manual, migrate, replace, rescue, set, top};
 use etchd_member::config::commands::{self, COMMANDS};
 use etchd_member::{import, server};
-use etchd_platform::os::heap::Heap;
+use etchd_platform::os::heap::HeapAllocator;
 use etchd_platform::os::{signals, stack};
 use etchd_tool::command::Command;
 use etchd_tool::command_line::{CommandLine, find_command};
 use etchd_tool::output::{complain, print};
 
 #[global_allocator]
-static HEAP: Heap = Heap;
+static HEAP: HeapAllocator = HeapAllocator;
 
 pub(crate) fn main() {
     // This must precede anything slow, such as an import.

@@ -15,10 +15,10 @@ use std::time::Instant;
 
 use etchd_testing::backups;
 use etchd_testing::checkers::{histories, traces};
-use etchd_testing::history::{Trace, TraceEvent, Violation};
+use etchd_testing::history::{TraceHash, TraceEvent, Violation};
 use etchd_testing::injected_bug::InjectedBug;
 use etchd_testing::world::{
-    CHANGING_FROM, CORRUPT_FROM, LIMITED_FROM, MISTAKES_FROM, Options, REMOVABLE_FAULTS, Report, plan, run,
+    CHANGING_FROM, CORRUPT_FROM, LIMITED_FROM, MISTAKES_FROM, RunOptions, REMOVABLE_FAULTS, SeedReport, plan, run,
 };
 use libtest_mimic::Trial;
 
@@ -169,28 +169,28 @@ thread_local! {
 }
 
 /// Runs a seed. A panic of a member counts as a violation.
-fn guarded(seed: u64, options: Options) -> Report {
-    let options = Options { entropy: entropy(), ..options };
+fn guarded(seed: u64, options: RunOptions) -> SeedReport {
+    let options = RunOptions { entropy: entropy(), ..options };
     match options.injected_bug.filter(|bug| bug.checker() == "C19") {
         Some(bug) => without_panic(seed, || backups::run(seed, Some(bug))),
         None => without_panic(seed, || run(seed, options)),
     }
 }
 
-fn without_panic(seed: u64, run: impl FnOnce() -> Report) -> Report {
+fn without_panic(seed: u64, run: impl FnOnce() -> SeedReport) -> SeedReport {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| {
         let violations = vec![Violation::new("panic", PANIC.take())];
         let summary = format!("seed {seed}: panicked");
-        Report { violations, trace: Trace::new(false), summary, counts: Vec::new() }
+        SeedReport { violations, trace: TraceHash::new(false), summary, counts: Vec::new() }
     })
 }
 
-fn plain(seed: u64, without: u64) -> Report {
-    guarded(seed, Options { without, ..Options::default() })
+fn plain(seed: u64, without: u64) -> SeedReport {
+    guarded(seed, RunOptions { without, ..RunOptions::default() })
 }
 
-fn with_bug(seed: u64, bug: InjectedBug) -> Report {
-    guarded(seed, Options { injected_bug: Some(bug), ..Options::default() })
+fn with_bug(seed: u64, bug: InjectedBug) -> SeedReport {
+    guarded(seed, RunOptions { injected_bug: Some(bug), ..RunOptions::default() })
 }
 
 #[derive(Default)]
@@ -232,7 +232,7 @@ impl Tally {
     }
 }
 
-fn show(seed: u64, injected_bug: Option<InjectedBug>, report: &Report) {
+fn show(seed: u64, injected_bug: Option<InjectedBug>, report: &SeedReport) {
     let option = injected_bug.map(|bug| format!(" --bug {}", bug.name())).unwrap_or_default();
     println!("{}", report.summary);
     for violation in report.violations.iter().take(8) {
@@ -245,7 +245,7 @@ fn show(seed: u64, injected_bug: Option<InjectedBug>, report: &Report) {
 }
 
 fn show_plan(seed: u64, injected_bug: Option<InjectedBug>, without: u64) {
-    println!("seed {seed}: {:?}", plan(seed, Options { injected_bug, without, ..Options::default() }));
+    println!("seed {seed}: {:?}", plan(seed, RunOptions { injected_bug, without, ..RunOptions::default() }));
 }
 
 /// The names of these fault kinds, as `--without` takes them.
@@ -257,7 +257,7 @@ fn names_of(conditions: u64) -> String {
 /// Removes fault kinds from the plan of a failing seed as long as it still fails, and prints what is left. The run
 /// may then fail differently, because all later random choices change, but it is easier to understand.
 fn shorten(seed: u64, without: u64) {
-    let text = |without| format!("{:?}", plan(seed, Options { without, ..Options::default() }));
+    let text = |without| format!("{:?}", plan(seed, RunOptions { without, ..RunOptions::default() }));
     let is_in = |number: &usize| text(without) != text(without | 1 << number);
     let mut left: Vec<usize> = (0..REMOVABLE_FAULTS.len()).filter(is_in).collect();
     let (mut without, mut shortest) = (without, None);
@@ -312,7 +312,7 @@ fn everywhere<T: Send>(count: usize, body: impl Fn(usize) -> T + Sync) -> Vec<T>
 
 /// Runs seeds, and returns the traces of those that are to be repeated. Every kind of event has to occur if
 /// there are at least `enough` seeds.
-fn seeds(tally: &mut Tally, all: &[u64], without: u64, enough: u64) -> Vec<(u64, Trace)> {
+fn seeds(tally: &mut Tally, all: &[u64], without: u64, enough: u64) -> Vec<(u64, TraceHash)> {
     let began = Instant::now();
     let failures = Mutex::new(Vec::new());
     let totals = Mutex::new(BTreeMap::<&'static str, u64>::new());
@@ -379,12 +379,12 @@ fn another(arguments: &[String]) -> String {
     output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
 }
 
-fn trace_line(seed: u64, trace: &Trace) -> String {
+fn trace_line(seed: u64, trace: &TraceHash) -> String {
     format!("{seed} {:016x} {}", trace.hash(), trace.count())
 }
 
 /// Checker C14: runs some seeds again in another process and compares the traces.
-fn determinism(tally: &mut Tally, kept: &[(u64, Trace)]) {
+fn determinism(tally: &mut Tally, kept: &[(u64, TraceHash)]) {
     let arguments: Vec<String> =
         kept.iter().flat_map(|(seed, _)| ["--trace".to_owned(), seed.to_string()]).collect();
     let there = another(&arguments);
@@ -403,8 +403,8 @@ fn determinism(tally: &mut Tally, kept: &[(u64, Trace)]) {
 
 /// Runs a seed again here and in another process, and names the first event that differs.
 fn first_difference(seed: u64) -> String {
-    let here = guarded(seed, Options { keep_trace_events: true, ..Options::default() }).trace;
-    let mut there = Trace::new(true);
+    let here = guarded(seed, RunOptions { keep_trace_events: true, ..RunOptions::default() }).trace;
+    let mut there = TraceHash::new(true);
     for line in another(&["--marks".to_owned(), seed.to_string()]).lines() {
         let numbers: Vec<u64> = line.split(' ').filter_map(|word| word.parse().ok()).collect();
         if let [at, what, bytes, crc] = numbers[..] {
@@ -416,7 +416,7 @@ fn first_difference(seed: u64) -> String {
 }
 
 /// True if the checker named for an injected bug finds it with this seed.
-fn is_caught(bug: InjectedBug, seed: u64) -> (bool, Report) {
+fn is_caught(bug: InjectedBug, seed: u64) -> (bool, SeedReport) {
     let report = with_bug(seed, bug);
     let caught = match bug.checker() {
         "C14" => traces::compare(&report.trace, &with_bug(seed, bug).trace).is_some(),
@@ -500,7 +500,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if let Some(seed) = arguments.marks {
-        let report = guarded(seed, Options { keep_trace_events: true, ..Options::default() });
+        let report = guarded(seed, RunOptions { keep_trace_events: true, ..RunOptions::default() });
         report.trace.events().iter().for_each(|m| println!("{} {} {} {}", m.at, m.what, m.bytes, m.crc));
         return ExitCode::SUCCESS;
     }

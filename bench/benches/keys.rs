@@ -10,8 +10,8 @@ use etchd_bench::in_process::{filled, key, scattered};
 use etchd_state::api::requests::PutView;
 use etchd_state::apply::Applier;
 use etchd_state::auth::Caller;
-use etchd_state::checkpoint::Replicated;
-use etchd_stdx::work::{Step, Work};
+use etchd_state::checkpoint::ReplicatedState;
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{KeyRange, KvView, RangeQuery, RangeWalk, Store};
 
 const KEYS: u64 = 1_000_000;
@@ -26,7 +26,7 @@ fn put(key: &[u8]) -> PutView<'_> {
 fn apply(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("apply");
     group.throughput(Throughput::Elements(BATCH));
-    let mut applier = Applier::new(Store::new(1), Replicated::default(), 2);
+    let mut applier = Applier::new(Store::new(1), ReplicatedState::default(), 2);
     for number in 0..KEYS {
         applier.put(Caller::default(), &put(&key(scattered(number, KEYS))));
     }
@@ -79,7 +79,7 @@ fn walk(view: &KvView, limit: i64, count_only: bool, start: u64, keys: u64) -> u
         )
     });
     loop {
-        if let Step::Done(found) = walk.step(view, &mut Work::new(1_000)) {
+        if let SliceStep::Done(found) = walk.step(view, &mut WorkBudget::new(1_000)) {
             assert_eq!(found.count, keys as i64);
             return found.records.iter().map(|record| record.kv_bytes().len()).sum();
         }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use etchd_bench::in_process::{BatchMemory, key, put_request, value, writer};
 use etchd_consensus::raft::{Entry, EntryKind};
-use etchd_state::api::log_payload::{self, Header};
+use etchd_state::api::log_payload::{self, EntryHeader};
 use etchd_state::api::requests::PutView;
 use etchd_stdx::types::{LogIndex, Term};
 
@@ -20,7 +20,7 @@ fn framing(criterion: &mut Criterion) {
                 let (mut log, mut memory) = (writer(), BatchMemory::default());
                 let request = put_request(&key(7), &value());
                 let put = PutView::decode(&request).expect("a PutRequest");
-                let header = Header { id: 1 << 48, username: "", auth_revision: 0 };
+                let header = EntryHeader { id: 1 << 48, username: "", auth_revision: 0 };
                 let payload = bytes::Bytes::from(log_payload::encode_put(&header, &put));
                 let (mut index, mut took) = (LogIndex(0), Duration::ZERO);
                 for _ in 0..rounds {
@@ -45,7 +45,7 @@ fn framing(criterion: &mut Criterion) {
     }
     group.bench_function("payload of a put", |bencher| {
         let request = put_request(&key(7), &value());
-        let header = Header { id: 1 << 48, username: "", auth_revision: 0 };
+        let header = EntryHeader { id: 1 << 48, username: "", auth_revision: 0 };
         bencher.iter(|| {
             let put = PutView::decode(black_box(&request)).expect("a PutRequest");
             log_payload::encode_put(&header, &put)

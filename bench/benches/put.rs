@@ -5,7 +5,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use etchd_bench::in_process::{Client, Server, TOGETHER, field, key, put_request, scattered};
+use etchd_bench::in_process::{RepeatingClient, InProcessServer, TOGETHER, field, key, put_request, scattered};
 use etchd_clients::front::resolve;
 use etchd_protocol::session::{self, Session, SessionEvent, Transmit};
 use etchd_state::api::requests::PutView;
@@ -21,9 +21,9 @@ fn codec(criterion: &mut Criterion) {
     for part in ["put request, budget 600 ns each", "put answer, budget 200 ns each"] {
         group.bench_function(part, |bencher| {
             bencher.iter_custom(|rounds| {
-                let mut session = Session::new(session::Config::new(resolve), Monotonic(0));
+                let mut session = Session::new(session::SessionConfig::new(resolve), Monotonic(0));
                 let mut transmit = Transmit::new(1 << 20, 64);
-                let mut client = Client::new("/etcdserverpb.KV/Put");
+                let mut client = RepeatingClient::new("/etcdserverpb.KV/Put");
                 session.handle_bytes(Monotonic(0), &client.hello());
                 let (mut request, mut response) = (Duration::ZERO, Duration::ZERO);
                 for _ in 0..rounds {
@@ -71,9 +71,9 @@ fn whole(criterion: &mut Criterion) {
         ("put existing of 1 M keys, budget 1700 ns each", 1_000_000),
         ("get", 0),
     ] {
-        let mut server = Server::new();
+        let mut server = InProcessServer::new();
         let put = "/etcdserverpb.KV/Put";
-        let mut filler = Client::new(put);
+        let mut filler = RepeatingClient::new(put);
         let connection = server.connect();
         server.receive(connection, &filler.hello());
         let keys_max = u64::max(keys, 1);
@@ -91,7 +91,7 @@ fn whole(criterion: &mut Criterion) {
         }
         assert_eq!(server.revision(), 1 + filled as i64);
         let path = if keys == 0 { "/etcdserverpb.KV/Range" } else { put };
-        let mut clients: Vec<_> = (0..CONNECTIONS).map(|_| (server.connect(), Client::new(path))).collect();
+        let mut clients: Vec<_> = (0..CONNECTIONS).map(|_| (server.connect(), RepeatingClient::new(path))).collect();
         for (connection, client) in &clients {
             server.receive(*connection, &client.hello());
         }

@@ -5,24 +5,24 @@ use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use etchd_bench::in_process::scattered;
-use etchd_clients::watch::{Encoder, HeaderIds, Hub, HubConfig, StreamKey, WatchCreate};
+use etchd_clients::watch::{WatchEncoder, HeaderIds, WatchHub, HubConfig, StreamKey, WatchCreate};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::Store;
 
-struct Scene {
+struct WatchFixture {
     store: Store,
-    hub: Hub,
+    hub: WatchHub,
     streams: Vec<StreamKey>,
 }
 
-impl Scene {
-    fn new(streams: usize) -> Scene {
-        let mut hub = Hub::new(HubConfig::new(1, 1_572_864, Duration::from_secs(600)));
+impl WatchFixture {
+    fn new(streams: usize) -> WatchFixture {
+        let mut hub = WatchHub::new(HubConfig::new(1, 1_572_864, Duration::from_secs(600)));
         let mut prng = Prng::new(1);
         let streams = (0..streams).map(|_| hub.open_stream(Monotonic(0), &mut prng)).collect();
-        Scene { store: Store::new(1), hub, streams }
+        WatchFixture { store: Store::new(1), hub, streams }
     }
 
     fn watch(&mut self, at: usize, key: String, range_end: String) {
@@ -35,7 +35,7 @@ impl Scene {
 
     /// Takes and encodes all messages.
     fn take(&mut self) -> u64 {
-        let (mut encoder, mut taken) = (Encoder::new(HeaderIds::default()), 0);
+        let (mut encoder, mut taken) = (WatchEncoder::new(HeaderIds::default()), 0);
         while let Some(key) = self.hub.poll_ready().map(|ready| ready.stream) {
             while let Some(message) = self.hub.poll_message(key, 1) {
                 taken += u64::from(message.event_count());
@@ -50,7 +50,7 @@ impl Scene {
     fn deliver(&mut self) -> (Duration, u64) {
         let view = self.store.view();
         let (start, mut taken) = (Instant::now(), 0);
-        while self.hub.pump(&view, &mut Work::new(1_000)) != Step::Done(()) {
+        while self.hub.pump(&view, &mut WorkBudget::new(1_000)) != SliceStep::Done(()) {
             taken += self.take();
         }
         taken += self.take();
@@ -68,7 +68,7 @@ fn matching(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("watch");
     group.throughput(Throughput::Elements(64));
     for kind in ["prefixes", "keys"] {
-        let mut scene = Scene::new(100);
+        let mut scene = WatchFixture::new(100);
         for number in 0..WATCHERS {
             let (start, end) = prefix(number);
             match kind {
@@ -102,7 +102,7 @@ fn matching(criterion: &mut Criterion) {
 fn fan_out(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("watch");
     group.throughput(Throughput::Elements(1_000));
-    let mut scene = Scene::new(1);
+    let mut scene = WatchFixture::new(1);
     for number in 0..1_000 {
         scene.watch(number, "/hot".into(), String::new());
     }

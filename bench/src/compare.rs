@@ -9,8 +9,8 @@ use std::sync::mpsc::Sender;
 use serde_derive::Serialize;
 
 use crate::report::table::number;
-use crate::report::{Loop, Report};
-use crate::run::{RunEvent, Target, run};
+use crate::report::{LoadPacing, ScenarioReport};
+use crate::run::{RunEvent, RunTarget, run};
 use crate::scenario::Scenario;
 use crate::system;
 
@@ -28,16 +28,16 @@ const STUDENT: [f64; 20] = [
 ];
 
 /// A server that is compared.
-pub struct Contender {
+pub struct ComparedServer {
     /// Its name in the results.
     pub name: String,
     /// How to reach it.
-    pub target: Target,
+    pub target: RunTarget,
 }
 
 /// One quantity of a server, compared with the first server.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Line {
+pub struct ComparisonLine {
     /// What was measured, with its unit, such as `put p99 (us)`.
     pub quantity: String,
     /// The name of the server.
@@ -56,12 +56,12 @@ pub struct Line {
     pub interrupted: bool,
     /// What the quantity measures.
     #[serde(skip)]
-    pub measure: Measure,
+    pub measure: QuantityKind,
 }
 
 /// What a number measures, which decides how a difference is worded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Measure {
+pub enum QuantityKind {
     /// Elapsed time or CPU time.
     Time,
     /// Throughput, the only measure where higher is better.
@@ -70,14 +70,14 @@ pub enum Measure {
     Size,
 }
 
-impl Measure {
+impl QuantityKind {
     /// The words for a better and for a worse result.
     pub fn words(self) -> [&'static str; 2] {
-        if self == Measure::Size { ["smaller", "larger"] } else { ["faster", "slower"] }
+        if self == QuantityKind::Size { ["smaller", "larger"] } else { ["faster", "slower"] }
     }
 }
 
-impl Line {
+impl ComparisonLine {
     /// The confidence interval of the ratio, or a dash.
     pub fn bounds(&self) -> String {
         self.between.map_or("-".to_owned(), |[low, high]| format!("{low:.2} to {high:.2}"))
@@ -86,7 +86,7 @@ impl Line {
     /// Describes how this server differs from the first, such as `3 times slower`.
     pub fn verdict(&self) -> String {
         let Some(ratio) = self.ratio else { return "not compared".to_owned() };
-        let is_worse = (ratio > 1.0) != (self.measure == Measure::Rate);
+        let is_worse = (ratio > 1.0) != (self.measure == QuantityKind::Rate);
         match self.is_different {
             true => format!(
                 "{} times {}",
@@ -99,14 +99,14 @@ impl Line {
 }
 
 /// The reports of one server, in the order of the rounds.
-pub struct Runs {
+pub struct ServerReports {
     /// The server's name in the results.
     pub name: String,
     /// One report per completed round.
-    pub reports: Vec<Report>,
+    pub reports: Vec<ScenarioReport>,
 }
 
-impl Runs {
+impl ServerReports {
     /// The percentage of a load's requests that failed or got no response, over all rounds.
     fn failed_percent(&self, load: usize) -> f64 {
         let loads = self.reports.iter().map(|report| &report.requests[load]);
@@ -119,7 +119,7 @@ impl Runs {
 
     /// The rounds in which a check failed or a watch ended with an error.
     fn incorrect_rounds(&self) -> usize {
-        let is_incorrect = |report: &&Report| {
+        let is_incorrect = |report: &&ScenarioReport| {
             !report.is_correct() || report.watches.iter().any(|watch| !watch.errors.is_empty())
         };
         self.reports.iter().filter(is_incorrect).count()
@@ -158,14 +158,14 @@ impl Runs {
 pub fn compare(
     scenario: &Scenario,
     text: &str,
-    contenders: &[Contender],
+    contenders: &[ComparedServer],
     rounds: u32,
     events: &Sender<RunEvent>,
-    mut look: impl FnMut(u32, &str, &Report),
-) -> Result<Vec<Runs>, String> {
+    mut look: impl FnMut(u32, &str, &ScenarioReport),
+) -> Result<Vec<ServerReports>, String> {
     let mut scenario = scenario.clone();
-    let mut measured: Vec<Runs> =
-        contenders.iter().map(|one| Runs { name: one.name.clone(), reports: Vec::new() }).collect();
+    let mut measured: Vec<ServerReports> =
+        contenders.iter().map(|one| ServerReports { name: one.name.clone(), reports: Vec::new() }).collect();
     let mut whole = 0;
     'rounds: for round in 0..rounds {
         for (contender, runs) in contenders.iter().zip(&mut measured) {
@@ -191,8 +191,8 @@ pub fn compare(
 }
 
 /// Compares a server with the first one. Failures come first.
-pub fn lines(first: &Runs, own: &Runs, interrupted: bool) -> Vec<Line> {
-    let line = |quantity: String, measure, [of_first, of_own]: [f64; 2], ratio: Option<Ratio>| Line {
+pub fn lines(first: &ServerReports, own: &ServerReports, interrupted: bool) -> Vec<ComparisonLine> {
+    let line = |quantity: String, measure, [of_first, of_own]: [f64; 2], ratio: Option<MeasuredRatio>| ComparisonLine {
         quantity,
         server: own.name.clone(),
         first: of_first,
@@ -211,52 +211,52 @@ pub fn lines(first: &Runs, own: &Runs, interrupted: bool) -> Vec<Line> {
             [first, own].map(|it| it.incorrect_rounds() as f64),
         )])
         .filter(|(_, values)| *values != [0.0; 2])
-        .map(|(name, values)| line(name, Measure::Size, values, None));
+        .map(|(name, values)| line(name, QuantityKind::Size, values, None));
     let is_comparable = first.is_comparable() && own.is_comparable();
     let compared = quantities(&first.reports[0]).into_iter().filter_map(|(name, measure, _)| {
         let (first, own) = (first.values(&name)?, own.values(&name)?);
-        let ratio = Ratio::of(&own, &first).filter(|_| is_comparable);
+        let ratio = MeasuredRatio::of(&own, &first).filter(|_| is_comparable);
         Some(line(name, measure, [median(&first), median(&own)], ratio))
     });
     failures.chain(compared).collect()
 }
 
 /// The quantities of a run that are compared, by name.
-fn quantities(report: &Report) -> Vec<(String, Measure, f64)> {
+fn quantities(report: &ScenarioReport) -> Vec<(String, QuantityKind, f64)> {
     let mut all = Vec::new();
     for load in &report.requests {
         for (name, quantile) in [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999)] {
-            all.push((format!("{} {name} (us)", load.name), Measure::Time, load.latency.at(quantile)));
+            all.push((format!("{} {name} (us)", load.name), QuantityKind::Time, load.latency.at(quantile)));
         }
         // In an open loop, the scenario fixes the rate.
-        if matches!(load.r#loop, Loop::Closed(_)) {
-            all.push((format!("{} a second", load.name), Measure::Rate, load.per_second));
+        if matches!(load.r#loop, LoadPacing::Closed(_)) {
+            all.push((format!("{} a second", load.name), QuantityKind::Rate, load.per_second));
         }
     }
     for watch in &report.watches {
-        all.push((format!("{} delay p99 (us)", watch.name), Measure::Time, watch.delay.at(0.99)));
+        all.push((format!("{} delay p99 (us)", watch.name), QuantityKind::Time, watch.delay.at(0.99)));
     }
     if let Some(cost) = &report.cost {
-        all.push(("CPU a request (us)".to_owned(), Measure::Time, cost.cpu_us_per_request));
-        all.push(("memory (MiB)".to_owned(), Measure::Size, cost.memory_bytes as f64 / 1_048_576.0));
+        all.push(("CPU a request (us)".to_owned(), QuantityKind::Time, cost.cpu_us_per_request));
+        all.push(("memory (MiB)".to_owned(), QuantityKind::Size, cost.memory_bytes as f64 / 1_048_576.0));
         let written = cost.written_bytes_per_request;
-        all.extend(written.map(|bytes| ("written a request (B)".to_owned(), Measure::Size, bytes)));
+        all.extend(written.map(|bytes| ("written a request (B)".to_owned(), QuantityKind::Size, bytes)));
     }
     all
 }
 
 /// The ratio of two servers' values over all rounds.
 #[derive(Clone, Copy, Debug)]
-pub struct Ratio {
+pub struct MeasuredRatio {
     /// The geometric mean of the per-round ratios, so that the order of the servers does not matter.
     pub mean: f64,
     /// The 95 % confidence interval; `None` if there are too few rounds.
     pub between: Option<[f64; 2]>,
 }
 
-impl Ratio {
+impl MeasuredRatio {
     /// Divides the values round by round; `None` unless all are above 0.
-    pub fn of(above: &[f64], below: &[f64]) -> Option<Ratio> {
+    pub fn of(above: &[f64], below: &[f64]) -> Option<MeasuredRatio> {
         if above.is_empty() || !above.iter().chain(below).all(|value| value.is_finite() && *value > 0.0) {
             return None;
         }
@@ -268,21 +268,21 @@ impl Ratio {
             let spread = STUDENT[(logs.len() - 2).min(STUDENT.len() - 1)] * (variance / count).sqrt();
             [(mean - spread).exp(), (mean + spread).exp()]
         });
-        Some(Ratio { mean: mean.exp(), between })
+        Some(MeasuredRatio { mean: mean.exp(), between })
     }
 
     /// Returns the gain as a factor of at least 1, and the words that follow it. A loss then reads `3 times
     /// slower`, which can't be mistaken for a small gain.
-    pub fn worded(self, measure: Measure) -> (Ratio, String) {
+    pub fn worded(self, measure: QuantityKind) -> (MeasuredRatio, String) {
         if self.mean >= 1.0 {
             return (self, String::new());
         }
         let between = self.between.map(|[low, high]| [1.0 / high, 1.0 / low]);
-        (Ratio { mean: 1.0 / self.mean, between }, format!(" times {}", measure.words()[1]))
+        (MeasuredRatio { mean: 1.0 / self.mean, between }, format!(" times {}", measure.words()[1]))
     }
 
     /// Formats a gain with its confidence interval.
-    pub fn text(self, measure: Measure) -> String {
+    pub fn text(self, measure: QuantityKind) -> String {
         let (shown, words) = self.worded(measure);
         let factor = |ratio: f64| if ratio < 10.0 { format!("{ratio:.2}") } else { number(ratio) };
         let noise = if self.is_different() { "" } else { ", noise" };
@@ -316,19 +316,19 @@ pub(crate) mod tests {
     use crate::report::sample;
 
     /// One round per rate, each with 100 responses and `errors` errors.
-    pub fn runs(name: &str, rates: &[f64], errors: u64) -> Runs {
+    pub fn runs(name: &str, rates: &[f64], errors: u64) -> ServerReports {
         let report = |rate: &f64| {
             let mut report = sample::report();
             report.watches.clear();
             let load = &mut report.requests[0];
-            (load.name, load.r#loop, load.per_second) = ("put".to_owned(), Loop::Closed(1), *rate);
+            (load.name, load.r#loop, load.per_second) = ("put".to_owned(), LoadPacing::Closed(1), *rate);
             (load.errors, load.unanswered) = ([("busy".to_owned(), errors)].into(), 0);
             report
         };
-        Runs { name: name.to_owned(), reports: rates.iter().map(report).collect() }
+        ServerReports { name: name.to_owned(), reports: rates.iter().map(report).collect() }
     }
 
-    fn rate(first: &Runs, own: &Runs) -> Line {
+    fn rate(first: &ServerReports, own: &ServerReports) -> ComparisonLine {
         lines(first, own, false).into_iter().find(|line| line.quantity == "put a second").expect("a line")
     }
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, UdpSocket};
 
-use crate::control::{Access, Endpoint};
+use crate::control::{ClientCredentials, ServerEndpoint};
 use crate::metrics;
 
 /// The `LISTEN` state in `/proc/net/tcp`.
@@ -17,7 +17,7 @@ const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_count ";
 
 /// One process's usage since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Used {
+struct ProcessUsage {
     cpu_seconds: f64,
     memory_bytes: u64,
     /// `None` if this user may not read it.
@@ -28,11 +28,11 @@ struct Used {
 
 /// The usage of all processes at one moment, by PID.
 #[derive(Clone, Debug, Default)]
-pub struct Sample(BTreeMap<u32, Used>);
+pub struct UsageSample(BTreeMap<u32, ProcessUsage>);
 
 /// The processes' usage between two samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Difference {
+pub struct UsageDelta {
     /// The number of processes.
     pub processes: usize,
     /// Seconds of CPU time.
@@ -45,19 +45,19 @@ pub struct Difference {
     pub syncs: Option<u64>,
 }
 
-impl Sample {
+impl UsageSample {
     /// Samples the members' processes and metrics.
-    pub fn take(members: &Members, access: &Access) -> Sample {
+    pub fn take(members: &MemberProcesses, access: &ClientCredentials) -> UsageSample {
         let sample = members.0.iter().filter_map(|(pid, endpoint)| {
             let used = used(*pid)?;
-            Some((*pid, Used { syncs: syncs(endpoint, access), ..used }))
+            Some((*pid, ProcessUsage { syncs: syncs(endpoint, access), ..used }))
         });
-        Sample(sample.collect())
+        UsageSample(sample.collect())
     }
 
     /// Samples processes without fetching their metrics.
-    pub fn of(pids: &[u32]) -> Sample {
-        Sample(pids.iter().filter_map(|pid| Some((*pid, used(*pid)?))).collect())
+    pub fn of(pids: &[u32]) -> UsageSample {
+        UsageSample(pids.iter().filter_map(|pid| Some((*pid, used(*pid)?))).collect())
     }
 
     /// The resident memory of all of them.
@@ -67,8 +67,8 @@ impl Sample {
 
     /// The usage since an earlier sample; `None` if there is no process. A process that started in between counts
     /// in full, and one that exited is omitted.
-    pub fn since(&self, earlier: &Sample) -> Option<Difference> {
-        let mut all = Difference { written_bytes: Some(0), syncs: Some(0), ..Difference::default() };
+    pub fn since(&self, earlier: &UsageSample) -> Option<UsageDelta> {
+        let mut all = UsageDelta { written_bytes: Some(0), syncs: Some(0), ..UsageDelta::default() };
         for (pid, now) in &self.0 {
             let before = earlier.0.get(pid).copied().unwrap_or_default();
             let more = |now: Option<u64>, before: Option<u64>| Some(now?.saturating_sub(before.unwrap_or(0)));
@@ -90,11 +90,11 @@ fn is_local(address: IpAddr) -> bool {
 
 /// The local processes that listen on the endpoints, by PID.
 #[derive(Clone, Debug, Default)]
-pub struct Members(BTreeMap<u32, Endpoint>);
+pub struct MemberProcesses(BTreeMap<u32, ServerEndpoint>);
 
-impl Members {
+impl MemberProcesses {
     /// Searches all processes visible to this user. This can take a second on a busy machine.
-    pub fn find(endpoints: &[Endpoint]) -> Members {
+    pub fn find(endpoints: &[ServerEndpoint]) -> MemberProcesses {
         let mut sockets = HashMap::new();
         for file in ["/proc/net/tcp", "/proc/net/tcp6"] {
             let text = std::fs::read_to_string(file).unwrap_or_default();
@@ -116,7 +116,7 @@ impl Members {
                 members.insert(pid, (*endpoint).clone());
             }
         }
-        Members(members)
+        MemberProcesses(members)
     }
 
     /// Their total resident memory; `None` if one of them has exited.
@@ -156,9 +156,9 @@ fn without_passwords<'a>(words: impl Iterator<Item = &'a str>) -> String {
     shown.collect::<Vec<_>>().join(" ")
 }
 
-fn used(pid: u32) -> Option<Used> {
+fn used(pid: u32) -> Option<ProcessUsage> {
     let read = |name: &str| std::fs::read_to_string(format!("/proc/{pid}/{name}")).ok();
-    Some(Used {
+    Some(ProcessUsage {
         cpu_seconds: crate::system::cpu_of(pid)?,
         memory_bytes: number_after(&read("status")?, "VmRSS:")? * 1_024,
         written_bytes: read("io").and_then(|text| number_after(&text, "\nwrite_bytes:")),
@@ -172,7 +172,7 @@ pub fn number_after(text: &str, name: &str) -> Option<u64> {
 }
 
 /// The WAL fsync count from a server's metrics.
-fn syncs(endpoint: &Endpoint, access: &Access) -> Option<u64> {
+fn syncs(endpoint: &ServerEndpoint, access: &ClientCredentials) -> Option<u64> {
     number_after(&metrics::read(endpoint, access).ok()?, &format!("\n{SYNCS}"))
 }
 
@@ -184,8 +184,8 @@ mod tests {
     fn the_process_behind_an_endpoint() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("it has one");
-        let endpoint = Endpoint { authority: address.to_string(), address, is_secure: true, source: None };
-        let pids = || Members::find(std::slice::from_ref(&endpoint)).0.into_keys().collect::<Vec<_>>();
+        let endpoint = ServerEndpoint { authority: address.to_string(), address, is_secure: true, source: None };
+        let pids = || MemberProcesses::find(std::slice::from_ref(&endpoint)).0.into_keys().collect::<Vec<_>>();
         assert_eq!(pids(), [std::process::id()]);
         let own = used(std::process::id()).expect("it is there");
         assert!(own.cpu_seconds > 0.0 && own.memory_bytes > 1 << 20 && own.written_bytes.is_some());
@@ -203,11 +203,11 @@ mod tests {
     #[test]
     fn differences_add_up() {
         let used =
-            |cpu_seconds, written_bytes, syncs| Used { cpu_seconds, memory_bytes: 10, written_bytes, syncs };
-        let earlier = Sample([(1, used(1.0, Some(100), Some(5))), (2, used(9.0, Some(9), None))].into());
-        let later = Sample([(1, used(1.5, Some(300), Some(9))), (3, used(0.5, Some(50), Some(1)))].into());
+            |cpu_seconds, written_bytes, syncs| ProcessUsage { cpu_seconds, memory_bytes: 10, written_bytes, syncs };
+        let earlier = UsageSample([(1, used(1.0, Some(100), Some(5))), (2, used(9.0, Some(9), None))].into());
+        let later = UsageSample([(1, used(1.5, Some(300), Some(9))), (3, used(0.5, Some(50), Some(1)))].into());
         let difference = later.since(&earlier).expect("there are processes");
-        let expected = Difference {
+        let expected = UsageDelta {
             processes: 2,
             cpu_seconds: 1.0,
             memory_bytes: 20,
@@ -215,6 +215,6 @@ mod tests {
             syncs: Some(5),
         };
         assert_eq!(difference, expected);
-        assert_eq!(Sample::default().since(&earlier), None);
+        assert_eq!(UsageSample::default().since(&earlier), None);
     }
 }

@@ -1,9 +1,9 @@
 //! The keys that a scenario leaves in a store: where it must not write them, and how they are removed.
 
-use crate::control::Control;
+use crate::control::ControlConnection;
 use crate::load::keys::DIGITS_MIN;
 use crate::report::escape::printable;
-use crate::run::Target;
+use crate::run::RunTarget;
 use crate::scenario::Scenario;
 
 /// The bundled scenarios write only under this prefix.
@@ -41,10 +41,10 @@ fn is_of_a_scenario(key: &[u8]) -> bool {
 ///
 /// # Errors
 /// Fails if a foreign key exists, naming it and the remedy, or if the server can't be queried.
-pub fn check(scenario: &Scenario, target: &Target) -> Result<(), String> {
+pub fn check(scenario: &Scenario, target: &RunTarget) -> Result<(), String> {
     let risky: Vec<&str> = written(scenario).filter(|prefix| prefix.starts_with(KUBERNETES)).collect();
     let (Some(first), Some(endpoint)) = (risky.first(), target.endpoints.first()) else { return Ok(()) };
-    let mut control = Control::open(endpoint, &target.access)?;
+    let mut control = ControlConnection::open(endpoint, &target.access)?;
     // The user may be allowed to read only the scenario's keys.
     for prefix in [KUBERNETES].iter().chain(&risky) {
         if let Some(key) = control.find_key(prefix, |key| !is_of_a_scenario(key))? {
@@ -66,7 +66,7 @@ pub fn check(scenario: &Scenario, target: &Target) -> Result<(), String> {
 ///
 /// # Errors
 /// The server can't be queried.
-pub fn spare_history(scenario: &mut Scenario, target: &Target) -> Result<Option<String>, String> {
+pub fn spare_history(scenario: &mut Scenario, target: &RunTarget) -> Result<Option<String>, String> {
     if scenario.compact.is_empty() {
         return Ok(None);
     }
@@ -77,7 +77,7 @@ pub fn spare_history(scenario: &mut Scenario, target: &Target) -> Result<Option<
         let is_own = |prefix: &str| key.starts_with(prefix.as_bytes());
         !is_own(OWN_PREFIX) && !scenario.keys.values().any(|keys| is_own(&keys.prefix))
     };
-    let Some(key) = Control::open(endpoint, &target.access)?.find_key("", is_foreign)? else {
+    let Some(key) = ControlConnection::open(endpoint, &target.access)?.find_key("", is_foreign)? else {
         return Ok(None);
     };
     scenario.compact.clear();
@@ -102,9 +102,9 @@ mod tests {
     use etchd_protocol::wire::protobuf::put_bytes_field;
 
     use super::*;
-    use crate::control::Access;
+    use crate::control::ClientCredentials;
     use crate::load::kinds::path;
-    use crate::stub::{Stub, listen};
+    use crate::stub::{StubServer, listen};
 
     fn scenario(prefix: &str, rest: &str) -> Scenario {
         Scenario::parse(&format!("duration = '1s'\n[keys.a]\nprefix = '{prefix}'\ncount = 3\n{rest}"))
@@ -115,10 +115,10 @@ mod tests {
     fn writing_among_the_objects_of_kubernetes_is_rejected() {
         const PUTS: &str = "fill = false\n[[put]]\nkeys = 'a'\nrate = 1\n";
         const GETS: &str = "[[get]]\nkeys = 'a'\nrate = 1\n";
-        let server = listen(Stub::new(0, &[], None));
+        let server = listen(StubServer::new(0, &[], None));
         let endpoints = vec![server.endpoint.parse().expect("an address")];
-        let target = Target { endpoints, access: Access::default(), threads: 1 };
-        let mut control = Control::open(&target.endpoints[0], &target.access).expect("it connects");
+        let target = RunTarget { endpoints, access: ClientCredentials::default(), threads: 1 };
+        let mut control = ControlConnection::open(&target.endpoints[0], &target.access).expect("it connects");
         let mut put = |key: &str| {
             let mut request = Vec::new();
             put_bytes_field(&mut request, 1, key.as_bytes());

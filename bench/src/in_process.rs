@@ -1,7 +1,7 @@
 //! Shared code of the microbenchmarks: encoded client requests, a server without sockets or disk, and filled
 //! stores.
 //!
-//! Owns: [`Client`] (the bytes of HTTP/2 requests), [`Server`] (a shard and the sequencer on one thread).
+//! Owns: [`RepeatingClient`] (the bytes of HTTP/2 requests), [`InProcessServer`] (a shard and the sequencer on one thread).
 //! Takes: bytes. Gives: bytes. Always true: a WAL write completes immediately, so that only our own work is
 //! measured.
 //! Not here: measuring.
@@ -9,21 +9,21 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use etchd_clients::front::{self, Front, Outgoing, Peer};
+use etchd_clients::front::{self, ClientFrontend, ConnectionAction, RemotePeer};
 use etchd_consensus::cluster::Member;
 use etchd_consensus::raft::{self, MemberId};
 use etchd_consensus::wal::{
-    BatchBuffer, Config, Identity, Outcome, Recovery, RecoveryStart, WriteBatch, Writer,
+    BatchBuffer, WalConfig, WalIdentity, RecoveryOutcome, WalRecovery, RecoveryStart, WriteBatch, WalWriter,
 };
 use etchd_member::recovery::bootstrap_raft;
 use etchd_protocol::session::Transmit;
-use etchd_sequencer::node::{self, Effect, Node, View};
+use etchd_sequencer::node::{self, NodeEffect, SequencerNode, View};
 use etchd_state::api::log_payload::RequestIds;
-use etchd_state::checkpoint::Restored;
+use etchd_state::checkpoint::RestoredState;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
-use etchd_stdx::slab::{Key, Slab};
+use etchd_stdx::slab::{SlabKey, Slab};
 use etchd_stdx::time::Monotonic;
 use etchd_store::mvcc::Store;
 
@@ -55,15 +55,15 @@ pub fn put_request(key: &[u8], value: &[u8]) -> Vec<u8> {
 
 /// A client that repeats one method, as h2load does: after the first request all fields are in the HPACK
 /// table.
-pub struct Client {
+pub struct RepeatingClient {
     path: &'static str,
     stream: u32,
 }
 
-impl Client {
+impl RepeatingClient {
     /// A client that calls one method, such as `/etcdserverpb.KV/Put`.
-    pub fn new(path: &'static str) -> Client {
-        Client { path, stream: 1 }
+    pub fn new(path: &'static str) -> RepeatingClient {
+        RepeatingClient { path, stream: 1 }
     }
 
     /// Preface and SETTINGS.
@@ -132,12 +132,12 @@ fn put_frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, parts: &[&[u8]
 }
 
 /// A writer for the empty WAL of a new member.
-pub fn writer() -> Writer {
-    let config = Config::standard();
-    let recovery = Recovery::new(config, RecoveryStart::WHOLE, Vec::new()).expect("an empty directory");
-    let Ok(Outcome::NoLog(none)) = recovery.finish(None) else { unreachable!("nothing is there") };
-    let (_, resume) = none.create(&config, 1, Identity { cluster_id: 2, member_id: 1 });
-    Writer::resume(config, resume)
+pub fn writer() -> WalWriter {
+    let config = WalConfig::standard();
+    let recovery = WalRecovery::new(config, RecoveryStart::WHOLE, Vec::new()).expect("an empty directory");
+    let Ok(RecoveryOutcome::NoLog(none)) = recovery.finish(None) else { unreachable!("nothing is there") };
+    let (_, resume) = none.create(&config, 1, WalIdentity { cluster_id: 2, member_id: 1 });
+    WalWriter::resume(config, resume)
 }
 
 /// A buffer in which WAL batches are built.
@@ -153,9 +153,9 @@ impl BatchBuffer for BatchMemory {
 }
 
 /// One core of a server without sockets and disk.
-pub struct Server {
-    front: Front,
-    node: Node,
+pub struct InProcessServer {
+    front: ClientFrontend,
+    node: SequencerNode,
     view: View,
     connections: Slab<()>,
     transmit: Transmit,
@@ -163,15 +163,15 @@ pub struct Server {
     now: Monotonic,
 }
 
-impl Default for Server {
-    fn default() -> Server {
-        Server::new()
+impl Default for InProcessServer {
+    fn default() -> InProcessServer {
+        InProcessServer::new()
     }
 }
 
-impl Server {
+impl InProcessServer {
     /// A new single member that is the leader and is ready.
-    pub fn new() -> Server {
+    pub fn new() -> InProcessServer {
         let urls = vec!["http://127.0.0.1:2379".to_owned()];
         let member = Member {
             id: 1,
@@ -180,22 +180,22 @@ impl Server {
             client_urls: Vec::new(),
             is_learner: false,
         };
-        let raft_config = raft::Config { forces_sole_vote: true, ..raft::Config::standard(MemberId(1), 1) };
+        let raft_config = raft::RaftConfig { forces_sole_vote: true, ..raft::RaftConfig::standard(MemberId(1), 1) };
         let raft = bootstrap_raft(raft_config, &[member]);
-        let node_config = node::Config {
+        let node_config = node::NodeConfig {
             name: "m".into(),
             client_urls: urls,
             can_be_joined: false,
             checkpoint_log_bytes: u64::MAX,
             reserve_bytes: 0,
-            ..node::Config::standard(1)
+            ..node::NodeConfig::standard(1)
         };
-        let restored = Restored::empty(1, PageSource::HEAP, &[]);
-        let mut node = Node::new(node_config, raft, writer(), RequestIds::new(1, 0), restored);
+        let restored = RestoredState::empty(1, PageSource::HEAP, &[]);
+        let mut node = SequencerNode::new(node_config, raft, writer(), RequestIds::new(1, 0), restored);
         let ids = RequestIds::new(2, 0);
-        let front = Front::new(front::Config::standard(2, 1, ids, &mut Prng::new(1)));
+        let front = ClientFrontend::new(front::FrontConfig::standard(2, 1, ids, &mut Prng::new(1)));
         let view = node.view();
-        let mut server = Server {
+        let mut server = InProcessServer {
             front,
             node,
             view,
@@ -212,14 +212,14 @@ impl Server {
     }
 
     /// Connects a client.
-    pub fn connect(&mut self) -> Key {
+    pub fn connect(&mut self) -> SlabKey {
         let key = self.connections.insert(());
-        self.front.handle_accepted(key, 0, Peer::default(), self.now);
+        self.front.handle_accepted(key, 0, RemotePeer::default(), self.now);
         key
     }
 
     /// Feeds a client's bytes to the server.
-    pub fn receive(&mut self, connection: Key, bytes: &[u8]) {
+    pub fn receive(&mut self, connection: SlabKey, bytes: &[u8]) {
         self.front.handle_bytes(connection, bytes, &self.view, self.now);
     }
 
@@ -244,7 +244,7 @@ impl Server {
         let mut sent = 0;
         let mut budget = limits::shard::SEND_BYTES_PER_TURN;
         while let Some(outgoing) = self.front.poll_outgoing(&mut self.transmit, &mut budget) {
-            if let Outgoing::Send(connection) = outgoing {
+            if let ConnectionAction::Send(connection) = outgoing {
                 let (copied, parts) = self.transmit.take();
                 drop((parts, std::hint::black_box(copied)));
                 sent += 1;
@@ -264,22 +264,22 @@ impl Server {
     fn carry_out(&mut self) {
         while let Some(effect) = self.node.poll_effect() {
             match effect {
-                Effect::File(token, _) => self.node.handle_file_done(token, Ok(()), self.now),
-                Effect::Fetch(fetch) => fetch.carry_out(),
-                Effect::Report(_) => {}
-                Effect::Publish(view) => self.view = *view,
-                Effect::Retire(_) | Effect::RetireLease(_) => {}
-                Effect::Replies(replies) => {
+                NodeEffect::File(token, _) => self.node.handle_file_done(token, Ok(()), self.now),
+                NodeEffect::Fetch(fetch) => fetch.carry_out(),
+                NodeEffect::Report(_) => {}
+                NodeEffect::Publish(view) => self.view = *view,
+                NodeEffect::Retire(_) | NodeEffect::RetireLease(_) => {}
+                NodeEffect::Replies(replies) => {
                     self.front.handle_replies(replies.into_iter().map(|reply| (reply, &self.view)));
                 }
-                Effect::Send(_)
-                | Effect::SendSnapshot(_)
-                | Effect::AcceptSnapshot(_)
-                | Effect::InstallSnapshot { .. }
-                | Effect::Free(_)
-                | Effect::Query { .. }
-                | Effect::WithdrawQueries
-                | Effect::Response(..) => unreachable!("it is alone"),
+                NodeEffect::Send(_)
+                | NodeEffect::SendSnapshot(_)
+                | NodeEffect::AcceptSnapshot(_)
+                | NodeEffect::InstallSnapshot { .. }
+                | NodeEffect::Free(_)
+                | NodeEffect::Query { .. }
+                | NodeEffect::WithdrawQueries
+                | NodeEffect::Response(..) => unreachable!("it is alone"),
             }
         }
     }

@@ -8,7 +8,7 @@ use etchd_protocol::wire::h2::frame::{
     self, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PREFACE, flag, kind, setting,
 };
 
-use crate::control::{Access, Endpoint};
+use crate::control::{ClientCredentials, ServerEndpoint};
 use crate::wire::get_block;
 
 const PATH: &str = "/metrics";
@@ -23,7 +23,7 @@ const STREAM: u32 = 1;
 ///
 /// # Errors
 /// The server is unreachable, or does not respond in time.
-pub fn read(endpoint: &Endpoint, access: &Access) -> io::Result<String> {
+pub fn read(endpoint: &ServerEndpoint, access: &ClientCredentials) -> io::Result<String> {
     let socket = TcpStream::connect_timeout(&endpoint.address, TIMEOUT)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     // Without TLS, etcd treats all HTTP/2 as gRPC. With TLS, the tool's sessions negotiate only HTTP/2.
@@ -35,7 +35,7 @@ pub fn read(endpoint: &Endpoint, access: &Access) -> io::Result<String> {
 }
 
 /// Detects `etchd` or `etcd` from a server's metrics. Empty if they are unreadable or from another server.
-pub fn product(endpoint: &Endpoint, access: &Access) -> &'static str {
+pub fn product(endpoint: &ServerEndpoint, access: &ClientCredentials) -> &'static str {
     let text = read(endpoint, access).unwrap_or_default();
     let known = [("\netchd_", "etchd"), ("\netcd_server_go_version{server_go_version=\"go", "etcd")];
     known.iter().find(|(sign, _)| text.contains(sign)).map_or("", |(_, name)| name)
@@ -83,11 +83,11 @@ mod tests {
 
     use super::*;
     use crate::control::ClientSettings;
-    use crate::suite::certificates::{Certificates, Keys};
+    use crate::suite::certificates::{TestCertificates, KeyAlgorithm};
 
     #[test]
     fn metrics_over_tls_come_in_several_frames() {
-        let certificates = Certificates::new(&std::env::temp_dir(), Keys::P256).expect("they can be written");
+        let certificates = TestCertificates::new(&std::env::temp_dir(), KeyAlgorithm::P256).expect("they can be written");
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("https://{}", listener.local_addr().expect("it has one"));
         let session = ServerConnection::new(certificates.server_config()).expect("the settings are whole");
@@ -107,7 +107,7 @@ mod tests {
         });
         let endpoints = [url.parse().expect("an address")];
         let security = ClientSettings { trusts_all: true, ..ClientSettings::default() };
-        let access = Access::new(&endpoints, &security, None).expect("it needs no file");
+        let access = ClientCredentials::new(&endpoints, &security, None).expect("it needs no file");
         assert_eq!(read(&endpoints[0], &access).expect("the server answers"), "syncs 12\n");
         assert!(server.join().expect("it has answered").contains(PATH));
     }

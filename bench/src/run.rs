@@ -6,21 +6,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, SystemTime};
 
-use crate::checks::{self, Log, Verdict};
-use crate::control::{Access, Control, Endpoint};
-use crate::cost::{Difference, Members, Sample};
-use crate::load::order::{Baseline, Faults};
-use crate::load::plan::{self, Share};
-use crate::load::{Nanos, Record, Role, Tick, Values, Window};
+use crate::checks::{self, ObservationLog, ConsistencyVerdict};
+use crate::control::{ClientCredentials, ControlConnection, ServerEndpoint};
+use crate::cost::{UsageDelta, MemberProcesses, UsageSample};
+use crate::load::order::{WatchBaseline, WatchViolations};
+use crate::load::plan::{self, ThreadShare};
+use crate::load::{Nanos, LoadStats, ConnectionUse, IntervalStats, ValueGenerator, MeasuredWindow};
 use crate::report::escape::printable;
 use crate::report::table::number;
 use crate::report::{
-    Cost, Distribution, Environment, FORMAT, Loop, Report, Requests, Server, Watches, disturbances, rounded,
+    ResourceUsage, LatencyDistribution, RunEnvironment, FORMAT, LoadPacing, ScenarioReport, RequestReport, EndpointReport, WatchReport, disturbances, rounded,
 };
-use crate::scenario::{Fault, Keys, Pace, Scenario};
-use crate::threads::{self, Clock, Done, Orders};
-use crate::timeline::{self, Ran};
-use crate::wire::{Headers, Protocol, gateway};
+use crate::scenario::{FaultCommand, KeySet, LoadPace, Scenario};
+use crate::threads::{self, RunClock, ThreadResult, ThreadSettings};
+use crate::timeline::{self, CommandRun};
+use crate::wire::{HeaderEncoder, WireProtocol, gateway};
 
 /// The maximum number of intervals in a run. Longer runs get longer intervals.
 const INTERVALS_MAX: u32 = 600;
@@ -39,11 +39,11 @@ const TOO_EARLY: &str = "interrupted before anything was measured";
 
 /// The servers to run a scenario against, and the client's settings.
 #[derive(Clone)]
-pub struct Target {
+pub struct RunTarget {
     /// The servers.
-    pub endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<ServerEndpoint>,
     /// The credentials and TLS settings.
-    pub access: Access,
+    pub access: ClientCredentials,
     /// Threads of the load generator.
     pub threads: u32,
 }
@@ -57,20 +57,20 @@ pub enum RunEvent {
     /// The loads start. Carries their names and their duration.
     Begins(Vec<String>, Duration),
     /// An interval is over.
-    Tick(Tick),
+    Tick(IntervalStats),
     /// The keys are being read back to verify the writes.
     Checking,
 }
 
 /// Snapshots of key versions, by prefix.
-type Keyspace = BTreeMap<Arc<str>, Arc<Baseline>>;
+type KeyspaceSnapshot = BTreeMap<Arc<str>, Arc<WatchBaseline>>;
 
 /// The context shared by all phases of a run.
-struct Run<'a> {
+struct RunContext<'a> {
     scenario: &'a Scenario,
-    target: &'a Target,
-    clock: Clock,
-    shares: Vec<Share>,
+    target: &'a RunTarget,
+    clock: RunClock,
+    shares: Vec<ThreadShare>,
     /// The user's auth token.
     token: Option<String>,
     is_interrupted: fn() -> bool,
@@ -84,28 +84,28 @@ struct Run<'a> {
 pub fn run(
     scenario: &Scenario,
     text: &str,
-    target: &Target,
+    target: &RunTarget,
     events: &Sender<RunEvent>,
-) -> Result<Report, String> {
+) -> Result<ScenarioReport, String> {
     run_until(scenario, text, target, events, crate::system::is_interrupted)
 }
 
 fn run_until(
     scenario: &Scenario,
     text: &str,
-    target: &Target,
+    target: &RunTarget,
     events: &Sender<RunEvent>,
     is_interrupted: fn() -> bool,
-) -> Result<Report, String> {
+) -> Result<ScenarioReport, String> {
     // The receiver may be gone.
     drop(events.send(RunEvent::Connecting));
     // Try every endpoint, so that an unreachable one is named in the error.
     let (mut servers, mut token, mut members) = (Vec::new(), None, target.endpoints.clone());
     for endpoint in &target.endpoints {
-        let mut control = Control::open(endpoint, &target.access)?;
+        let mut control = ControlConnection::open(endpoint, &target.access)?;
         let version = control.version()?;
         let product = crate::metrics::product(endpoint, &target.access).to_owned();
-        servers.push(Server { endpoint: endpoint.authority.clone(), version, product });
+        servers.push(EndpointReport { endpoint: endpoint.authority.clone(), version, product });
         token = control.token().map(str::to_owned);
         // URLs that don't resolve here belong to other machines.
         let urls = control.client_urls().unwrap_or_default();
@@ -114,8 +114,8 @@ fn run_until(
     let began = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let seed = began.as_nanos() as u64 ^ u64::from(std::process::id()) << 48;
     let threads = target.threads.min(scenario.connections);
-    let shares = (0..threads).map(|thread| Share { thread, threads, run: seed }).collect();
-    let run = Run { scenario, target, clock: Clock::new(), shares, token, is_interrupted };
+    let shares = (0..threads).map(|thread| ThreadShare { thread, threads, run: seed }).collect();
+    let run = RunContext { scenario, target, clock: RunClock::new(), shares, token, is_interrupted };
     for keys in scenario.keys.values().filter(|keys| keys.fill) {
         drop(events.send(RunEvent::Filling(keys.prefix.clone())));
         run.fill(keys)?;
@@ -132,16 +132,16 @@ fn run_until(
         )),
     );
     let (mut done, story) = run.measure(&before, &members, interval, events)?;
-    let Window { begin, end, .. } = story.window;
+    let MeasuredWindow { begin, end, .. } = story.window;
     // A sleeping thread notices an interrupt later, and sends nothing meanwhile.
     let due_until = done.iter().map(|done| done.due_until).min().unwrap_or(end);
     if due_until <= begin {
         return Err(TOO_EARLY.to_owned());
     }
-    let (faults, ran): (Vec<Fault>, Vec<Ran>) = (scenario.fault.iter().cloned().zip(story.ran))
+    let (faults, ran): (Vec<FaultCommand>, Vec<CommandRun>) = (scenario.fault.iter().cloned().zip(story.ran))
         .filter_map(|(fault, ran)| Some((fault, ran?)))
         .unzip();
-    let environment = Environment {
+    let environment = RunEnvironment {
         tool: format!("etchd-bench {}", env!("CARGO_PKG_VERSION")),
         began: began.as_secs(),
         kernel: std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned(),
@@ -154,15 +154,15 @@ fn run_until(
     drop(events.send(RunEvent::Checking));
     let logs = checks::merge(done.iter_mut().flat_map(|done| done.worker.take_logs()));
     done.iter_mut().for_each(|done| done.worker.count_unread(done.end, &logs));
-    let (mut after, mut verdict) = (Keyspace::new(), Verdict::default());
+    let (mut after, mut verdict) = (KeyspaceSnapshot::new(), ConsistencyVerdict::default());
     // The latencies are worth reporting even if no server is left to check.
     let checked = run.check(logs, &before, &mut after, &mut verdict);
     let are_ends_checked = scenario.watch.is_empty() || have_responses(&done);
     let (loads, watches) = collect(done, &after);
-    let records: Vec<(&str, &Record)> = plans.iter().map(|load| load.name.as_str()).zip(&loads).collect();
+    let records: Vec<(&str, &LoadStats)> = plans.iter().map(|load| load.name.as_str()).zip(&loads).collect();
     let seconds = (due_until - begin).div_ceil(1_000) as f64 / 1e6;
     let responded = loads.iter().map(|record| record.latency.len() - record.unanswered).sum();
-    let mut report = Report {
+    let mut report = ScenarioReport {
         format: FORMAT,
         name: scenario.title(),
         scenario: text.to_owned(),
@@ -181,13 +181,13 @@ fn run_until(
         warnings: Vec::new(),
     };
     for (watch, (record, faults)) in scenario.watch.iter().zip(&watches) {
-        report.watches.push(Watches {
+        report.watches.push(WatchReport {
             name: watch.name.clone().unwrap_or_else(|| "watch".to_owned()),
             watchers: watch.watchers,
             per_second: (record.latency.len() - record.unanswered) as f64 / seconds,
             unread: record.unanswered,
-            delay: Distribution::from(&record.latency),
-            series: record.series.iter().map(Distribution::from).collect(),
+            delay: LatencyDistribution::from(&record.latency),
+            series: record.series.iter().map(LatencyDistribution::from).collect(),
             arrivals: record.arrivals.clone(),
             faults: *faults,
             errors: record.errors.clone(),
@@ -211,40 +211,40 @@ fn run_until(
 }
 
 /// What was observed alongside the requests: resource usage and fault commands.
-struct Story {
-    window: Window,
-    used: Option<Difference>,
+struct RunObservations {
+    window: MeasuredWindow,
+    used: Option<UsageDelta>,
     memory: Vec<u64>,
-    ran: Vec<Option<Ran>>,
+    ran: Vec<Option<CommandRun>>,
     commands: Vec<String>,
 }
 
-impl Run<'_> {
+impl RunContext<'_> {
     /// A thread's connections, each with the headers that `make` builds for its endpoint.
-    fn links<H>(&self, share: Share, roles: Vec<Role>, make: impl Fn(&Endpoint) -> H) -> Vec<(H, Role)> {
+    fn links<H>(&self, share: ThreadShare, roles: Vec<ConnectionUse>, make: impl Fn(&ServerEndpoint) -> H) -> Vec<(H, ConnectionUse)> {
         // Thread `n` starts at endpoint `n`, and continues round-robin.
         let endpoints = self.target.endpoints.iter().cycle().skip(share.thread as usize);
         endpoints.zip(roles).map(|(endpoint, role)| (make(endpoint), role)).collect()
     }
 
-    fn headers(&self, endpoint: &Endpoint) -> Headers {
-        Headers::new(&endpoint.authority, endpoint.is_secure, self.token.as_deref())
+    fn headers(&self, endpoint: &ServerEndpoint) -> HeaderEncoder {
+        HeaderEncoder::new(&endpoint.authority, endpoint.is_secure, self.token.as_deref())
     }
 
     /// The protocol of the loads. All other requests of a run use gRPC.
-    fn protocol(&self, endpoint: &Endpoint) -> Protocol {
+    fn protocol(&self, endpoint: &ServerEndpoint) -> WireProtocol {
         if self.scenario.gateway {
-            Protocol::Gateway(gateway::Head::new(&endpoint.authority, self.token.as_deref()))
+            WireProtocol::Gateway(gateway::CommonHeaders::new(&endpoint.authority, self.token.as_deref()))
         } else {
             self.headers(endpoint).into()
         }
     }
 
-    fn orders(&self, warmup: Duration, duration: Duration, interval: Duration) -> (Orders, Receiver<Nanos>) {
+    fn orders(&self, warmup: Duration, duration: Duration, interval: Duration) -> (ThreadSettings, Receiver<Nanos>) {
         let (begun, heard) = channel();
         let (endpoints, access) = (self.target.endpoints.clone(), self.target.access.clone());
         (
-            Orders {
+            ThreadSettings {
                 endpoints,
                 access,
                 warmup,
@@ -260,19 +260,19 @@ impl Run<'_> {
     }
 
     /// Puts each of the keys once.
-    fn fill(&self, keys: &Keys) -> Result<(), String> {
+    fn fill(&self, keys: &KeySet) -> Result<(), String> {
         let workers = self.shares.iter().map(|share| {
-            let roles = vec![Role::Shared; share.of(self.scenario.connections) as usize];
+            let roles = vec![ConnectionUse::Shared; share.of(self.scenario.connections) as usize];
             plan::filler(keys, *share, self.links(*share, roles, |endpoint| self.headers(endpoint)))
         });
         let (orders, _) = self.orders(Duration::ZERO, FILL_TIME, FILL_TIME);
         // An interrupted fill need not wait for its last responses.
-        let orders = Orders { grace: Duration::ZERO, ..orders };
+        let orders = ThreadSettings { grace: Duration::ZERO, ..orders };
         let done = threads::run(workers.collect(), self.clock, &orders, &channel().0)?;
         if (self.is_interrupted)() {
             return Err(TOO_EARLY.to_owned());
         }
-        let (loads, _) = collect(done, &Keyspace::new());
+        let (loads, _) = collect(done, &KeyspaceSnapshot::new());
         let failed = loads.iter().flat_map(|record| &record.errors).next();
         failed.map_or(Ok(()), |(why, count)| {
             Err(format!("cannot preload the keys {}*: {count} requests failed with `{why}`", keys.prefix))
@@ -282,11 +282,11 @@ impl Run<'_> {
     /// Sends the requests, runs the commands, and samples the servers' processes.
     fn measure(
         &self,
-        before: &Keyspace,
-        members: &[Endpoint],
+        before: &KeyspaceSnapshot,
+        members: &[ServerEndpoint],
         interval: Duration,
         events: &Sender<RunEvent>,
-    ) -> Result<(Vec<Done>, Story), String> {
+    ) -> Result<(Vec<ThreadResult>, RunObservations), String> {
         let Scenario { warmup, duration, fault, .. } = self.scenario;
         let workers = self.shares.iter().map(|share| {
             let links =
@@ -298,7 +298,7 @@ impl Run<'_> {
             orders.access = orders.access.for_gateway()?;
         }
         let (ticks, heard) = channel();
-        let processes = Members::find(members);
+        let processes = MemberProcesses::find(members);
         let commands = processes.commands();
         let nanos = |time: Duration| time.as_nanos() as Nanos;
         let has_failed = &AtomicBool::new(false);
@@ -307,7 +307,7 @@ impl Run<'_> {
             let beside = scope.spawn(move || {
                 // If the run never starts, the load threads report the error.
                 let begin = begun.recv().ok()?;
-                let window = Window {
+                let window = MeasuredWindow {
                     begin: begin + nanos(warmup.0),
                     end: begin + nanos(duration.0),
                     interval: nanos(interval),
@@ -316,18 +316,18 @@ impl Run<'_> {
                 let ran = scope
                     .spawn(move || timeline::run(fault, begin, window.end, self.clock, self.is_interrupted));
                 timeline::wait_until(window.begin, self.clock, self.is_interrupted);
-                let at_begin = Sample::take(&processes, &self.target.access);
+                let at_begin = UsageSample::take(&processes, &self.target.access);
                 let memory = self.watch_memory(processes, members, window, has_failed);
                 Some((window, at_begin, memory, ran.join().expect("the timeline's thread panicked")))
             });
             let done = threads::run(workers.collect(), self.clock, &orders, &ticks);
             has_failed.store(done.is_err(), Ordering::Relaxed);
-            let at_end = Sample::take(&Members::find(members), &self.target.access);
+            let at_end = UsageSample::take(&MemberProcesses::find(members), &self.target.access);
             drop((ticks, orders));
             let done = done?;
             let (window, at_begin, memory, ran) =
                 beside.join().expect("the timeline's thread panicked").ok_or("the run did not start")?;
-            Ok((done, Story { window, used: at_end.since(&at_begin), memory, ran, commands }))
+            Ok((done, RunObservations { window, used: at_end.since(&at_begin), memory, ran, commands }))
         })
     }
 
@@ -335,9 +335,9 @@ impl Run<'_> {
     /// `has_failed` is set.
     fn watch_memory(
         &self,
-        mut found: Members,
-        members: &[Endpoint],
-        window: Window,
+        mut found: MemberProcesses,
+        members: &[ServerEndpoint],
+        window: MeasuredWindow,
         has_failed: &AtomicBool,
     ) -> Vec<u64> {
         let (count, mut memory, mut at) = (found.count(), Vec::new(), window.begin);
@@ -348,7 +348,7 @@ impl Run<'_> {
             }
             // A restarted member has a new PID.
             if found.count() < count || found.memory_bytes().is_none() {
-                found = Members::find(members);
+                found = MemberProcesses::find(members);
             }
             memory.push(found.memory_bytes().unwrap_or(0));
         }
@@ -356,10 +356,10 @@ impl Run<'_> {
     }
 
     /// Connects to the first server that responds. After a fault, some may be down or frozen.
-    fn control(&self) -> Result<Control, String> {
+    fn control(&self) -> Result<ControlConnection, String> {
         let mut last = "no endpoint was specified".to_owned();
         let open = |endpoint| {
-            let mut control = Control::open(endpoint, &self.target.access)?;
+            let mut control = ControlConnection::open(endpoint, &self.target.access)?;
             // The kernel accepts connections for a frozen server, and reading keys from it would block for a
             // minute.
             control.version().map(|_| control)
@@ -368,7 +368,7 @@ impl Run<'_> {
     }
 
     /// Reads the versions of all keys that are watched or written.
-    fn read_before(&self) -> Result<Keyspace, String> {
+    fn read_before(&self) -> Result<KeyspaceSnapshot, String> {
         let Scenario { put, txn, update, lock, watch, keys, .. } = self.scenario;
         let names = (put.iter().map(|load| &load.keys))
             .chain(txn.iter().map(|load| &load.keys))
@@ -390,17 +390,17 @@ impl Run<'_> {
     /// Fails if keys can't be read. The verdict then covers those read so far.
     fn check(
         &self,
-        mut logs: BTreeMap<String, Log>,
-        before: &Keyspace,
-        after: &mut Keyspace,
-        verdict: &mut Verdict,
+        mut logs: BTreeMap<String, ObservationLog>,
+        before: &KeyspaceSnapshot,
+        after: &mut KeyspaceSnapshot,
+        verdict: &mut ConsistencyVerdict,
     ) -> Result<(), String> {
         logs.values_mut().for_each(|log| log.evaluate(verdict));
         for (prefix, earlier) in before {
             let keys = self.scenario.keys.values().filter(|keys| keys.prefix == **prefix);
             let value_bytes = keys.map(|keys| keys.value_size.0).max().unwrap_or(0);
-            let mut log = logs.remove(&**prefix).filter(Log::has_writes);
-            let values = Values::new(self.shares[0].run, value_bytes);
+            let mut log = logs.remove(&**prefix).filter(ObservationLog::has_writes);
+            let values = ValueGenerator::new(self.shares[0].run, value_bytes);
             // Retry, because a cluster that has just lost its leader needs time. Keys that were already checked
             // are not checked again.
             let latest = self.clock.now() + GRACE.as_nanos() as Nanos;
@@ -428,9 +428,9 @@ impl Run<'_> {
     }
 }
 
-fn cost_of(used: Difference, requests: u64) -> Option<Cost> {
+fn cost_of(used: UsageDelta, requests: u64) -> Option<ResourceUsage> {
     let each = |all: f64| rounded(all / requests as f64);
-    (requests > 0).then(|| Cost {
+    (requests > 0).then(|| ResourceUsage {
         processes: used.processes,
         cpu_us_per_request: each(used.cpu_seconds * 1e6),
         cpu_seconds: rounded(used.cpu_seconds),
@@ -441,14 +441,14 @@ fn cost_of(used: Difference, requests: u64) -> Option<Cost> {
 }
 
 /// True if no thread timed out waiting for responses.
-fn have_responses(done: &[Done]) -> bool {
+fn have_responses(done: &[ThreadResult]) -> bool {
     done.iter().all(|done| done.worker.is_done(done.end, 0))
 }
 
 /// Merges the threads' records. `after` holds the final key versions.
-fn collect(done: Vec<Done>, after: &Keyspace) -> (Vec<Record>, Vec<(Record, Faults)>) {
+fn collect(done: Vec<ThreadResult>, after: &KeyspaceSnapshot) -> (Vec<LoadStats>, Vec<(LoadStats, WatchViolations)>) {
     // A write without a response may have been applied after the watchers stopped, so its event is not missing.
-    let after = if have_responses(&done) { after } else { &Keyspace::new() };
+    let after = if have_responses(&done) { after } else { &KeyspaceSnapshot::new() };
     let mut outcomes = done.into_iter().map(|done| done.worker.finish(done.end, after));
     let first = outcomes.next().expect("there is a thread");
     let (mut loads, mut watches) = (first.loads, first.watches);
@@ -463,8 +463,8 @@ fn collect(done: Vec<Done>, after: &Keyspace) -> (Vec<Record>, Vec<(Record, Faul
 }
 
 /// Merges the threads' ticks, and forwards each interval once all threads have reported it.
-fn add_ticks(ticks: impl Iterator<Item = Tick>, threads: usize, events: &Sender<RunEvent>) {
-    let mut open: BTreeMap<usize, (usize, Tick)> = BTreeMap::new();
+fn add_ticks(ticks: impl Iterator<Item = IntervalStats>, threads: usize, events: &Sender<RunEvent>) {
+    let mut open: BTreeMap<usize, (usize, IntervalStats)> = BTreeMap::new();
     for tick in ticks {
         let interval = tick.interval;
         let (count, all) = match open.remove(&interval) {
@@ -486,23 +486,23 @@ fn add_ticks(ticks: impl Iterator<Item = Tick>, threads: usize, events: &Sender<
     }
 }
 
-fn requests(load: &plan::Load<'_>, record: &Record, seconds: f64) -> Requests {
-    Requests {
+fn requests(load: &plan::PlannedLoad<'_>, record: &LoadStats, seconds: f64) -> RequestReport {
+    RequestReport {
         name: load.name.clone(),
         request: load.request.to_owned(),
         r#loop: match load.pace {
-            Pace::Open(rate) => Loop::Open(rate),
-            Pace::Closed(concurrency) => Loop::Closed(concurrency),
+            LoadPace::Open(rate) => LoadPacing::Open(rate),
+            LoadPace::Closed(concurrency) => LoadPacing::Closed(concurrency),
         },
         per_second: (record.latency.len() - record.unanswered) as f64 / seconds,
         unanswered: record.unanswered,
         errors: record.errors.clone(),
-        latency: Distribution::from(&record.latency),
-        departure: Distribution::from(&record.departure),
-        own_delay: Distribution::from(&record.own_delay),
-        unread: Distribution::from(&record.unread),
+        latency: LatencyDistribution::from(&record.latency),
+        departure: LatencyDistribution::from(&record.departure),
+        own_delay: LatencyDistribution::from(&record.own_delay),
+        unread: LatencyDistribution::from(&record.unread),
         arrivals: record.arrivals.clone(),
-        series: record.series.iter().map(Distribution::from).collect(),
+        series: record.series.iter().map(LatencyDistribution::from).collect(),
     }
 }
 
@@ -519,7 +519,7 @@ fn interruption(seconds: f64, planned: Duration, left_out: usize) -> String {
 }
 
 /// Warnings about failed requests and commands, violated guarantees, and bottlenecks in the tool itself.
-fn warnings(report: &Report) -> Vec<String> {
+fn warnings(report: &ScenarioReport) -> Vec<String> {
     let mut warnings = report.failures();
     if !report.is_correct() {
         warnings.push("the server violated an etcd API guarantee; see the correctness results".to_owned());
@@ -537,7 +537,7 @@ fn warnings(report: &Report) -> Vec<String> {
     }
     for load in &report.requests {
         let late = load.own_delay.at(0.5);
-        if matches!(load.r#loop, Loop::Open(_)) && late > OWN_DELAY_MAX {
+        if matches!(load.r#loop, LoadPacing::Open(_)) && late > OWN_DELAY_MAX {
             warnings.push(format!(
                 "half of the `{}` requests were created at least {:.0} ms late, so the tool's machine was a bottleneck",
                 load.name,
@@ -553,21 +553,21 @@ mod tests {
     use etchd_stdx::skip::in_time;
 
     use super::*;
-    use crate::control::{ClientSettings, Login};
-    use crate::report::Felt;
+    use crate::control::{ClientSettings, LoginCredentials};
+    use crate::report::DisturbanceImpact;
     use crate::report::table::table;
-    use crate::stub::{Stub, listen, listen_secure};
-    use crate::suite::certificates::{self, Certificates};
+    use crate::stub::{StubServer, listen, listen_secure};
+    use crate::suite::certificates::{self, TestCertificates};
 
     const TEXT: &str = "duration = '1500ms'\nwarmup = '500ms'\nconnections = 3\n[keys.a]\nprefix = '/a/'\ncount = 230\n\
                         [[put]]\nkeys = 'a'\nrate = 200\n[[get]]\nkeys = 'a'\nconcurrency = 4\n[[watch]]\nkeys = 'a'\n\
                         watchers = 5\n";
 
-    fn run_at(endpoint: &str) -> Result<Report, String> {
-        run_text(TEXT, Target { endpoints: vec![endpoint.parse()?], access: Access::default(), threads: 2 })
+    fn run_at(endpoint: &str) -> Result<ScenarioReport, String> {
+        run_text(TEXT, RunTarget { endpoints: vec![endpoint.parse()?], access: ClientCredentials::default(), threads: 2 })
     }
 
-    fn run_text(text: &str, target: Target) -> Result<Report, String> {
+    fn run_text(text: &str, target: RunTarget) -> Result<ScenarioReport, String> {
         run(&Scenario::parse(text)?, text, &target, &channel().0)
     }
 
@@ -575,19 +575,19 @@ mod tests {
     #[test]
     fn from_a_scenario_to_a_report() {
         const DELAY_US: f64 = 20_000.0;
-        let server = listen(Stub::new(20_000_000, &[], None));
+        let server = listen(StubServer::new(20_000_000, &[], None));
         let report = run_at(&server.endpoint).expect("it runs");
         assert_eq!(report.servers[0].version, "0.0.0-stub");
         let [put, get] = &report.requests[..] else { panic!("there are two loads") };
         assert_eq!((put.latency.count(), put.unanswered, put.errors.len()), (200, 0, 0));
-        assert_eq!((put.r#loop, get.r#loop), (Loop::Open(200.0), Loop::Closed(4)));
+        assert_eq!((put.r#loop, get.r#loop), (LoadPacing::Open(200.0), LoadPacing::Closed(4)));
         assert!(put.latency.at(0.0) >= DELAY_US && get.latency.at(0.0) >= DELAY_US);
         assert_eq!(put.departure.count(), 200);
         assert!(put.unread.count() + get.unread.count() > 0, "some receives measure it");
         let watch = &report.watches[0];
-        assert_eq!((watch.delay.count(), watch.faults), (5 * 200, Faults::default()));
+        assert_eq!((watch.delay.count(), watch.faults), (5 * 200, WatchViolations::default()));
         assert!(watch.delay.at(0.0) >= DELAY_US);
-        let read = Report::from_json(&report.to_json()).expect("it was written by us");
+        let read = ScenarioReport::from_json(&report.to_json()).expect("it was written by us");
         assert!(read == report, "nothing is lost");
         let table = table(&report);
         assert!(
@@ -598,12 +598,12 @@ mod tests {
 
     #[test]
     fn a_wait_for_the_server_is_not_the_tools() {
-        let server = listen(Stub::new(100_000_000, &[], None).with_streams(1));
+        let server = listen(StubServer::new(100_000_000, &[], None).with_streams(1));
         let endpoints = vec![server.endpoint.parse().expect("an address")];
         let text = "duration = '200ms'\nconnections = 1\n[keys.a]\nprefix = '/a/'\ncount = 1\n[[put]]\nkeys = 'a'\nrate = 100\n";
         let report =
-            run_text(text, Target { endpoints, access: Access::default(), threads: 1 }).expect("it runs");
-        let Requests { departure, own_delay, .. } = &report.requests[0];
+            run_text(text, RunTarget { endpoints, access: ClientCredentials::default(), threads: 1 }).expect("it runs");
+        let RequestReport { departure, own_delay, .. } = &report.requests[0];
         assert!(
             own_delay.count() == 20 && in_time(2.0 * own_delay.at(0.5) < departure.at(0.5)),
             "{}",
@@ -613,16 +613,16 @@ mod tests {
 
     #[test]
     fn an_endpoint_that_cannot_be_reached_is_named() {
-        let endpoint = listen(Stub::new(0, &[], None)).endpoint.clone();
+        let endpoint = listen(StubServer::new(0, &[], None)).endpoint.clone();
         let why = run_at(&endpoint).expect_err("nobody listens any more");
         assert_eq!(why, format!("{endpoint}: connection refused"));
     }
 
     #[test]
     fn a_server_that_is_gone_at_the_end_leaves_a_result() {
-        let server = listen(Stub::new(0, &[], None));
+        let server = listen(StubServer::new(0, &[], None));
         let endpoints = vec![server.endpoint.parse().expect("an address")];
-        let target = Target { endpoints, access: Access::default(), threads: 1 };
+        let target = RunTarget { endpoints, access: ClientCredentials::default(), threads: 1 };
         let text = "duration = '2s'\n[keys.a]\nprefix = '/a/'\ncount = 1\n[[put]]\nkeys = 'a'\nrate = 20\n";
         let (events, heard) = channel();
         std::thread::spawn(move || {
@@ -639,9 +639,9 @@ mod tests {
     #[test]
     fn an_interrupt_leaves_the_result_so_far() {
         static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
-        let server = listen(Stub::new(0, &[], None));
+        let server = listen(StubServer::new(0, &[], None));
         let endpoints = vec![server.endpoint.parse().expect("an address")];
-        let target = Target { endpoints, access: Access::default(), threads: 2 };
+        let target = RunTarget { endpoints, access: ClientCredentials::default(), threads: 2 };
         let text = "duration = '20s'\n[keys.a]\nprefix = '/a/'\ncount = 1\n[[put]]\nkeys = 'a'\nrate = 100\n\
                     [[watch]]\nkeys = 'a'\nwatchers = 1\n[[fault]]\nat = '19s'\nrun = 'exit 1'\n[[fault]]\nat = 0\nrun = 'true'\n";
         let (scenario, (events, heard)) = (Scenario::parse(text).expect("it is right"), channel());
@@ -669,18 +669,18 @@ mod tests {
     fn the_event_of_a_write_without_a_response_is_not_missing() {
         let scenario = Scenario::parse(TEXT).expect("it is right");
         let keys = |versions: &[(u64, i64)]| {
-            let baseline = Baseline { revision: 1, versions: versions.iter().copied().collect() };
-            Keyspace::from([("/a/".into(), Arc::new(baseline))])
+            let baseline = WatchBaseline { revision: 1, versions: versions.iter().copied().collect() };
+            KeyspaceSnapshot::from([("/a/".into(), Arc::new(baseline))])
         };
         let missing = [false, true].map(|has_sent| {
-            let links = vec![(Headers::new("stub:2379", false, None), Role::Shared)];
+            let links = vec![(HeaderEncoder::new("stub:2379", false, None), ConnectionUse::Shared)];
             let mut worker =
-                plan::worker(&scenario, Share { thread: 0, threads: 1, run: 7 }, links, &keys(&[]));
+                plan::worker(&scenario, ThreadShare { thread: 0, threads: 1, run: 7 }, links, &keys(&[]));
             if has_sent {
-                worker.start(0, Window { begin: 0, end: 1, interval: 1 });
+                worker.start(0, MeasuredWindow { begin: 0, end: 1, interval: 1 });
                 worker.turn(0);
             }
-            let done = Done { worker, due_until: 1, end: 1, busy: 0.0, is_uring: false };
+            let done = ThreadResult { worker, due_until: 1, end: 1, busy: 0.0, is_uring: false };
             collect(vec![done], &keys(&[(0, 1)])).1[0].1.missing
         });
         assert_eq!(missing, [5, 0]);
@@ -690,15 +690,15 @@ mod tests {
     #[test]
     fn everything_over_tls() {
         let certificates =
-            Certificates::new(&std::env::temp_dir(), certificates::Keys::P256).expect("they can be written");
-        let server = listen_secure(Stub::new(1_000_000, &[], None), certificates.server_config());
+            TestCertificates::new(&std::env::temp_dir(), certificates::KeyAlgorithm::P256).expect("they can be written");
+        let server = listen_secure(StubServer::new(1_000_000, &[], None), certificates.server_config());
         let endpoints = vec![format!("https://{}", server.endpoint).parse().expect("an address")];
         let access = |authorities| {
             let security = ClientSettings { authorities: Some(authorities), ..ClientSettings::default() };
-            let login = Login { user: "root".into(), password: "x".into() };
-            Access::new(&endpoints, &security, Some(login)).expect("the files are there")
+            let login = LoginCredentials { user: "root".into(), password: "x".into() };
+            ClientCredentials::new(&endpoints, &security, Some(login)).expect("the files are there")
         };
-        let target = |access| Target { endpoints: endpoints.clone(), access, threads: 1 };
+        let target = |access| RunTarget { endpoints: endpoints.clone(), access, threads: 1 };
         let text = "duration = '2s'\nconnections = 2\n[keys.a]\nprefix = '/a/'\ncount = 10\nvalue_size = '2KiB'\n\
                     [[put]]\nkeys = 'a'\nrate = 100\n[[connect]]\nkeys = 'a'\nrate = 50\n[[watch]]\nkeys = 'a'\n\
                     watchers = 1\nslow = '1KiB'\n[[fault]]\nat = '500ms'\nrun = \"exit '7'\"\nlasts = 0\n";
@@ -713,11 +713,11 @@ mod tests {
         let slow = &report.watches[0];
         assert!(slow.delay.count() == 200 && slow.unread > 150, "{} of {}", slow.unread, slow.delay.count());
         assert!(slow.delay.at(1.0) > 1.5e6, "the first unread event has waited for most of the run");
-        assert_eq!((slow.faults, slow.errors.len()), (Faults::default(), 0));
+        assert_eq!((slow.faults, slow.errors.len()), (WatchViolations::default(), 0));
         let disturbance = &report.disturbances[0];
         assert_eq!(disturbance.result, "exit status: 7");
         // When exactly it ran depends on how busy the machine is.
-        let Felt { before, during, after, .. } = &disturbance.felt[0];
+        let DisturbanceImpact { before, during, after, .. } = &disturbance.felt[0];
         assert_eq!([before, during, after].map(|phase| phase.latency.count()).iter().sum::<u64>(), 200);
         // The stub is a thread of this process.
         assert_eq!(report.cost.as_ref().map(|cost| cost.processes), Some(1));

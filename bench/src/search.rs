@@ -6,9 +6,9 @@
 use std::str::FromStr;
 use std::sync::mpsc::Sender;
 
-use crate::report::{Report, Requests};
-use crate::run::{RunEvent, Target, run};
-use crate::scenario::{Scenario, Span};
+use crate::report::{ScenarioReport, RequestReport};
+use crate::run::{RunEvent, RunTarget, run};
+use crate::scenario::{Scenario, TimeSpan};
 
 /// The maximum number of rates that a search tries.
 const STEPS_MAX: u32 = 40;
@@ -17,7 +17,7 @@ const FAILED_MAX: f64 = 0.001;
 
 /// A latency target for a load, such as `put p99 < 10ms`.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Promise {
+pub struct LatencyTarget {
     /// The name of the load.
     pub load: String,
     /// The quantile that the limit applies to, from 0 to 1.
@@ -26,19 +26,19 @@ pub struct Promise {
     pub below_us: f64,
 }
 
-impl FromStr for Promise {
+impl FromStr for LatencyTarget {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Promise, String> {
+    fn from_str(text: &str) -> Result<LatencyTarget, String> {
         let read = || {
             let (left, time) = text.split_once('<')?;
             let (load, percentile) = left.trim().rsplit_once(char::is_whitespace)?;
             let percent: f64 = percentile.strip_prefix('p')?.parse().ok()?;
             // Require a unit: a bare number would mean seconds, which is surprising for a latency.
             let time = Some(time.trim()).filter(|time| time.ends_with(char::is_alphabetic))?;
-            let below = time.parse::<Span>().ok()?.0;
+            let below = time.parse::<TimeSpan>().ok()?.0;
             let is_right = percent > 0.0 && percent <= 100.0 && !below.is_zero();
-            is_right.then(|| Promise {
+            is_right.then(|| LatencyTarget {
                 load: load.trim().to_owned(),
                 quantile: percent / 100.0,
                 below_us: below.as_secs_f64() * 1e6,
@@ -52,7 +52,7 @@ impl FromStr for Promise {
 
 /// One run of a search.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Step {
+pub struct SearchStep {
     /// The offered rate, in requests per second.
     pub rate: f64,
     /// The percentile in microseconds.
@@ -71,17 +71,17 @@ pub struct Step {
 pub fn search(
     scenario: &Scenario,
     text: &str,
-    target: &Target,
-    promise: &Promise,
+    target: &RunTarget,
+    promise: &LatencyTarget,
     events: &Sender<RunEvent>,
-    mut look: impl FnMut(&Step),
+    mut look: impl FnMut(&SearchStep),
 ) -> Result<Option<f64>, String> {
     let mut scenario = scenario.clone();
     let rate =
         scenario.rate_mut(&promise.load).ok_or_else(|| format!("no load is called `{}`", promise.load))?;
     let begin =
         rate.ok_or_else(|| format!("`{}` needs a `rate` for the search to start from", promise.load))?;
-    let mut measure = |rate: f64| -> Result<Step, String> {
+    let mut measure = |rate: f64| -> Result<SearchStep, String> {
         *scenario.rate_mut(&promise.load).expect("it was there") = Some(rate);
         let report = run(&scenario, text, target, events)?;
         if report.interrupted {
@@ -97,9 +97,9 @@ pub fn search(
 }
 
 /// Checks a run against the target.
-fn evaluate(report: &Report, promise: &Promise, rate: f64) -> Result<Step, String> {
+fn evaluate(report: &ScenarioReport, promise: &LatencyTarget, rate: f64) -> Result<SearchStep, String> {
     let load = report.requests.iter().find(|load| load.name == promise.load).expect("the scenario has it");
-    let Requests { latency, errors, unanswered, .. } = load;
+    let RequestReport { latency, errors, unanswered, .. } = load;
     let failures = errors.values().sum::<u64>();
     let failed = (failures + unanswered) as f64 / (latency.count() + failures).max(1) as f64;
     let time_us = latency.at(promise.quantile);
@@ -113,7 +113,7 @@ fn evaluate(report: &Report, promise: &Promise, rate: f64) -> Result<Step, Strin
             busy * 100.0
         ));
     }
-    Ok(Step { rate, time_us, failed, is_kept })
+    Ok(SearchStep { rate, time_us, failed, is_kept })
 }
 
 /// The highest rate that meets the target, to within about 5 %; `None` if even very low rates miss it.
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn promises() {
-        let promise = Promise { load: "my puts".into(), quantile: 0.995, below_us: 10_000.0 };
+        let promise = LatencyTarget { load: "my puts".into(), quantile: 0.995, below_us: 10_000.0 };
         assert_eq!("my puts p99.5 < 10ms".parse(), Ok(promise));
         for text in [
             "put p99",
@@ -158,7 +158,7 @@ mod tests {
             "put p99 < x",
             "put p99 < 10",
         ] {
-            assert!(text.parse::<Promise>().is_err(), "{text}");
+            assert!(text.parse::<LatencyTarget>().is_err(), "{text}");
         }
     }
 

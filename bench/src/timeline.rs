@@ -7,8 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crate::load::Nanos;
-use crate::scenario::Fault;
-use crate::threads::Clock;
+use crate::scenario::FaultCommand;
+use crate::threads::RunClock;
 
 /// How long to wait for a command after the run has ended.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ const LOOK: Duration = Duration::from_millis(2);
 
 /// A command that has run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ran {
+pub struct CommandRun {
     /// When it began.
     pub began: Nanos,
     /// When it exited, or when the wait for it was abandoned.
@@ -29,7 +29,7 @@ pub struct Ran {
 }
 
 /// Waits until `time`. Returns false if the run is interrupted first.
-pub fn wait_until(time: Nanos, clock: Clock, is_interrupted: fn() -> bool) -> bool {
+pub fn wait_until(time: Nanos, clock: RunClock, is_interrupted: fn() -> bool) -> bool {
     while !is_interrupted() {
         match time.saturating_sub(clock.now()) {
             0 => return true,
@@ -42,12 +42,12 @@ pub fn wait_until(time: Nanos, clock: Clock, is_interrupted: fn() -> bool) -> bo
 /// Runs each command at its time after `begin`, and waits for all of them. `end` is the end of the run. After an
 /// interrupt, running commands are not waited for, and the others are skipped and yield `None`.
 pub fn run(
-    faults: &[Fault],
+    faults: &[FaultCommand],
     begin: Nanos,
     end: Nanos,
-    clock: Clock,
+    clock: RunClock,
     is_interrupted: fn() -> bool,
-) -> Vec<Option<Ran>> {
+) -> Vec<Option<CommandRun>> {
     let is_awaited = move || clock.now() < end + WAIT_MAX.as_nanos() as Nanos && !is_interrupted();
     std::thread::scope(|scope| {
         let threads: Vec<_> = faults
@@ -63,7 +63,7 @@ pub fn run(
     })
 }
 
-fn run_one(command: &str, is_awaited: impl Fn() -> bool, clock: Clock) -> Ran {
+fn run_one(command: &str, is_awaited: impl Fn() -> bool, clock: RunClock) -> CommandRun {
     let began = clock.now();
     // The table goes to stdout, so send the command's output to stderr with the progress.
     let child = Command::new("/bin/sh")
@@ -77,7 +77,7 @@ fn run_one(command: &str, is_awaited: impl Fn() -> bool, clock: Clock) -> Ran {
         Ok(child) => wait(child, is_awaited),
         Err(error) => format!("not started: {error}"),
     };
-    Ran { began, ended: clock.now(), result }
+    CommandRun { began, ended: clock.now(), result }
 }
 
 fn wait(mut child: Child, is_awaited: impl Fn() -> bool) -> String {
@@ -94,22 +94,22 @@ fn wait(mut child: Child, is_awaited: impl Fn() -> bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scenario::Span;
+    use crate::scenario::TimeSpan;
 
     /// Placeholders that other tools would substitute are passed through unchanged.
     #[test]
     fn commands_run_at_their_times_and_as_typed() {
-        let fault = |milliseconds, run: &str| Fault {
-            at: Span(Duration::from_millis(milliseconds)),
+        let fault = |milliseconds, run: &str| FaultCommand {
+            at: TimeSpan(Duration::from_millis(milliseconds)),
             run: run.to_owned(),
-            lasts: Span::default(),
+            lasts: TimeSpan::default(),
         };
         let faults = [
             fault(60, "sleep 0.05; test '{name} $endpoint %s' = \"{name} \\$endpoint %s\""),
             fault(20, "exit 3"),
         ];
-        let clock = Clock::new();
-        let ran: Vec<Ran> = run(&faults, 0, 0, clock, || false).into_iter().flatten().collect();
+        let clock = RunClock::new();
+        let ran: Vec<CommandRun> = run(&faults, 0, 0, clock, || false).into_iter().flatten().collect();
         assert_eq!([&ran[0].result, &ran[1].result], ["exit status: 0", "exit status: 3"]);
         assert!(ran[0].began >= 60_000_000 && ran[1].began >= 20_000_000);
         assert!(ran[0].ended - ran[0].began >= 50_000_000);

@@ -1,21 +1,21 @@
 //! Memory to which one writer appends while any number of readers use the part that is already written.
 //!
-//! Owns: [`AppendBuf`], a buffer whose written part never changes, and [`Directory`], a table of shared values
+//! Owns: [`AppendBuf`], a buffer whose written part never changes, and [`SlotDirectory`], a table of shared values
 //! indexed by number.
 //! Always true: the bytes below `len` were written before `len` was increased, and are never written again.
 //! Not here: the meaning of the bytes, and deciding when no reader uses a value any more.
 //!
 //! This is one of the few files with `unsafe`. The argument for each block relies on two facts: only
-//! [`Appender`] gives access to the unwritten part, and it is neither cloned nor shared.
+//! [`BufAppender`] gives access to the unwritten part, and it is neither cloned nor shared.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::fmt::Debug;
 use std::ptr::NonNull;
 use std::sync::{Arc, OnceLock};
 
-use super::orphans::{Orphan, Orphans};
+use super::orphans::{Orphan, OrphanRegistry};
 use super::prefetch;
-use super::sync::{AtomicPtr, AtomicUsize, Lives, Ordering, owned};
+use super::sync::{AtomicPtr, AtomicUsize, ByteTrackers, Ordering, owned};
 
 /// How many bytes ahead of its writer a buffer is prefetched.
 const PREFETCH_DISTANCE: usize = 1_024;
@@ -80,7 +80,7 @@ impl PageSource {
         PageSource { shorten, ..self }
     }
 
-    /// Uses another `map` function for the buffers of [`Appender::short_lived`].
+    /// Uses another `map` function for the buffers of [`BufAppender::short_lived`].
     ///
     /// # Safety
     /// `map` keeps the promises of [`PageSource::new`] together with the other functions.
@@ -152,7 +152,7 @@ unsafe fn free_heap_pages(start: NonNull<u8>, bytes: usize) {
 }
 
 /// The file that is mapped at the address of a buffer. `bytes` is always a part of that buffer.
-pub trait Backing: Debug + Send + Sync {
+pub trait FileBacking: Debug + Send + Sync {
     /// True if the bytes can be read without waiting for the disk.
     fn is_resident(&self, bytes: &[u8]) -> bool;
 
@@ -171,9 +171,9 @@ pub trait Backing: Debug + Send + Sync {
 }
 
 /// The range of positions of a buffer's records, in the order across all buffers.
-pub type Span = std::ops::Range<(i64, i64)>;
+pub type PositionSpan = std::ops::Range<(i64, i64)>;
 
-/// A buffer of fixed capacity, whose written part never changes. [`Appender::new`] creates it.
+/// A buffer of fixed capacity, whose written part never changes. [`BufAppender::new`] creates it.
 #[derive(Debug)]
 pub struct AppendBuf {
     start: NonNull<u8>,
@@ -181,11 +181,11 @@ pub struct AppendBuf {
     /// The capacity that remains mapped. Set when the writer is dropped.
     kept: OnceLock<usize>,
     len: AtomicUsize,
-    backing: OnceLock<Box<dyn Backing>>,
-    span: OnceLock<Span>,
+    backing: OnceLock<Box<dyn FileBacking>>,
+    span: OnceLock<PositionSpan>,
     orphan: OnceLock<Orphan>,
     source: PageSource,
-    lives: Lives,
+    lives: ByteTrackers,
 }
 
 // SAFETY: the buffer owns its memory, and the memory is not bound to a thread.
@@ -218,7 +218,7 @@ impl AppendBuf {
 
     /// The file that is mapped at the buffer's address, if there is one.
     #[inline]
-    pub fn backing(&self) -> Option<&dyn Backing> {
+    pub fn backing(&self) -> Option<&dyn FileBacking> {
         self.backing.get().map(Box::as_ref)
     }
 
@@ -232,23 +232,23 @@ impl AppendBuf {
     ///
     /// # Panics
     /// Panics if the buffer still has its writer, or is already file-backed.
-    pub fn set_backing(&self, backing: Box<dyn Backing>) {
+    pub fn set_backing(&self, backing: Box<dyn FileBacking>) {
         assert!(self.kept.get().is_some(), "a buffer that grows stays in memory");
         self.backing.set(backing).expect("a buffer moves to a file once");
     }
 
     /// The buffer's span, if its owner has set it. It is kept in memory, so it is independent of any file.
-    pub fn span(&self) -> Option<&Span> {
+    pub fn span(&self) -> Option<&PositionSpan> {
         self.span.get()
     }
 
     /// Sets the span of a complete buffer, unless it is already set.
-    pub fn note_span(&self, span: Span) {
+    pub fn note_span(&self, span: PositionSpan) {
         self.span.get_or_init(|| span);
     }
 
     /// Charges `bytes` to `orphans` until the buffer is freed.
-    pub fn disown(&self, orphans: &Arc<Orphans>, bytes: usize) {
+    pub fn disown(&self, orphans: &Arc<OrphanRegistry>, bytes: usize) {
         self.orphan.get_or_init(|| orphans.add(bytes as u64, self.is_in_file()));
     }
 
@@ -263,7 +263,7 @@ impl AppendBuf {
     /// # Safety
     /// The `len` bytes at `start` never change, and stay valid until `source` unmaps them.
     pub unsafe fn adopt(start: NonNull<u8>, len: usize, source: PageSource) -> AppendBuf {
-        let (kept, lives, backing) = (OnceLock::from(len), Lives::new(len), OnceLock::new());
+        let (kept, lives, backing) = (OnceLock::from(len), ByteTrackers::new(len), OnceLock::new());
         AppendBuf {
             start,
             capacity: len,
@@ -298,14 +298,14 @@ impl Drop for AppendBuf {
 
 /// The only writer of an [`AppendBuf`].
 #[derive(Debug)]
-pub struct Appender {
+pub struct BufAppender {
     buffer: Arc<AppendBuf>,
     len: usize,
     /// The length of the prefix that the source was asked to prepare. It may exceed the capacity.
     prepared: usize,
 }
 
-impl Drop for Appender {
+impl Drop for BufAppender {
     fn drop(&mut self) {
         let AppendBuf { start, capacity, kept, source, .. } = &*self.buffer;
         // SAFETY: readers see at most `len` bytes, and the only writer is being dropped.
@@ -313,11 +313,11 @@ impl Drop for Appender {
     }
 }
 
-impl Appender {
+impl BufAppender {
     /// Creates an empty buffer of `capacity` bytes together with its writer.
-    pub fn new(capacity: usize, source: PageSource) -> Appender {
+    pub fn new(capacity: usize, source: PageSource) -> BufAppender {
         let Some(start) = (source.map)(capacity) else { handle_alloc_error(page_layout(capacity)) };
-        let (kept, lives, backing) = (OnceLock::new(), Lives::new(capacity), OnceLock::new());
+        let (kept, lives, backing) = (OnceLock::new(), ByteTrackers::new(capacity), OnceLock::new());
         let buffer = AppendBuf {
             span: OnceLock::new(),
             orphan: OnceLock::new(),
@@ -329,12 +329,12 @@ impl Appender {
             source,
             lives,
         };
-        Appender { buffer: Arc::new(buffer), len: 0, prepared: 0 }
+        BufAppender { buffer: Arc::new(buffer), len: 0, prepared: 0 }
     }
 
-    /// Like [`Appender::new`], for content that is rarely read before it is freed.
-    pub fn short_lived(capacity: usize, source: PageSource) -> Appender {
-        Appender::new(capacity, PageSource { map: source.map_short_lived, ..source })
+    /// Like [`BufAppender::new`], for content that is rarely read before it is freed.
+    pub fn short_lived(capacity: usize, source: PageSource) -> BufAppender {
+        BufAppender::new(capacity, PageSource { map: source.map_short_lived, ..source })
     }
 
     /// Asks the source to prepare the memory that follows `end`.
@@ -422,7 +422,7 @@ impl Appender {
 /// A table of shared values, indexed by number. The slots are allocated in blocks that never move, so that a
 /// reader finds a value in two steps while the writer adds others.
 #[derive(Debug)]
-pub struct Directory<T> {
+pub struct SlotDirectory<T> {
     /// Block `b` has `64 << b` slots.
     blocks: [OnceLock<Box<[AtomicPtr<T>]>>; BLOCKS],
 }
@@ -430,13 +430,13 @@ pub struct Directory<T> {
 const BLOCKS: usize = 26;
 const FIRST_BLOCK: usize = 64;
 
-impl<T: Send + Sync> Default for Directory<T> {
+impl<T: Send + Sync> Default for SlotDirectory<T> {
     fn default() -> Self {
-        Directory { blocks: std::array::from_fn(|_| OnceLock::new()) }
+        SlotDirectory { blocks: std::array::from_fn(|_| OnceLock::new()) }
     }
 }
 
-impl<T> Directory<T> {
+impl<T> SlotDirectory<T> {
     fn locate(number: u32) -> (usize, usize) {
         let from_one = number as usize + FIRST_BLOCK;
         let block = (from_one.ilog2() - FIRST_BLOCK.ilog2()) as usize;
@@ -444,7 +444,7 @@ impl<T> Directory<T> {
     }
 
     fn place(&self, number: u32) -> Option<&AtomicPtr<T>> {
-        let (block, index) = Directory::<T>::locate(number);
+        let (block, index) = SlotDirectory::<T>::locate(number);
         self.blocks.get(block)?.get()?.get(index)
     }
 
@@ -455,7 +455,7 @@ impl<T> Directory<T> {
 
     /// Adds a value under a number that is free.
     pub fn set(&self, number: u32, thing: Arc<T>) {
-        let (block, index) = Directory::<T>::locate(number);
+        let (block, index) = SlotDirectory::<T>::locate(number);
         let places = self.blocks[block].get_or_init(|| {
             (0..FIRST_BLOCK << block).map(|_| AtomicPtr::new(std::ptr::null_mut())).collect()
         });
@@ -479,7 +479,7 @@ impl<T> Directory<T> {
         Some(unsafe { Arc::from_raw(thing) })
     }
 
-    /// Calls `look` with the value that has this number, if there is one. Unlike [`Directory::get`], it does not
+    /// Calls `look` with the value that has this number, if there is one. Unlike [`SlotDirectory::get`], it does not
     /// touch the reference count.
     pub fn look(&self, number: u32, look: impl FnOnce(&T)) {
         let Some(place) = self.place(number) else { return };
@@ -506,7 +506,7 @@ impl<T> Directory<T> {
     }
 }
 
-impl<T> Drop for Directory<T> {
+impl<T> Drop for SlotDirectory<T> {
     fn drop(&mut self) {
         for place in self.blocks.iter_mut().filter_map(|block| block.get_mut()).flatten() {
             let thing = owned(place);
@@ -524,14 +524,14 @@ mod loom {
     use ::loom::thread;
 
     use super::*;
-    use crate::sync::{AtomicU64, Life, check};
+    use crate::sync::{AtomicU64, AccessTracker, check};
 
     /// Appends while another thread reads. Each byte below the length was written before it becomes visible,
     /// and is not written again.
     #[test]
     fn readers_see_whole_appends() {
         check(3, || {
-            let mut appender = Appender::new(6, PageSource::HEAP);
+            let mut appender = BufAppender::new(6, PageSource::HEAP);
             let buffer = Arc::clone(appender.buffer());
             let thread = thread::spawn(move || {
                 for _ in 0..2 {
@@ -551,7 +551,7 @@ mod loom {
     #[test]
     fn an_address_leads_to_what_was_placed_there() {
         struct Place {
-            shown: Arc<Directory<(u64, Life)>>,
+            shown: Arc<SlotDirectory<(u64, AccessTracker)>>,
             number: u32,
         }
         impl Drop for Place {
@@ -563,8 +563,8 @@ mod loom {
             }
         }
         check(2, || {
-            let directory: Arc<Directory<(u64, Life)>> = Arc::default();
-            directory.set(0, Arc::new((7, Life::new())));
+            let directory: Arc<SlotDirectory<(u64, AccessTracker)>> = Arc::default();
+            directory.set(0, Arc::new((7, AccessTracker::new())));
             let address = Arc::new(AtomicU64::new(0));
             let (mut publisher, mut readers) = crate::mesh::published::<(), Place>((), 1);
             let mut reader = readers.pop().expect("one was made");
@@ -581,12 +581,12 @@ mod loom {
                     reader
                 })
             };
-            directory.set(1, Arc::new((7, Life::new())));
+            directory.set(1, Arc::new((7, AccessTracker::new())));
             address.store(1, Ordering::Release);
             publisher.retire(Place { shown: Arc::clone(&directory), number: 0 });
             publisher.collect();
             if !directory.is_taken(0) {
-                directory.set(0, Arc::new((8, Life::new())));
+                directory.set(0, Arc::new((8, AccessTracker::new())));
             }
             drop(thread.join().expect("the reader ends"));
         });
@@ -599,7 +599,7 @@ mod tests {
 
     #[test]
     fn readers_see_whole_appends_while_the_writer_goes_on() {
-        let mut appender = Appender::new(64 * 1024, PageSource::HEAP);
+        let mut appender = BufAppender::new(64 * 1024, PageSource::HEAP);
         let buffer = Arc::clone(appender.buffer());
         let reader = std::thread::spawn(move || {
             let mut seen = 0;
@@ -623,7 +623,7 @@ mod tests {
 
     #[test]
     fn a_directory_keeps_each_thing_at_its_number() {
-        let directory = Directory::default();
+        let directory = SlotDirectory::default();
         let things: Vec<Arc<u32>> = (0..500).map(Arc::new).collect();
         for (number, thing) in things.iter().enumerate() {
             directory.set(number as u32, Arc::clone(thing));
@@ -646,7 +646,7 @@ mod tests {
         use std::sync::atomic::AtomicUsize;
         static POPULATED: AtomicUsize = AtomicUsize::new(0);
         let count = |_, bytes| _ = POPULATED.fetch_add(bytes, Ordering::Relaxed);
-        let mut appender = Appender::new(1 << 20, PageSource { populate: count, ..PageSource::HEAP });
+        let mut appender = BufAppender::new(1 << 20, PageSource { populate: count, ..PageSource::HEAP });
         for (bytes, populated) in [(60_000, 0), (10_000, 0), (100_000, 170_000 - POPULATED_BYTES_MIN)] {
             appender.append(&[&vec![1; bytes]]);
             assert_eq!(POPULATED.load(Ordering::Relaxed), populated);

@@ -1,6 +1,6 @@
 //! An ordered map whose old versions stay readable: a B+tree with copy-on-write nodes.
 //!
-//! Owns: [`Map`], its nodes and the totals that they contain. Positions are given as predicates that are true
+//! Owns: [`CowMap`], its nodes and the totals that they contain. Positions are given as predicates that are true
 //! for the first keys and false for the others. Values, ranks and weights are found in O(log n), and
 //! iteration can skip entries without weight.
 //! Always true: a clone never changes. Keys are strictly ascending. The totals of a node are those of its
@@ -19,7 +19,7 @@ const FANOUT: usize = 32;
 const FILL_MIN: usize = FANOUT / 4;
 
 /// The weight of a value, which is part of the totals in the nodes.
-pub trait Weigh {
+pub trait Weighted {
     /// The weight. It is 0 in maps that do not need it.
     fn weight(&self) -> u64 {
         0
@@ -27,24 +27,24 @@ pub trait Weigh {
 }
 
 /// Shared values have no weight.
-impl<T: ?Sized> Weigh for Arc<T> {}
+impl<T: ?Sized> Weighted for Arc<T> {}
 
 /// The totals of consecutive entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
+pub struct EntryTotals {
     /// The number of entries.
     pub entries: u64,
     /// The sum of their weights.
     pub weight: u64,
 }
 
-impl Totals {
-    fn add(&mut self, other: Totals) {
+impl EntryTotals {
+    fn add(&mut self, other: EntryTotals) {
         self.entries += other.entries;
         self.weight += other.weight;
     }
 
-    fn subtract(&mut self, other: Totals) {
+    fn subtract(&mut self, other: EntryTotals) {
         self.entries -= other.entries;
         self.weight -= other.weight;
     }
@@ -53,19 +53,19 @@ impl Totals {
 /// The change in the ancestors' totals after an insertion. Recomputing the totals would read all sibling nodes,
 /// most of which are not in the cache.
 #[derive(Clone, Copy)]
-struct Change {
+struct TotalsChange {
     entries: u64,
     weight_new: u64,
     weight_old: u64,
 }
 
-impl Change {
-    fn of<V: Weigh>(weight_new: u64, replaced: Option<&V>) -> Change {
-        let weight_old = replaced.map_or(0, Weigh::weight);
-        Change { entries: u64::from(replaced.is_none()), weight_new, weight_old }
+impl TotalsChange {
+    fn of<V: Weighted>(weight_new: u64, replaced: Option<&V>) -> TotalsChange {
+        let weight_old = replaced.map_or(0, Weighted::weight);
+        TotalsChange { entries: u64::from(replaced.is_none()), weight_new, weight_old }
     }
 
-    fn apply(self, totals: &mut Totals) {
+    fn apply(self, totals: &mut EntryTotals) {
         totals.entries += self.entries;
         totals.weight = totals.weight + self.weight_new - self.weight_old;
     }
@@ -73,34 +73,34 @@ impl Change {
 
 /// An ordered map that can be cloned in O(1).
 #[derive(Clone, Debug)]
-pub struct Map<K, V> {
-    root: Arc<Node<K, V>>,
-    totals: Totals,
+pub struct CowMap<K, V> {
+    root: Arc<CowNode<K, V>>,
+    totals: EntryTotals,
 }
 
 #[derive(Clone, Debug)]
-enum Node<K, V> {
+enum CowNode<K, V> {
     Leaf(Vec<(K, V)>),
-    Inner(Vec<Child<K, V>>),
+    Inner(Vec<CowChild<K, V>>),
 }
 
 #[derive(Clone, Debug)]
-struct Child<K, V> {
+struct CowChild<K, V> {
     /// The first key of the subtree.
     first: K,
-    totals: Totals,
-    node: Arc<Node<K, V>>,
+    totals: EntryTotals,
+    node: Arc<CowNode<K, V>>,
 }
 
-impl<K, V> Default for Map<K, V> {
+impl<K, V> Default for CowMap<K, V> {
     fn default() -> Self {
-        Map { root: Arc::new(Node::Leaf(Vec::new())), totals: Totals::default() }
+        CowMap { root: Arc::new(CowNode::Leaf(Vec::new())), totals: EntryTotals::default() }
     }
 }
 
-impl<K, V> Map<K, V> {
+impl<K, V> CowMap<K, V> {
     /// The number of entries and the sum of their weights.
-    pub fn totals(&self) -> Totals {
+    pub fn totals(&self) -> EntryTotals {
         self.totals
     }
 
@@ -120,11 +120,11 @@ impl<K, V> Map<K, V> {
         let mut node = &*self.root;
         loop {
             match node {
-                Node::Inner(children) => {
+                CowNode::Inner(children) => {
                     let after = children.partition_point(|c| compare(&c.first) != Ordering::Greater);
                     node = &children[after.checked_sub(1)?].node;
                 }
-                Node::Leaf(items) => {
+                CowNode::Leaf(items) => {
                     let at = items.binary_search_by(|item| compare(&item.0)).ok()?;
                     return Some((&items[at].0, &items[at].1));
                 }
@@ -138,11 +138,11 @@ impl<K, V> Map<K, V> {
         let mut node = &*self.root;
         loop {
             match node {
-                Node::Inner(children) => {
+                CowNode::Inner(children) => {
                     let after = children.partition_point(|c| before(&c.first));
                     node = &children[after.checked_sub(1)?].node;
                 }
-                Node::Leaf(items) => {
+                CowNode::Leaf(items) => {
                     let after = items.partition_point(|item| before(&item.0));
                     let (key, value) = items.get(after.checked_sub(1)?)?;
                     return Some((key, value));
@@ -152,20 +152,20 @@ impl<K, V> Map<K, V> {
     }
 
     /// Finds the last entry for which `before` is true, with the totals of the entries before it.
-    pub fn ranked_last_while(&self, before: impl Fn(&K) -> bool) -> Option<(Totals, &K, &V)>
+    pub fn ranked_last_while(&self, before: impl Fn(&K) -> bool) -> Option<(EntryTotals, &K, &V)>
     where
-        V: Weigh,
+        V: Weighted,
     {
-        let mut totals = Totals::default();
+        let mut totals = EntryTotals::default();
         let mut node = &*self.root;
         loop {
             match node {
-                Node::Inner(children) => {
+                CowNode::Inner(children) => {
                     let last = children.partition_point(|c| before(&c.first)).checked_sub(1)?;
                     children[..last].iter().for_each(|c| totals.add(c.totals));
                     node = &children[last].node;
                 }
-                Node::Leaf(items) => {
+                CowNode::Leaf(items) => {
                     let last = items.partition_point(|item| before(&item.0)).checked_sub(1)?;
                     totals.add(sum_items(&items[..last]));
                     return Some((totals, &items[last].0, &items[last].1));
@@ -180,12 +180,12 @@ impl<K, V> Map<K, V> {
         let mut node = &*self.root;
         loop {
             match node {
-                Node::Inner(children) => {
+                CowNode::Inner(children) => {
                     let at = children.partition_point(|c| before(&c.first)).saturating_sub(1);
                     iter.path.push(&children[at + 1..]);
                     node = &children[at].node;
                 }
-                Node::Leaf(items) => {
+                CowNode::Leaf(items) => {
                     iter.leaf = &items[items.partition_point(|item| before(&item.0))..];
                     return iter;
                 }
@@ -199,32 +199,32 @@ impl<K, V> Map<K, V> {
     }
 }
 
-impl<K: Ord, V> Map<K, V> {
+impl<K: Ord, V> CowMap<K, V> {
     /// The value of `key`.
     pub fn get(&self, key: &K) -> Option<&V> {
         self.find(|k| k.cmp(key)).map(|(_, value)| value)
     }
 }
 
-impl<K: Ord + Clone, V: Clone + Weigh> Map<K, V> {
+impl<K: Ord + Clone, V: Clone + Weighted> CowMap<K, V> {
     /// Builds a map in O(n) from entries whose keys are strictly ascending. The nodes are not quite full, so
     /// that some entries can be added.
-    pub fn from_sorted(items: Vec<(K, V)>) -> Map<K, V> {
+    pub fn from_sorted(items: Vec<(K, V)>) -> CowMap<K, V> {
         const FILL: usize = FANOUT - FANOUT / 8;
         debug_assert!(items.is_sorted_by(|a, b| a.0 < b.0), "the keys ascend strictly");
         if items.is_empty() {
-            return Map::default();
+            return CowMap::default();
         }
         let totals = sum_items(&items);
         let mut items = items.into_iter();
-        let mut level: Vec<Child<K, V>> = Vec::with_capacity(items.len().div_ceil(FILL));
+        let mut level: Vec<CowChild<K, V>> = Vec::with_capacity(items.len().div_ceil(FILL));
         while items.len() > 0 {
             let mut leaf = Vec::with_capacity(FANOUT + 1);
             leaf.extend(items.by_ref().take(FILL));
-            level.push(Child {
+            level.push(CowChild {
                 first: leaf[0].0.clone(),
                 totals: sum_items(&leaf),
-                node: Arc::new(Node::Leaf(leaf)),
+                node: Arc::new(CowNode::Leaf(leaf)),
             });
         }
         while level.len() > 1 {
@@ -232,28 +232,28 @@ impl<K: Ord + Clone, V: Clone + Weigh> Map<K, V> {
             while children.len() > 0 {
                 let mut inner = Vec::with_capacity(FANOUT + 1);
                 inner.extend(children.by_ref().take(FILL));
-                let (first, node) = (inner[0].first.clone(), Node::Inner(inner));
-                level.push(Child { first, totals: sum_node(&node), node: Arc::new(node) });
+                let (first, node) = (inner[0].first.clone(), CowNode::Inner(inner));
+                level.push(CowChild { first, totals: sum_node(&node), node: Arc::new(node) });
             }
         }
         let root = level.pop().expect("there is at least one leaf").node;
-        Map { root, totals }
+        CowMap { root, totals }
     }
 
     /// Sets the value of `key` and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let weight = value.weight();
         let (replaced, split) = insert(&mut self.root, key, value);
-        Change::of(weight, replaced.as_ref()).apply(&mut self.totals);
+        TotalsChange::of(weight, replaced.as_ref()).apply(&mut self.totals);
         if let Some(right) = split {
             let mut left_totals = self.totals;
             left_totals.subtract(right.totals);
-            let left = std::mem::replace(&mut self.root, Arc::new(Node::Leaf(Vec::new())));
+            let left = std::mem::replace(&mut self.root, Arc::new(CowNode::Leaf(Vec::new())));
             let first = first_key(&left).expect("a split leaves both halves filled").clone();
             let mut children = Vec::with_capacity(FANOUT + 1);
-            children.push(Child { first, totals: left_totals, node: left });
+            children.push(CowChild { first, totals: left_totals, node: left });
             children.push(right);
-            self.root = Arc::new(Node::Inner(children));
+            self.root = Arc::new(CowNode::Inner(children));
         }
         replaced
     }
@@ -276,7 +276,7 @@ impl<K: Ord + Clone, V: Clone + Weigh> Map<K, V> {
         // The entry is looked up first, so that no nodes are copied if it does not exist.
         self.get(key)?;
         let removed = remove(&mut self.root, key);
-        if let Node::Inner(children) = &*self.root
+        if let CowNode::Inner(children) = &*self.root
             && children.len() == 1
         {
             let only = Arc::clone(&children[0].node);
@@ -287,32 +287,32 @@ impl<K: Ord + Clone, V: Clone + Weigh> Map<K, V> {
     }
 }
 
-fn sum_items<K, V: Weigh>(items: &[(K, V)]) -> Totals {
-    Totals { entries: items.len() as u64, weight: items.iter().map(|item| item.1.weight()).sum() }
+fn sum_items<K, V: Weighted>(items: &[(K, V)]) -> EntryTotals {
+    EntryTotals { entries: items.len() as u64, weight: items.iter().map(|item| item.1.weight()).sum() }
 }
 
-fn sum_node<K, V: Weigh>(node: &Node<K, V>) -> Totals {
+fn sum_node<K, V: Weighted>(node: &CowNode<K, V>) -> EntryTotals {
     match node {
-        Node::Leaf(items) => sum_items(items),
-        Node::Inner(children) => {
-            let mut totals = Totals::default();
+        CowNode::Leaf(items) => sum_items(items),
+        CowNode::Inner(children) => {
+            let mut totals = EntryTotals::default();
             children.iter().for_each(|c| totals.add(c.totals));
             totals
         }
     }
 }
 
-fn first_key<K, V>(node: &Node<K, V>) -> Option<&K> {
+fn first_key<K, V>(node: &CowNode<K, V>) -> Option<&K> {
     match node {
-        Node::Leaf(items) => items.first().map(|item| &item.0),
-        Node::Inner(children) => children.first().map(|c| &c.first),
+        CowNode::Leaf(items) => items.first().map(|item| &item.0),
+        CowNode::Inner(children) => children.first().map(|c| &c.first),
     }
 }
 
-fn node_len<K, V>(node: &Node<K, V>) -> usize {
+fn node_len<K, V>(node: &CowNode<K, V>) -> usize {
     match node {
-        Node::Leaf(items) => items.len(),
-        Node::Inner(children) => children.len(),
+        CowNode::Leaf(items) => items.len(),
+        CowNode::Inner(children) => children.len(),
     }
 }
 
@@ -329,7 +329,7 @@ fn split_off<T>(items: &mut Vec<T>, at: usize) -> Vec<T> {
 }
 
 /// Gives mutable access to a node. A shared node is copied first, with spare capacity for growth.
-fn own<K: Clone, V: Clone + Weigh>(node: &mut Arc<Node<K, V>>) -> &mut Node<K, V> {
+fn own<K: Clone, V: Clone + Weighted>(node: &mut Arc<CowNode<K, V>>) -> &mut CowNode<K, V> {
     fn copy<T: Clone>(items: &[T]) -> Vec<T> {
         let mut copied = Vec::with_capacity(FANOUT + 1);
         copied.extend_from_slice(items);
@@ -339,14 +339,14 @@ fn own<K: Clone, V: Clone + Weigh>(node: &mut Arc<Node<K, V>>) -> &mut Node<K, V
         *node = Arc::new(match &**node {
             // Copying a value often changes its reference count, and each such change would stall on a cache miss.
             // Reading all values first lets the CPU overlap the misses.
-            Node::Leaf(items) => {
+            CowNode::Leaf(items) => {
                 std::hint::black_box(sum_items(items));
-                Node::Leaf(copy(items))
+                CowNode::Leaf(copy(items))
             }
-            Node::Inner(children) => {
+            CowNode::Inner(children) => {
                 let counts = children.iter().map(|child| Arc::strong_count(&child.node));
                 std::hint::black_box(counts.fold(0, usize::wrapping_add));
-                Node::Inner(copy(children))
+                CowNode::Inner(copy(children))
             }
         });
     }
@@ -355,13 +355,13 @@ fn own<K: Clone, V: Clone + Weigh>(node: &mut Arc<Node<K, V>>) -> &mut Node<K, V
 
 /// Inserts an entry below `node`. Returns the replaced value, and the right half of the node if it had to
 /// be split.
-fn insert<K: Ord + Clone, V: Clone + Weigh>(
-    node: &mut Arc<Node<K, V>>,
+fn insert<K: Ord + Clone, V: Clone + Weighted>(
+    node: &mut Arc<CowNode<K, V>>,
     key: K,
     value: V,
-) -> (Option<V>, Option<Child<K, V>>) {
+) -> (Option<V>, Option<CowChild<K, V>>) {
     match own(node) {
-        Node::Leaf(items) => {
+        CowNode::Leaf(items) => {
             let at = match items.binary_search_by(|item| item.0.cmp(&key)) {
                 Ok(at) => return (Some(std::mem::replace(&mut items[at].1, value)), None),
                 Err(at) => at,
@@ -372,16 +372,16 @@ fn insert<K: Ord + Clone, V: Clone + Weigh>(
             }
             let right = split_off(items, split_point(items.len(), at));
             let (first, totals) = (right[0].0.clone(), sum_items(&right));
-            (None, Some(Child { first, totals, node: Arc::new(Node::Leaf(right)) }))
+            (None, Some(CowChild { first, totals, node: Arc::new(CowNode::Leaf(right)) }))
         }
-        Node::Inner(children) => {
+        CowNode::Inner(children) => {
             let at = children.partition_point(|c| c.first <= key).saturating_sub(1);
             if key < children[at].first {
                 children[at].first = key.clone();
             }
             let weight = value.weight();
             let (replaced, split) = insert(&mut children[at].node, key, value);
-            Change::of(weight, replaced.as_ref()).apply(&mut children[at].totals);
+            TotalsChange::of(weight, replaced.as_ref()).apply(&mut children[at].totals);
             let Some(split) = split else { return (replaced, None) };
             children[at].totals.subtract(split.totals);
             children.insert(at + 1, split);
@@ -390,27 +390,27 @@ fn insert<K: Ord + Clone, V: Clone + Weigh>(
             }
             let right = split_off(children, split_point(children.len(), at + 1));
             let first = right[0].first.clone();
-            let node = Node::Inner(right);
-            (replaced, Some(Child { first, totals: sum_node(&node), node: Arc::new(node) }))
+            let node = CowNode::Inner(right);
+            (replaced, Some(CowChild { first, totals: sum_node(&node), node: Arc::new(node) }))
         }
     }
 }
 
 /// Changes the last value below `node` whose key satisfies `before`. There has to be one.
-fn change_last<K: Clone, V: Clone + Weigh, R>(
-    node: &mut Arc<Node<K, V>>,
+fn change_last<K: Clone, V: Clone + Weighted, R>(
+    node: &mut Arc<CowNode<K, V>>,
     before: &impl Fn(&K) -> bool,
     change: impl FnOnce(&mut V) -> R,
-) -> (R, Change) {
+) -> (R, TotalsChange) {
     match own(node) {
-        Node::Leaf(items) => {
+        CowNode::Leaf(items) => {
             let at = items.partition_point(|item| before(&item.0)) - 1;
             let value = &mut items[at].1;
             let weight_old = value.weight();
             let result = change(value);
-            (result, Change { entries: 0, weight_new: value.weight(), weight_old })
+            (result, TotalsChange { entries: 0, weight_new: value.weight(), weight_old })
         }
-        Node::Inner(children) => {
+        CowNode::Inner(children) => {
             let at = children.partition_point(|c| before(&c.first)) - 1;
             let (result, weights) = change_last(&mut children[at].node, before, change);
             weights.apply(&mut children[at].totals);
@@ -420,13 +420,13 @@ fn change_last<K: Clone, V: Clone + Weigh, R>(
 }
 
 /// Removes a key that exists below `node`.
-fn remove<K: Ord + Clone, V: Clone + Weigh>(node: &mut Arc<Node<K, V>>, key: &K) -> Option<V> {
+fn remove<K: Ord + Clone, V: Clone + Weighted>(node: &mut Arc<CowNode<K, V>>, key: &K) -> Option<V> {
     match own(node) {
-        Node::Leaf(items) => {
+        CowNode::Leaf(items) => {
             let at = items.binary_search_by(|item| item.0.cmp(key)).ok()?;
             Some(items.remove(at).1)
         }
-        Node::Inner(children) => {
+        CowNode::Inner(children) => {
             let at = children.partition_point(|c| c.first <= *key).checked_sub(1)?;
             let removed = remove(&mut children[at].node, key);
             refresh(&mut children[at]);
@@ -440,7 +440,7 @@ fn remove<K: Ord + Clone, V: Clone + Weigh>(node: &mut Arc<Node<K, V>>, key: &K)
 
 /// Updates the first key and the totals of a child from its node. The first key has to be exact: a removed
 /// key must not stay in memory, and `last_while` relies on it.
-fn refresh<K: Clone, V: Weigh>(child: &mut Child<K, V>) {
+fn refresh<K: Clone, V: Weighted>(child: &mut CowChild<K, V>) {
     child.totals = sum_node(&child.node);
     if let Some(first) = first_key(&child.node) {
         child.first = first.clone();
@@ -449,14 +449,14 @@ fn refresh<K: Clone, V: Weigh>(child: &mut Child<K, V>) {
 
 /// Merges a child that has few entries with a neighbour. If there are too many entries for one node, they are
 /// distributed evenly to both.
-fn refill<K: Clone, V: Clone + Weigh>(children: &mut Vec<Child<K, V>>, at: usize) {
+fn refill<K: Clone, V: Clone + Weighted>(children: &mut Vec<CowChild<K, V>>, at: usize) {
     let left = if at + 1 < children.len() { at } else { at - 1 };
     let mut right = children.remove(left + 1);
     let target = &mut children[left];
     let rest = match (own(&mut target.node), own(&mut right.node)) {
-        (Node::Leaf(a), Node::Leaf(b)) => join(a, b).map(Node::Leaf),
-        (Node::Inner(a), Node::Inner(b)) => join(a, b).map(Node::Inner),
-        (Node::Leaf(_), Node::Inner(_)) | (Node::Inner(_), Node::Leaf(_)) => {
+        (CowNode::Leaf(a), CowNode::Leaf(b)) => join(a, b).map(CowNode::Leaf),
+        (CowNode::Inner(a), CowNode::Inner(b)) => join(a, b).map(CowNode::Inner),
+        (CowNode::Leaf(_), CowNode::Inner(_)) | (CowNode::Inner(_), CowNode::Leaf(_)) => {
             unreachable!("all leaves are equally deep")
         }
     };
@@ -477,7 +477,7 @@ fn join<T>(left: &mut Vec<T>, right: &mut Vec<T>) -> Option<Vec<T>> {
 #[derive(Debug)]
 pub struct Iter<'a, K, V> {
     /// The remaining children of each inner node on the path to the current leaf.
-    path: Vec<&'a [Child<K, V>]>,
+    path: Vec<&'a [CowChild<K, V>]>,
     leaf: &'a [(K, V)],
     weighted: bool,
 }
@@ -502,8 +502,8 @@ impl<'a, K, V> Iter<'a, K, V> {
                 continue;
             }
             match &*child.node {
-                Node::Inner(children) => self.path.push(children),
-                Node::Leaf(items) => {
+                CowNode::Inner(children) => self.path.push(children),
+                CowNode::Leaf(items) => {
                     self.leaf = items;
                     return true;
                 }
@@ -512,7 +512,7 @@ impl<'a, K, V> Iter<'a, K, V> {
     }
 }
 
-impl<'a, K, V: Weigh> Iterator for Iter<'a, K, V> {
+impl<'a, K, V: Weighted> Iterator for Iter<'a, K, V> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<(&'a K, &'a V)> {
@@ -541,7 +541,7 @@ mod tests {
     #[derive(Clone, Copy, Debug, PartialEq)]
     struct Mark(u64);
 
-    impl Weigh for Mark {
+    impl Weighted for Mark {
         fn weight(&self) -> u64 {
             self.0
         }
@@ -549,16 +549,16 @@ mod tests {
 
     /// Checks the order of the keys, the sizes of the nodes, the totals, and that all leaves are
     /// equally deep.
-    fn check_node(node: &Node<u64, Mark>, depth: usize, depths: &mut Vec<usize>) -> Totals {
+    fn check_node(node: &CowNode<u64, Mark>, depth: usize, depths: &mut Vec<usize>) -> EntryTotals {
         match node {
-            Node::Leaf(items) => {
+            CowNode::Leaf(items) => {
                 depths.push(depth);
                 assert!(items.len() <= FANOUT && items.windows(2).all(|w| w[0].0 < w[1].0));
                 sum_items(items)
             }
-            Node::Inner(children) => {
+            CowNode::Inner(children) => {
                 assert!(children.len() <= FANOUT && children.len() > 1);
-                let mut totals = Totals::default();
+                let mut totals = EntryTotals::default();
                 for (at, child) in children.iter().enumerate() {
                     assert_eq!(first_key(&child.node), Some(&child.first));
                     assert!(children.get(at + 1).is_none_or(|next| child.first < next.first));
@@ -570,7 +570,7 @@ mod tests {
         }
     }
 
-    fn check(map: &Map<u64, Mark>, model: &BTreeMap<u64, Mark>, prng: &mut Prng) {
+    fn check(map: &CowMap<u64, Mark>, model: &BTreeMap<u64, Mark>, prng: &mut Prng) {
         let mut depths = Vec::new();
         assert_eq!(check_node(&map.root, 0, &mut depths), map.totals());
         assert!(depths.iter().all(|d| *d == depths[0]));
@@ -582,7 +582,7 @@ mod tests {
             let weight = before.clone().map(|(_, v)| v.0).sum::<u64>();
             let last = before.clone().next_back();
             let ranked = last.map(|(key, value)| {
-                let totals = Totals { entries: before.clone().count() as u64 - 1, weight: weight - value.0 };
+                let totals = EntryTotals { entries: before.clone().count() as u64 - 1, weight: weight - value.0 };
                 (totals, key, value)
             });
             assert_eq!(map.ranked_last_while(|k| *k < at), ranked);
@@ -596,7 +596,7 @@ mod tests {
     fn equals_an_ordinary_map_and_clones_never_change() {
         for seed in 0..12 {
             let mut prng = Prng::new(seed);
-            let (mut map, mut model) = (Map::default(), BTreeMap::new());
+            let (mut map, mut model) = (CowMap::default(), BTreeMap::new());
             let mut held = Vec::new();
             for round in 0..60 {
                 // There are growing, shrinking and mixed phases, so that nodes are split, merged
@@ -628,7 +628,7 @@ mod tests {
 
     #[test]
     fn ascending_keys_fill_their_nodes() {
-        let mut map = Map::default();
+        let mut map = CowMap::default();
         (0..10_000).for_each(|key| assert_eq!(map.insert(key, Mark(1)), None));
         let mut depths = Vec::new();
         check_node(&map.root, 0, &mut depths);
@@ -639,7 +639,7 @@ mod tests {
 
     #[test]
     fn a_batch_copies_a_node_once() {
-        let mut map = Map::default();
+        let mut map = CowMap::default();
         (0..1_000_u64).for_each(|key| assert_eq!(map.insert(key * 2, Mark(1)), None));
         let held = map.clone();
         map.insert(501, Mark(1));

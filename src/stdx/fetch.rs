@@ -1,8 +1,8 @@
 //! Fetches the bytes of a file-backed buffer from disk, so that an event loop can touch them without blocking.
 //!
-//! An operation declares what it is about to read with [`Work::require`](crate::work::Work::require). If some of
+//! An operation declares what it is about to read with [`Work::require`](crate::work::WorkBudget::require). If some of
 //! it is not resident, the slice ends. The caller passes the [`Fetch`] to other threads, and doesn't schedule the
-//! operation until the [`Wait`] is over.
+//! operation until the [`FetchWait`] is over.
 //!
 //! Always true: no result depends on a fetch. The kernel may evict a page at any time, and the thread that touches
 //! it then blocks on the disk. An operation therefore requires its bytes only once, so that it can't starve.
@@ -10,24 +10,24 @@
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-use crate::append::{AppendBuf, Backing};
+use crate::append::{AppendBuf, FileBacking};
 
 /// A range of a file-backed buffer. It keeps the buffer alive.
 #[derive(Debug)]
-pub(crate) struct Extent {
+pub(crate) struct FileExtent {
     pub buffer: Arc<AppendBuf>,
     pub range: Range<usize>,
 }
 
-impl Extent {
-    fn with(&self, act: fn(&dyn Backing, &[u8])) {
+impl FileExtent {
+    fn with(&self, act: fn(&dyn FileBacking, &[u8])) {
         let backing = self.buffer.backing().expect("only files are fetched from");
         act(backing, &self.buffer.bytes()[self.range.clone()]);
     }
 }
 
 /// Reads all extents at the same time, and waits for them.
-pub(crate) fn load(extents: &[Extent]) {
+pub(crate) fn load(extents: &[FileExtent]) {
     extents.iter().for_each(|extent| extent.with(|backing, bytes| backing.announce(bytes)));
     extents.iter().for_each(|extent| extent.with(|backing, bytes| backing.load(bytes)));
 }
@@ -36,18 +36,18 @@ pub(crate) fn load(extents: &[Extent]) {
 #[derive(Debug)]
 #[must_use]
 pub struct Fetch {
-    extents: Vec<Extent>,
+    extents: Vec<FileExtent>,
     is_in_flight: Arc<()>,
 }
 
 impl Fetch {
-    pub(crate) fn new(extents: Vec<Extent>) -> Fetch {
+    pub(crate) fn new(extents: Vec<FileExtent>) -> Fetch {
         Fetch { extents, is_in_flight: Arc::default() }
     }
 
     /// The wait for this fetch.
-    pub fn wait(&self) -> Wait {
-        Wait(Arc::downgrade(&self.is_in_flight))
+    pub fn wait(&self) -> FetchWait {
+        FetchWait(Arc::downgrade(&self.is_in_flight))
     }
 
     /// Reads the bytes from disk on the calling thread. The requesting loop has to be woken afterwards.
@@ -58,9 +58,9 @@ impl Fetch {
 
 /// The wait for a [`Fetch`]. The default value is already over.
 #[derive(Debug, Default)]
-pub struct Wait(Weak<()>);
+pub struct FetchWait(Weak<()>);
 
-impl Wait {
+impl FetchWait {
     /// True unless the fetch is in flight.
     #[inline]
     pub fn is_over(&self) -> bool {
@@ -74,7 +74,7 @@ pub mod cold {
     use std::sync::atomic::Ordering::Relaxed;
     use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-    use super::{AppendBuf, Arc, Backing};
+    use super::{AppendBuf, Arc, FileBacking};
 
     /// The page size. It is tiny, so that small records fall into different pages.
     const PAGE_BYTES: usize = 64;
@@ -157,7 +157,7 @@ pub mod cold {
         }
     }
 
-    impl Backing for File {
+    impl FileBacking for File {
         fn is_resident(&self, bytes: &[u8]) -> bool {
             self.was_resident_at(bytes, &self.cache.now)
         }

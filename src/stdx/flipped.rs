@@ -6,7 +6,7 @@
 
 /// The location of a single flipped bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flipped {
+pub enum FlippedBit {
     /// It is in the stored checksum, and the bytes are right.
     Checksum,
     /// It is in the bytes.
@@ -20,11 +20,11 @@ pub enum Flipped {
 
 /// Returns the bit whose flip explains why `bytes` bytes have the checksum `computed` instead of the `stored`
 /// one. `None` if no single one does.
-pub fn find(bytes: usize, stored: u32, computed: u32) -> Option<Flipped> {
+pub fn find(bytes: usize, stored: u32, computed: u32) -> Option<FlippedBit> {
     let mut difference = stored ^ computed;
     match difference.count_ones() {
         0 => return None,
-        1 => return Some(Flipped::Checksum),
+        1 => return Some(FlippedBit::Checksum),
         _ => {}
     }
     // The CRC table: each byte's contribution to a zero checksum. The entries' high bytes are all distinct.
@@ -36,7 +36,7 @@ pub fn find(bytes: usize, stored: u32, computed: u32) -> Option<Flipped> {
     // Run the CRC backwards, from the last byte to the one in which the difference began.
     for byte in (0..bytes).rev() {
         if let Some(bit) = (0..8).find(|bit| table[1 << bit] == difference) {
-            return Some(Flipped::Content { byte, mask: 1 << bit });
+            return Some(FlippedBit::Content { byte, mask: 1 << bit });
         }
         let lowest = by_highest[(difference >> 24) as usize];
         difference = (difference ^ table[lowest as usize]) << 8 | lowest;
@@ -49,8 +49,8 @@ pub fn find(bytes: usize, stored: u32, computed: u32) -> Option<Flipped> {
 pub fn repair(content: &mut [u8], stored: u32, checksum: impl Fn(&[u8]) -> u32) -> bool {
     match find(content.len(), stored, checksum(content)) {
         None => return false,
-        Some(Flipped::Checksum) => {}
-        Some(Flipped::Content { byte, mask }) => content[byte] ^= mask,
+        Some(FlippedBit::Checksum) => {}
+        Some(FlippedBit::Content { byte, mask }) => content[byte] ^= mask,
     }
     true
 }

@@ -699,7 +699,7 @@ pub mod shard {
     /// the limit.
     ///
     /// The limit is lower for a process with little memory, and higher if a single request needs more
-    /// (`front::Config::held_bytes_max`).
+    /// (`FrontConfig::held_bytes_max`).
     pub const SHARD_HELD_BYTES_MAX: usize = 512 << 20;
     /// A shard's sessions may hold at most the process's memory limit divided by this.
     pub const SHARD_HELD_MEMORY_DIVISOR: u64 = 2;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// The orphans of one store. Any thread may add or free one.
 #[derive(Debug, Default)]
-pub struct Orphans {
+pub struct OrphanRegistry {
     /// The bytes in memory, and those in mapped files.
     bytes: [AtomicU64; 2],
     next_id: AtomicU64,
@@ -21,10 +21,10 @@ pub struct Orphan {
     pub bytes: u64,
     /// True if it takes disk space instead of memory. A deleted file keeps its blocks while it is mapped.
     pub is_file: bool,
-    owner: Arc<Orphans>,
+    owner: Arc<OrphanRegistry>,
 }
 
-impl Orphans {
+impl OrphanRegistry {
     /// The bytes of the orphans in files, or of those in memory.
     #[inline]
     pub fn bytes(&self, in_files: bool) -> u64 {
@@ -43,7 +43,7 @@ impl Orphans {
         self.next_id.load(Relaxed)
     }
 
-    pub(super) fn add(self: &Arc<Orphans>, bytes: u64, is_file: bool) -> Orphan {
+    pub(super) fn add(self: &Arc<OrphanRegistry>, bytes: u64, is_file: bool) -> Orphan {
         self.bytes[usize::from(is_file)].fetch_add(bytes, Relaxed);
         Orphan { id: self.next_id.fetch_add(1, Relaxed), bytes, is_file, owner: Arc::clone(self) }
     }

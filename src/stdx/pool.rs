@@ -34,32 +34,32 @@ const _: () = assert!(BLOCK_BYTES / STEP <= 1 << SlotOffset::BITS);
 
 /// A pool of memory, which any thread can use.
 #[derive(Debug)]
-pub struct Pool(Arc<Shared>);
+pub struct MemoryPool(Arc<PoolState>);
 
 #[derive(Debug)]
-struct Shared {
+struct PoolState {
     /// `None` if all objects come from the global allocator, so that sanitizers see each of them.
     pages: Option<PageSource>,
-    sizes: [Mutex<Size>; SIZE_MAX / STEP],
+    sizes: [Mutex<SizeClass>; SIZE_MAX / STEP],
 }
 
 /// The blocks for objects of one size.
 #[derive(Debug)]
-struct Size {
+struct SizeClass {
     /// The head of the list of blocks that have a free slot.
-    first: *mut Block,
+    first: *mut BlockHeader,
     /// True if the pool was dropped, and only its last objects remain.
     is_over: bool,
 }
 
 // SAFETY: only the thread that holds the enclosing lock touches the blocks that it points to.
-unsafe impl Send for Size {}
+unsafe impl Send for SizeClass {}
 
 /// The header of a block. The slots for objects follow it.
 #[repr(C)]
-struct Block {
+struct BlockHeader {
     /// One reference of the `Arc`, so that the lock lives as long as the block.
-    shared: *const Shared,
+    shared: *const PoolState,
     size: u32,
     /// The number of objects in the block.
     live: u32,
@@ -67,21 +67,21 @@ struct Block {
     freed: u32,
     /// The offset of the first slot that was never used.
     unused: u32,
-    previous: *mut Block,
-    next: *mut Block,
+    previous: *mut BlockHeader,
+    next: *mut BlockHeader,
 }
 
-impl Pool {
+impl MemoryPool {
     /// Takes blocks from `pages`. With [`PageSource::HEAP`], every object comes from the global allocator.
-    pub fn new(pages: PageSource) -> Pool {
-        let size = || Mutex::new(Size { first: ptr::null_mut(), is_over: false });
+    pub fn new(pages: PageSource) -> MemoryPool {
+        let size = || Mutex::new(SizeClass { first: ptr::null_mut(), is_over: false });
         let pages = Some(pages).filter(|pages| !pages.is_heap() && cfg!(not(etchd_loom)));
-        Pool(Arc::new(Shared { pages, sizes: std::array::from_fn(|_| size()) }))
+        MemoryPool(Arc::new(PoolState { pages, sizes: std::array::from_fn(|_| size()) }))
     }
 
     /// Begins to allocate many objects on one thread.
-    pub fn batch(&self) -> Batch<'_> {
-        Batch { pool: self, taken: RefCell::new(std::array::from_fn(|_| Vec::new())) }
+    pub fn batch(&self) -> SlotBatch<'_> {
+        SlotBatch { pool: self, taken: RefCell::new(std::array::from_fn(|_| Vec::new())) }
     }
 
     /// Allocates zeroed memory. If it has to come from a block, `take` finds a slot of a size that is a multiple
@@ -109,7 +109,7 @@ impl Pool {
 
     /// `blocks` are those for this size.
     #[inline]
-    fn take_slot(&self, blocks: &mut Size, pages: PageSource, size: usize) -> (NonNull<u8>, SlotOffset) {
+    fn take_slot(&self, blocks: &mut SizeClass, pages: PageSource, size: usize) -> (NonNull<u8>, SlotOffset) {
         if blocks.first.is_null() {
             blocks.first = self.begin_block(pages, size);
         }
@@ -137,19 +137,19 @@ impl Pool {
     }
 
     #[cold]
-    fn begin_block(&self, pages: PageSource, size: usize) -> *mut Block {
+    fn begin_block(&self, pages: PageSource, size: usize) -> *mut BlockHeader {
         let Some(memory) = pages.map(BLOCK_BYTES) else {
             handle_alloc_error(
                 Layout::from_size_align(BLOCK_BYTES, PageSource::PAGE_BYTES).expect("it is one"),
             )
         };
-        let block = memory.as_ptr().cast::<Block>();
-        let head = Block {
+        let block = memory.as_ptr().cast::<BlockHeader>();
+        let head = BlockHeader {
             shared: Arc::into_raw(Arc::clone(&self.0)),
             size: size as u32,
             live: 0,
             freed: 0,
-            unused: size_of::<Block>().next_multiple_of(STEP) as u32,
+            unused: size_of::<BlockHeader>().next_multiple_of(STEP) as u32,
             previous: ptr::null_mut(),
             next: ptr::null_mut(),
         };
@@ -172,7 +172,7 @@ impl Pool {
         }
         let offset = usize::from(place) * STEP;
         // SAFETY: the object is this many bytes after the start of its block.
-        let block = unsafe { memory.as_ptr().byte_sub(offset) }.cast::<Block>();
+        let block = unsafe { memory.as_ptr().byte_sub(offset) }.cast::<BlockHeader>();
         // SAFETY: these fields never change, and the block lives as long as an object in it.
         let (shared, size) = unsafe { (&*(*block).shared, (*block).size as usize) };
         let mut blocks = lock(shared, size);
@@ -191,7 +191,7 @@ impl Pool {
             blocks.unlink(head);
             drop(blocks);
             // SAFETY: the block is empty and unreachable.
-            unsafe { Block::end(block) };
+            unsafe { BlockHeader::end(block) };
         }
     }
 }
@@ -199,14 +199,14 @@ impl Pool {
 /// A source of memory for objects.
 ///
 /// # Safety
-/// The memory is zeroed, fits the layout, and belongs to the caller until it is passed to [`Pool::free`].
+/// The memory is zeroed, fits the layout, and belongs to the caller until it is passed to [`MemoryPool::free`].
 pub unsafe trait Allocate {
     /// Allocates memory for an object of this layout, whose alignment is at most 8.
     fn alloc(&self, layout: Layout) -> (NonNull<u8>, SlotOffset);
 }
 
 // SAFETY: `take_slot` returns each slot only once until it is freed, and `alloc_with` zeroes it.
-unsafe impl Allocate for Pool {
+unsafe impl Allocate for MemoryPool {
     #[inline]
     fn alloc(&self, layout: Layout) -> (NonNull<u8>, SlotOffset) {
         self.alloc_with(layout, |pages, size| self.take_slot(&mut lock(&self.0, size), pages, size))
@@ -215,19 +215,19 @@ unsafe impl Allocate for Pool {
 
 /// Reserves a pool's slots in bulk, so that threads that allocate a lot do not contend for its locks. Dropping it
 /// frees the unused slots.
-pub struct Batch<'a> {
-    pool: &'a Pool,
+pub struct SlotBatch<'a> {
+    pool: &'a MemoryPool,
     /// The reserved slots of each size class, used from the back.
-    taken: RefCell<[Places; SIZE_MAX / STEP]>,
+    taken: RefCell<[FreeSlots; SIZE_MAX / STEP]>,
 }
 
-type Places = Vec<(NonNull<u8>, SlotOffset)>;
+type FreeSlots = Vec<(NonNull<u8>, SlotOffset)>;
 
 /// The total size of the slots that a batch reserves at a time.
 const BATCH_BYTES: usize = 16 * 1024;
 
 // SAFETY: the slots come from the pool's `take_slot`, and each is returned once.
-unsafe impl Allocate for Batch<'_> {
+unsafe impl Allocate for SlotBatch<'_> {
     #[inline]
     fn alloc(&self, layout: Layout) -> (NonNull<u8>, SlotOffset) {
         self.pool.alloc_with(layout, |pages, size| {
@@ -242,19 +242,19 @@ unsafe impl Allocate for Batch<'_> {
     }
 }
 
-impl Drop for Batch<'_> {
+impl Drop for SlotBatch<'_> {
     fn drop(&mut self) {
         for (taken, steps) in self.taken.get_mut().iter().zip(1..) {
             let layout = Layout::from_size_align(steps * STEP, STEP).expect("places are small");
             for (memory, place) in taken {
                 // SAFETY: the slot was taken from the pool for this size, and was never returned by `alloc`.
-                unsafe { Pool::free(*memory, *place, layout) };
+                unsafe { MemoryPool::free(*memory, *place, layout) };
             }
         }
     }
 }
 
-impl Drop for Pool {
+impl Drop for MemoryPool {
     /// Releases the cached empty blocks. A block that still contains objects is released with the last of them.
     fn drop(&mut self) {
         for size in &self.0.sizes {
@@ -266,19 +266,19 @@ impl Drop for Pool {
                 blocks.unlink(head);
                 drop(blocks);
                 // SAFETY: the block is empty and unreachable.
-                unsafe { Block::end(first) };
+                unsafe { BlockHeader::end(first) };
             }
         }
     }
 }
 
 #[inline]
-fn lock(shared: &Shared, size: usize) -> MutexGuard<'_, Size> {
+fn lock(shared: &PoolState, size: usize) -> MutexGuard<'_, SizeClass> {
     shared.sizes[size / STEP - 1].lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Size {
-    fn link(&mut self, head: &mut Block) {
+impl SizeClass {
+    fn link(&mut self, head: &mut BlockHeader) {
         head.previous = ptr::null_mut();
         head.next = self.first;
         // SAFETY: the blocks in the list are mapped, and the caller holds their lock. `head` is not in the
@@ -289,7 +289,7 @@ impl Size {
         self.first = head;
     }
 
-    fn unlink(&mut self, head: &mut Block) {
+    fn unlink(&mut self, head: &mut BlockHeader) {
         // SAFETY: the blocks in the list are mapped, and the caller holds their lock. The neighbours of a
         // block are other blocks.
         match unsafe { head.previous.as_mut() } {
@@ -305,7 +305,7 @@ impl Size {
     }
 }
 
-impl Block {
+impl BlockHeader {
     fn has_space(&self) -> bool {
         self.freed != 0 || self.unused as usize + self.size as usize <= BLOCK_BYTES
     }
@@ -314,7 +314,7 @@ impl Block {
     ///
     /// # Safety
     /// The block is unused and unreachable, and its lock is not held.
-    unsafe fn end(block: *mut Block) {
+    unsafe fn end(block: *mut BlockHeader) {
         // SAFETY: the block holds one reference of the `Arc`, and releases it once.
         let shared = unsafe { Arc::from_raw((*block).shared) };
         let pages = shared.pages.expect("blocks have come from there");
@@ -388,13 +388,13 @@ mod tests {
             let bytes = unsafe { std::slice::from_raw_parts(self.memory.as_ptr(), self.layout.size()) };
             assert!(bytes.iter().all(|byte| *byte == self.fill), "nobody else wrote there");
             // SAFETY: the memory came from a pool, and is freed once.
-            unsafe { Pool::free(self.memory, self.place, self.layout) };
+            unsafe { MemoryPool::free(self.memory, self.place, self.layout) };
         }
     }
 
     #[test]
     fn memory_is_given_back_as_things_go() {
-        let pool = Pool::new(counted::PAGES);
+        let pool = MemoryPool::new(counted::PAGES);
         let things: Vec<Thing> = (0..40_000).map(|n| Thing::new(&pool, 100, n as u8)).collect();
         let full = blocks();
         assert!((8..=10).contains(&full), "{full} blocks for 4 MB");
@@ -411,7 +411,7 @@ mod tests {
     #[test]
     fn batches_share_a_pool_and_give_back_what_they_did_not_use() {
         let mut prng = Prng::new(4);
-        let pool = Pool::new(counted::PAGES);
+        let pool = MemoryPool::new(counted::PAGES);
         let (batches, mut things) = ([pool.batch(), pool.batch()], Vec::new());
         for round in 0..30_000 {
             let size = [1, 100, 112, 1_024, 1_025][prng.below(5) as usize];
@@ -430,7 +430,7 @@ mod tests {
     #[test]
     fn things_keep_their_bytes_whatever_others_do() {
         let mut prng = Prng::new(3);
-        let pool = Pool::new(counted::PAGES);
+        let pool = MemoryPool::new(counted::PAGES);
         let mut things = Vec::new();
         for round in 0..60_000 {
             let grows = round % 20_000 < 12_000;

@@ -17,7 +17,7 @@ pub const SECTOR_BYTES: usize = 512;
 /// A directory of simulated files. A clone continues independently of the original.
 #[derive(Clone, Debug, Default)]
 pub struct SimDisk {
-    files: BTreeMap<u64, File>,
+    files: BTreeMap<u64, SimulatedFile>,
     names: BTreeMap<String, u64>,
     names_durable: BTreeMap<String, u64>,
     /// Directory changes since the last sync of the directory, in order.
@@ -25,15 +25,15 @@ pub struct SimDisk {
     next_file: u64,
     writes: u64,
     syncs: u64,
-    faults: Faults,
+    faults: DiskFaults,
     /// True if syncs report success and do nothing.
     is_lying: bool,
-    trace: Vec<Op>,
+    trace: Vec<DiskOp>,
 }
 
 /// Faults to inject into later operations. Operations are counted from 1, across all files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Faults {
+pub struct DiskFaults {
     /// The write with this number fails after half of it is done.
     pub fail_write: Option<u64>,
     /// The write with this number is shorter by one sector and reports that.
@@ -60,7 +60,7 @@ pub enum DiskError {
 
 /// One operation in the trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Op {
+pub enum DiskOp {
     /// A file was created and filled with zeros.
     Create {
         /// The name of the file.
@@ -106,7 +106,7 @@ pub enum Op {
 
 /// What the medium holds in an unsynced sector after a power cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Survival {
+pub enum SectorSurvival {
     /// The content of the last sync.
     Old,
     /// The content that was written.
@@ -125,7 +125,7 @@ pub struct VolatileSector {
 }
 
 #[derive(Clone, Debug, Default)]
-struct File {
+struct SimulatedFile {
     current: Vec<u8>,
     /// The content on the medium, as long as `current`. Parts that were never synced are zero.
     durable: Vec<u8>,
@@ -168,7 +168,7 @@ impl NameChange {
 
 impl SimDisk {
     /// Replaces the faults to inject into later operations.
-    pub fn set_faults(&mut self, faults: Faults) {
+    pub fn set_faults(&mut self, faults: DiskFaults) {
         self.faults = faults;
     }
 
@@ -190,18 +190,18 @@ impl SimDisk {
 
     /// A separate disk with the files as programs see them now, all of them durable.
     pub fn copy(&self) -> SimDisk {
-        let mut copy = SimDisk { faults: Faults::default(), trace: Vec::new(), ..self.clone() };
-        copy.power_cut(usize::MAX, |_| Survival::New);
+        let mut copy = SimDisk { faults: DiskFaults::default(), trace: Vec::new(), ..self.clone() };
+        copy.power_cut(usize::MAX, |_| SectorSurvival::New);
         copy
     }
 
-    /// The number of writes and of syncs so far, as [`Faults`] counts them.
+    /// The number of writes and of syncs so far, as [`DiskFaults`] counts them.
     pub fn counts(&self) -> (u64, u64) {
         (self.writes, self.syncs)
     }
 
     /// All operations so far, in order.
-    pub fn trace(&self) -> &[Op] {
+    pub fn trace(&self) -> &[DiskOp] {
         &self.trace
     }
 
@@ -215,7 +215,7 @@ impl SimDisk {
             return Err(DiskError::NoSpace);
         }
         let size = usize::try_from(bytes).expect("simulated files are small");
-        let file = File {
+        let file = SimulatedFile {
             current: vec![0; size],
             durable: vec![0; size],
             dirty: (0..size.div_ceil(SECTOR_BYTES)).collect(),
@@ -224,7 +224,7 @@ impl SimDisk {
         self.next_file += 1;
         self.files.insert(id, file);
         self.change_names(NameChange::Link(name.to_owned(), id));
-        self.trace.push(Op::Create { name: name.to_owned(), bytes });
+        self.trace.push(DiskOp::Create { name: name.to_owned(), bytes });
         Ok(())
     }
 
@@ -250,7 +250,7 @@ impl SimDisk {
         if done > 0 {
             file.dirty.extend(start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES));
         }
-        self.trace.push(Op::Write { name: name.to_owned(), offset, bytes: done as u64 });
+        self.trace.push(DiskOp::Write { name: name.to_owned(), offset, bytes: done as u64 });
         if fails { Err(DiskError::Io) } else { Ok(done) }
     }
 
@@ -286,14 +286,14 @@ impl SimDisk {
                 file.durable[range.clone()].copy_from_slice(&file.current[range]);
             }
         }
-        self.trace.push(Op::Sync { name: name.to_owned(), offset, bytes });
+        self.trace.push(DiskOp::Sync { name: name.to_owned(), offset, bytes });
         if fails { Err(DiskError::Io) } else { Ok(()) }
     }
 
     /// Makes all names in the directory durable.
     pub fn sync_directory(&mut self) -> Result<(), DiskError> {
         self.syncs += 1;
-        self.trace.push(Op::SyncDirectory);
+        self.trace.push(DiskOp::SyncDirectory);
         if self.faults.fail_sync == Some(self.syncs) {
             return Err(DiskError::Io);
         }
@@ -310,7 +310,7 @@ impl SimDisk {
             return Err(DiskError::NotFound);
         }
         self.change_names(NameChange::Rename(source.to_owned(), target.to_owned()));
-        self.trace.push(Op::Rename { source: source.to_owned(), target: target.to_owned() });
+        self.trace.push(DiskOp::Rename { source: source.to_owned(), target: target.to_owned() });
         Ok(())
     }
 
@@ -318,7 +318,7 @@ impl SimDisk {
     /// names, and ends with a slash. Files without such a prefix are in the directory with the empty name.
     pub fn rename_dir(&mut self, source: &str, target: &str) {
         self.change_names(NameChange::RenameDir(source.to_owned(), target.to_owned()));
-        self.trace.push(Op::Rename { source: source.to_owned(), target: target.to_owned() });
+        self.trace.push(DiskOp::Rename { source: source.to_owned(), target: target.to_owned() });
     }
 
     /// The names of all files in a directory, without the directory's prefix.
@@ -332,7 +332,7 @@ impl SimDisk {
             return Err(DiskError::NotFound);
         }
         self.change_names(NameChange::Unlink(name.to_owned()));
-        self.trace.push(Op::Remove { name: name.to_owned() });
+        self.trace.push(DiskOp::Remove { name: name.to_owned() });
         Ok(())
     }
 
@@ -370,14 +370,14 @@ impl SimDisk {
 
     /// Cuts the power. The first `names_kept` unsynced directory changes survive, and `choose` picks the outcome
     /// of each volatile sector. Afterwards programs see the content of the medium.
-    pub fn power_cut(&mut self, names_kept: usize, mut choose: impl FnMut(&VolatileSector) -> Survival) {
+    pub fn power_cut(&mut self, names_kept: usize, mut choose: impl FnMut(&VolatileSector) -> SectorSurvival) {
         for place in self.volatile_sectors() {
             let file = self.files.get_mut(&self.names[&place.name]).expect("names lead to files");
             let range = sector_range(place.sector, file.current.len());
             match choose(&place) {
-                Survival::Old => {}
-                Survival::New => file.durable[range.clone()].copy_from_slice(&file.current[range]),
-                Survival::Garbage => {
+                SectorSurvival::Old => {}
+                SectorSurvival::New => file.durable[range.clone()].copy_from_slice(&file.current[range]),
+                SectorSurvival::Garbage => {
                     for (at, byte) in file.durable[range].iter_mut().enumerate() {
                         *byte = (at as u8).wrapping_mul(37) ^ 0xA5;
                     }
@@ -396,7 +396,7 @@ impl SimDisk {
             file.current = file.durable.clone();
             file.dirty.clear();
         }
-        self.trace.push(Op::PowerCut);
+        self.trace.push(DiskOp::PowerCut);
     }
 
     /// Changes bytes on the medium and in the cache, as silent corruption does.
@@ -460,9 +460,9 @@ mod tests {
         assert_eq!(disk.write("a", 512, &[2; 1_536]), Ok(1_536));
         assert_eq!(disk.volatile_sectors().len(), 3);
         disk.power_cut(0, |place| match place.sector {
-            1 => Survival::New,
-            2 => Survival::Old,
-            _ => Survival::Garbage,
+            1 => SectorSurvival::New,
+            2 => SectorSurvival::Old,
+            _ => SectorSurvival::Garbage,
         });
         let content = disk.read("a").unwrap();
         assert_eq!((content[0], content[512], content[1_024]), (1, 2, 0));
@@ -477,7 +477,7 @@ mod tests {
             disk.create("b", 512).unwrap();
             disk.rename("b", "c").unwrap();
             assert_eq!(disk.volatile_names(), 2);
-            disk.power_cut(kept, |_| Survival::New);
+            disk.power_cut(kept, |_| SectorSurvival::New);
             let names: Vec<&str> = disk.names().collect();
             assert_eq!(names, [&["a"][..], &["a", "b"], &["a", "c"]][kept]);
         }
@@ -491,7 +491,7 @@ mod tests {
             disk.rename_dir("", "former/");
             disk.rename_dir("new/", "");
             assert_eq!(disk.names_in("").collect::<Vec<_>>(), ["b"]);
-            disk.power_cut(kept, |_| Survival::New);
+            disk.power_cut(kept, |_| SectorSurvival::New);
             assert_eq!(disk.names().collect::<Vec<_>>(), expected);
         }
     }
@@ -500,12 +500,12 @@ mod tests {
     fn a_failed_sync_is_not_made_good_by_the_next() {
         let mut disk = disk_with_file();
         let (_, syncs) = disk.counts();
-        disk.set_faults(Faults { fail_sync: Some(syncs + 1), ..Faults::default() });
+        disk.set_faults(DiskFaults { fail_sync: Some(syncs + 1), ..DiskFaults::default() });
         assert_eq!(disk.write("a", 0, &[7; 512]), Ok(512));
         assert_eq!(disk.sync("a"), Err(DiskError::Io));
         assert_eq!(disk.sync("a"), Ok(()));
         assert_eq!(disk.read("a").unwrap()[0], 7, "the cache shows it all the same");
-        disk.power_cut(0, |_| Survival::New);
+        disk.power_cut(0, |_| SectorSurvival::New);
         assert_eq!(disk.read("a").unwrap()[0], 0);
     }
 
@@ -519,12 +519,12 @@ mod tests {
             disk.sync("a").unwrap();
             disk.sync_directory().unwrap();
             let mut copy = disk.copy();
-            copy.power_cut(0, |_| Survival::Old);
+            copy.power_cut(0, |_| SectorSurvival::Old);
             assert_eq!((copy.read("a").unwrap()[0], copy.names().count()), (7, 2), "a copy has it");
             if is_cured {
                 disk.set_lying(false);
             }
-            disk.power_cut(0, |_| Survival::Old);
+            disk.power_cut(0, |_| SectorSurvival::Old);
             let expected = if is_cured { (7, 2) } else { (0, 1) };
             assert_eq!((disk.read("a").unwrap()[0], disk.names().count()), expected);
         }
@@ -533,11 +533,11 @@ mod tests {
     #[test]
     fn failing_and_short_writes_and_a_full_disk() {
         let mut disk = disk_with_file();
-        disk.set_faults(Faults {
+        disk.set_faults(DiskFaults {
             fail_write: Some(1),
             short_write: Some(2),
             capacity_bytes: Some(4_096),
-            ..Faults::default()
+            ..DiskFaults::default()
         });
         assert_eq!(disk.write("a", 0, &[1; 1_024]), Err(DiskError::Io));
         assert_eq!(disk.write("a", 0, &[1; 1_024]), Ok(512));

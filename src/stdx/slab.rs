@@ -5,20 +5,20 @@ use super::prefetch;
 /// A handle for a value in a [`Slab`]: the slot and its generation. It can be converted to a number of
 /// 64 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Key {
+pub struct SlabKey {
     slot: u32,
     generation: u32,
 }
 
-impl Key {
+impl SlabKey {
     /// The handle as one number, for example for tokens that are passed to the kernel.
     pub fn to_u64(self) -> u64 {
         u64::from(self.generation) << 32 | u64::from(self.slot)
     }
 
-    /// The handle for which [`Key::to_u64`] gave this number.
-    pub fn from_u64(token: u64) -> Key {
-        Key { slot: token as u32, generation: (token >> 32) as u32 }
+    /// The handle for which [`SlabKey::to_u64`] gave this number.
+    pub fn from_u64(token: u64) -> SlabKey {
+        SlabKey { slot: token as u32, generation: (token >> 32) as u32 }
     }
 
     /// The index of the slot. Indices are dense and are reused after a removal.
@@ -48,34 +48,34 @@ impl<T> Default for Slab<T> {
 
 impl<T> Slab<T> {
     /// Stores a value and returns its handle.
-    pub fn insert(&mut self, value: T) -> Key {
+    pub fn insert(&mut self, value: T) -> SlabKey {
         if let Some(slot) = self.free.pop() {
             if let Some(next) = self.free.last() {
                 prefetch::whole(&self.slots[*next as usize]);
             }
             let entry = &mut self.slots[slot as usize];
             entry.1 = Some(value);
-            return Key { slot, generation: entry.0 };
+            return SlabKey { slot, generation: entry.0 };
         }
         let slot = u32::try_from(self.slots.len()).expect("fewer than 2^32 slots");
         self.slots.push((self.generation_first, Some(value)));
-        Key { slot, generation: self.generation_first }
+        SlabKey { slot, generation: self.generation_first }
     }
 
     /// The value of a valid handle.
     #[inline]
-    pub fn get(&self, key: Key) -> Option<&T> {
+    pub fn get(&self, key: SlabKey) -> Option<&T> {
         self.slots.get(key.slot()).filter(|s| s.0 == key.generation).and_then(|s| s.1.as_ref())
     }
 
     /// A mutable reference to the value of a valid handle.
     #[inline]
-    pub fn get_mut(&mut self, key: Key) -> Option<&mut T> {
+    pub fn get_mut(&mut self, key: SlabKey) -> Option<&mut T> {
         self.slots.get_mut(key.slot()).filter(|s| s.0 == key.generation).and_then(|s| s.1.as_mut())
     }
 
     /// Removes and returns the value. The handle and its copies are invalid from then on.
-    pub fn remove(&mut self, key: Key) -> Option<T> {
+    pub fn remove(&mut self, key: SlabKey) -> Option<T> {
         let entry = self.slots.get_mut(key.slot()).filter(|s| s.0 == key.generation)?;
         let value = entry.1.take()?;
         entry.0 = (entry.0 + 1) & 0x7fff_ffff;
@@ -105,9 +105,9 @@ impl<T> Slab<T> {
     }
 
     /// All values with their handles, in the order of the slots.
-    pub fn iter(&self) -> impl Iterator<Item = (Key, &T)> {
+    pub fn iter(&self) -> impl Iterator<Item = (SlabKey, &T)> {
         self.slots.iter().enumerate().filter_map(|(slot, (generation, value))| {
-            value.as_ref().map(|v| (Key { slot: slot as u32, generation: *generation }, v))
+            value.as_ref().map(|v| (SlabKey { slot: slot as u32, generation: *generation }, v))
         })
     }
 }
@@ -125,14 +125,14 @@ mod tests {
         assert_eq!(first.slot(), second.slot());
         assert_eq!(slab.get(first), None);
         assert_eq!(slab.remove(first), None);
-        assert_eq!(slab.get(Key::from_u64(second.to_u64())), Some(&"b"));
+        assert_eq!(slab.get(SlabKey::from_u64(second.to_u64())), Some(&"b"));
         assert_eq!(slab.len(), 1);
     }
 
     #[test]
     fn a_trimmed_slab_knows_no_old_handle() {
         let mut slab = Slab::default();
-        let old: Vec<Key> = (0..1_000).map(|number| slab.insert(number)).collect();
+        let old: Vec<SlabKey> = (0..1_000).map(|number| slab.insert(number)).collect();
         let first = old[0];
         slab.remove(first);
         let reused = slab.insert(1_000);

@@ -31,18 +31,18 @@ pub fn owned_number(number: &mut AtomicUsize) -> usize {
 
 /// Memory whose users coordinate their accesses by a protocol of their own.
 #[derive(Debug)]
-pub struct Cell<T>(
+pub struct SyncCell<T>(
     #[cfg(not(etchd_loom))] std::cell::UnsafeCell<T>,
     #[cfg(etchd_loom)] loom::cell::UnsafeCell<T>,
 );
 
-impl<T> Cell<T> {
+impl<T> SyncCell<T> {
     /// A cell that contains `value`.
-    pub fn new(value: T) -> Cell<T> {
+    pub fn new(value: T) -> SyncCell<T> {
         #[cfg(not(etchd_loom))]
-        return Cell(std::cell::UnsafeCell::new(value));
+        return SyncCell(std::cell::UnsafeCell::new(value));
         #[cfg(etchd_loom)]
-        return Cell(loom::cell::UnsafeCell::new(value));
+        return SyncCell(loom::cell::UnsafeCell::new(value));
     }
 
     /// Gives access to the contents. The caller's protocol has to exclude all other accesses meanwhile, and
@@ -60,7 +60,7 @@ impl<T> Cell<T> {
 ///
 /// A checked run fails unless every access happens before the memory is freed, and the memory is freed once.
 #[derive(Debug)]
-pub struct Life {
+pub struct AccessTracker {
     #[cfg(etchd_loom)]
     looks: loom::cell::UnsafeCell<()>,
     /// True from the moment at which this run freed the memory. The checker does not track this flag.
@@ -70,13 +70,13 @@ pub struct Life {
 
 // SAFETY: the cell contains nothing. It exists so that the checker learns of each access, from any thread.
 #[cfg(etchd_loom)]
-unsafe impl Sync for Life {}
+unsafe impl Sync for AccessTracker {}
 
-impl Life {
+impl AccessTracker {
     /// Starts with memory that is in use.
     #[allow(clippy::new_without_default, reason = "a life begins in one place")]
-    pub fn new() -> Life {
-        Life {
+    pub fn new() -> AccessTracker {
+        AccessTracker {
             #[cfg(etchd_loom)]
             looks: loom::cell::UnsafeCell::new(()),
             #[cfg(etchd_loom)]
@@ -118,20 +118,20 @@ impl Life {
     }
 }
 
-/// One [`Life`] for each byte of a buffer.
+/// One [`AccessTracker`] for each byte of a buffer.
 #[derive(Debug)]
-pub struct Lives {
+pub struct ByteTrackers {
     #[cfg(etchd_loom)]
-    of: Box<[Life]>,
+    of: Box<[AccessTracker]>,
 }
 
-impl Lives {
+impl ByteTrackers {
     /// Starts with a buffer of `bytes` bytes that is in use.
     #[cfg_attr(not(etchd_loom), expect(unused_variables, reason = "nothing to keep"))]
-    pub fn new(bytes: usize) -> Lives {
-        Lives {
+    pub fn new(bytes: usize) -> ByteTrackers {
+        ByteTrackers {
             #[cfg(etchd_loom)]
-            of: (0..bytes).map(|_| Life::new()).collect(),
+            of: (0..bytes).map(|_| AccessTracker::new()).collect(),
         }
     }
 
@@ -140,7 +140,7 @@ impl Lives {
     #[cfg_attr(not(etchd_loom), expect(unused_variables, reason = "nothing to do"))]
     pub fn look(&self, end: usize) {
         #[cfg(etchd_loom)]
-        self.of.iter().take(end).for_each(Life::look);
+        self.of.iter().take(end).for_each(AccessTracker::look);
     }
 
     /// Records a write of `count` bytes at `start`.
@@ -148,7 +148,7 @@ impl Lives {
     #[cfg_attr(not(etchd_loom), expect(unused_variables, reason = "nothing to do"))]
     pub fn change(&self, start: usize, count: usize) {
         #[cfg(etchd_loom)]
-        self.of.iter().skip(start).take(count).for_each(Life::change);
+        self.of.iter().skip(start).take(count).for_each(AccessTracker::change);
     }
 }
 

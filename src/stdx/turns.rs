@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 /// A queue with its own dequeue order. It can consist of other queues.
-pub trait Queue: Default {
+pub trait Dequeue: Default {
     /// The type of its values.
     type Item;
 
@@ -17,7 +17,7 @@ pub trait Queue: Default {
     fn is_empty(&self) -> bool;
 }
 
-impl<T> Queue for VecDeque<T> {
+impl<T> Dequeue for VecDeque<T> {
     type Item = T;
 
     fn pop(&mut self) -> Option<T> {
@@ -48,7 +48,7 @@ impl<K, Q> Default for RoundRobinQueue<K, Q> {
     }
 }
 
-impl<K: Ord + Clone, Q: Queue> RoundRobinQueue<K, Q> {
+impl<K: Ord + Clone, Q: Dequeue> RoundRobinQueue<K, Q> {
     /// The queue of an owner, to which the caller adds a value. A new owner gets its turn after all others.
     pub fn of(&mut self, owner: K) -> &mut Q {
         if !self.queues.contains_key(&owner) {
@@ -82,7 +82,7 @@ impl<K: Ord + Copy, T> RoundRobinQueue<K, VecDeque<T>> {
     }
 }
 
-impl<K: Ord + Clone, Q: Queue> Queue for RoundRobinQueue<K, Q> {
+impl<K: Ord + Clone, Q: Dequeue> Dequeue for RoundRobinQueue<K, Q> {
     type Item = Q::Item;
 
     fn pop(&mut self) -> Option<Q::Item> {
@@ -110,7 +110,7 @@ impl<K: Ord + Clone, Q: Queue> Queue for RoundRobinQueue<K, Q> {
     }
 
     fn is_empty(&self) -> bool {
-        self.queues.values().all(Queue::is_empty)
+        self.queues.values().all(Dequeue::is_empty)
     }
 }
 
@@ -118,7 +118,7 @@ impl<K: Ord + Clone, Q: Queue> Queue for RoundRobinQueue<K, Q> {
 mod tests {
     use super::*;
 
-    fn drained(queue: &mut impl Queue<Item = u32>) -> Vec<u32> {
+    fn drained(queue: &mut impl Dequeue<Item = u32>) -> Vec<u32> {
         std::iter::from_fn(|| queue.pop()).collect()
     }
 

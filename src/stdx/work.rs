@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::append::AppendBuf;
-use crate::fetch::{self, Extent, Fetch};
+use crate::fetch::{self, FileExtent, Fetch};
 use crate::limits::fetch::BYTES_PER_UNIT;
 
 /// The cost of a page residency query to the kernel, in units.
@@ -13,29 +13,29 @@ const RESIDENCY_UNITS: u32 = 4;
 /// A budget of work units. One unit is about the work of visiting one key in memory, which takes some 100 ns.
 /// A long operation charges its work to the budget, stops when the budget is spent, and can be resumed later.
 #[derive(Debug, Default)]
-pub struct Work {
+pub struct WorkBudget {
     left: u32,
     granted: u32,
     /// The extents to fetch before the next slice. `None` if the caller can't suspend the operation.
-    missing: Option<Vec<Extent>>,
+    missing: Option<Vec<FileExtent>>,
 }
 
-impl Work {
+impl WorkBudget {
     /// A budget of this many units. The calling thread blocks on data that the operation needs from a file.
     #[inline]
-    pub fn new(units: u32) -> Work {
-        Work { left: units, granted: units, missing: None }
+    pub fn new(units: u32) -> WorkBudget {
+        WorkBudget { left: units, granted: units, missing: None }
     }
 
     /// A budget of this many units, which ends when the operation needs something from a file. The caller has
-    /// to call [`Work::take_fetch`] after the slice.
+    /// to call [`WorkBudget::take_fetch`] after the slice.
     #[inline]
-    pub fn fetching(units: u32) -> Work {
-        Work { left: units, granted: units, missing: Some(Vec::new()) }
+    pub fn fetching(units: u32) -> WorkBudget {
+        WorkBudget { left: units, granted: units, missing: Some(Vec::new()) }
     }
 
     /// Announces that the operation is about to read a part of a buffer. It may announce further parts, and
-    /// has to end its slice if [`Work::must_fetch`] is true then. In the next slice it reads them without
+    /// has to end its slice if [`WorkBudget::must_fetch`] is true then. In the next slice it reads them without
     /// announcing them again.
     #[inline]
     pub fn require(&mut self, buffer: &Arc<AppendBuf>, range: Range<usize>) {
@@ -53,7 +53,7 @@ impl Work {
         } else if buffer.backing().is_some_and(|file| file.is_resident(&buffer.bytes()[range.clone()])) {
             return self.charge(RESIDENCY_UNITS);
         } else {
-            let extent = Extent { buffer: Arc::clone(buffer), range: range.clone() };
+            let extent = FileExtent { buffer: Arc::clone(buffer), range: range.clone() };
             let Some(missing) = &mut self.missing else { return fetch::load(&[extent]) };
             missing.push(extent);
         }
@@ -92,17 +92,17 @@ impl Work {
 /// The result of one slice of a resumable operation.
 #[derive(Debug, PartialEq, Eq)]
 #[must_use]
-pub enum Step<T> {
+pub enum SliceStep<T> {
     /// The budget was spent. The operation has to be called again with a new one.
     More,
     /// The operation is complete, with this result.
     Done(T),
 }
 
-impl<T> Step<T> {
+impl<T> SliceStep<T> {
     /// Converts the result of an operation that is complete.
     #[inline]
-    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Step<U> {
-        if let Step::Done(result) = self { Step::Done(convert(result)) } else { Step::More }
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> SliceStep<U> {
+        if let SliceStep::Done(result) = self { SliceStep::Done(convert(result)) } else { SliceStep::More }
     }
 }

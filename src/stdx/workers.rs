@@ -7,13 +7,13 @@
 use std::sync::{Mutex, PoisonError};
 
 /// Calls a function once on each of the given number of threads, and returns when all calls have returned.
-pub type Run = fn(usize, &(dyn Fn() + Sync));
+pub type ParallelRunner = fn(usize, &(dyn Fn() + Sync));
 
 /// The threads for a computation.
 #[derive(Clone, Copy, Debug)]
 pub struct Workers {
     threads: usize,
-    run: Run,
+    run: ParallelRunner,
 }
 
 impl Workers {
@@ -21,7 +21,7 @@ impl Workers {
     pub const ALONE: Workers = Workers { threads: 1, run: |_, work| work() };
 
     /// A pool of `threads` threads, which must be at least one. `run` may use fewer, but not none.
-    pub fn new(threads: usize, run: Run) -> Workers {
+    pub fn new(threads: usize, run: ParallelRunner) -> Workers {
         assert!(threads > 0, "somebody has to do the work");
         Workers { threads, run }
     }

@@ -17,12 +17,12 @@ use etchd_stdx::types::{LeaseId, Revision};
 use etchd_store::mvcc::HistoryHash;
 
 /// Nanoseconds of true time since the run began.
-pub type Time = u64;
+pub type SimTime = u64;
 
 /// The request of a unary call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are etcd's own")]
-pub enum Request {
+pub enum RecordedRequest {
     Range(RangeRequest),
     Put(PutRequest),
     Delete(DeleteRangeRequest),
@@ -32,10 +32,10 @@ pub enum Request {
     Revoke(LeaseRevokeRequest),
 }
 
-impl Request {
+impl RecordedRequest {
     /// True if the request may change the store.
     pub fn is_mutation(&self) -> bool {
-        !matches!(self, Request::Range(_))
+        !matches!(self, RecordedRequest::Range(_))
     }
 }
 
@@ -54,7 +54,7 @@ pub struct KeyValue {
 /// The result of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "fields are those of etcd's message")]
-pub struct Found {
+pub struct RecordedRange {
     pub kvs: Vec<KeyValue>,
     pub more: bool,
     pub count: i64,
@@ -64,7 +64,7 @@ pub struct Found {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are etcd's own")]
 pub enum ResponseBody {
-    Range(Found),
+    Range(RecordedRange),
     Put(Option<KeyValue>),
     Delete { deleted: i64, previous: Vec<KeyValue> },
     Txn { succeeded: bool, responses: Vec<ResponseBody> },
@@ -75,11 +75,11 @@ pub enum ResponseBody {
 
 /// The result of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CallOutcome {
     /// The client does not know whether the call took effect.
     Unknown,
     /// The call did not take effect and never will.
-    Rejected(Rejection),
+    Rejected(DefiniteError),
     /// The call took effect.
     Responded {
         /// The revision in the response header.
@@ -92,7 +92,7 @@ pub enum Outcome {
 /// The definite errors that the checkers distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are etcd's own")]
-pub enum Rejection {
+pub enum DefiniteError {
     Compacted,
     FutureRevision,
     LeaseNotFound,
@@ -110,42 +110,42 @@ pub enum Rejection {
 
 /// One unary call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Call {
+pub struct RecordedCall {
     /// The number of the client.
     pub client: usize,
     /// The life of the member that was called.
     pub life: usize,
     /// When the client sent the request.
-    pub invoked: Time,
+    pub invoked: SimTime,
     /// When the response arrived, or when the client abandoned the call.
-    pub returned: Time,
+    pub returned: SimTime,
     /// The request of the call.
-    pub request: Request,
+    pub request: RecordedRequest,
     /// The result of the call.
-    pub outcome: Outcome,
+    pub outcome: CallOutcome,
 }
 
-impl Call {
+impl RecordedCall {
     /// The revision in the response header, if there was a response.
     pub fn revision(&self) -> Option<Revision> {
         match &self.outcome {
-            Outcome::Responded { revision, .. } => Some(*revision),
-            Outcome::Unknown | Outcome::Rejected(_) => None,
+            CallOutcome::Responded { revision, .. } => Some(*revision),
+            CallOutcome::Unknown | CallOutcome::Rejected(_) => None,
         }
     }
 }
 
 /// One keepalive of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Renewal {
+pub struct RecordedRenewal {
     /// The id of the lease.
     pub lease: LeaseId,
     /// The life of the member that was called.
     pub life: usize,
     /// When the client sent the keepalive.
-    pub sent: Time,
+    pub sent: SimTime,
     /// When the response arrived, or when the client abandoned the keepalive.
-    pub returned: Time,
+    pub returned: SimTime,
     /// The TTL of the response in seconds. 0 means that the lease no longer exists, `None` that no response
     /// arrived.
     pub ttl: Option<i64>,
@@ -157,9 +157,9 @@ pub struct TtlQuery {
     /// The id of the lease.
     pub lease: LeaseId,
     /// When the client sent the request.
-    pub sent: Time,
+    pub sent: SimTime,
     /// When the response arrived.
-    pub returned: Time,
+    pub returned: SimTime,
     /// True if the response reports that the lease exists.
     pub exists: bool,
 }
@@ -183,9 +183,9 @@ pub struct LockCall {
     /// The key that the call competes with, or releases.
     pub key: Bytes,
     /// When the client sent the request.
-    pub invoked: Time,
+    pub invoked: SimTime,
     /// When the response arrived, or when the client abandoned the call.
-    pub returned: Time,
+    pub returned: SimTime,
     /// The revision of the response, if there was one: that of the leader's key for Campaign, and otherwise that
     /// of the header.
     pub reported: Option<Revision>,
@@ -193,7 +193,7 @@ pub struct LockCall {
 
 /// A change that a watch reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Event {
+pub struct RecordedEvent {
     /// True for a deletion, false for a put.
     pub is_delete: bool,
     /// The key after the change.
@@ -206,7 +206,7 @@ pub struct Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchResponse {
     /// When the response arrived.
-    pub at: Time,
+    pub at: SimTime,
     /// The revision in the header of the response.
     pub revision: Revision,
     /// The content of the response.
@@ -219,7 +219,7 @@ pub enum ResponseKind {
     /// Changes of the watched keys.
     Events {
         /// The events, in the order in which they arrived.
-        events: Vec<Event>,
+        events: Vec<RecordedEvent>,
         /// True if more parts of the same response follow.
         fragment: bool,
     },
@@ -235,11 +235,11 @@ pub enum ResponseKind {
 
 /// One watch, with everything that it reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Watch {
+pub struct RecordedWatch {
     /// The request that created the watch.
     pub request: WatchCreateRequest,
     /// When the client sent that request.
-    pub sent: Time,
+    pub sent: SimTime,
     /// The revision of the `created` response, or `None` if that response never arrived.
     pub created: Option<Revision>,
     /// True if the client sent a cancel request for the watch.
@@ -247,11 +247,11 @@ pub struct Watch {
     /// All responses, in the order in which they arrived.
     pub responses: Vec<WatchResponse>,
     /// When the connection ended; `None` if it was open to the end of the run.
-    pub closed: Option<Time>,
+    pub closed: Option<SimTime>,
     /// True if the client sent a progress request at the very end of the run, when nothing else was going on.
     pub requested_at_end: bool,
     /// How the client has continued with a new watch, if it has.
-    pub resumed: Option<Resumption>,
+    pub resumed: Option<WatchResumption>,
     /// True after a response that etcd would not have sent, and that only the end of the stream justifies.
     pub awaits_end: bool,
     /// True if the server has cancelled the watch for lack of permission.
@@ -260,7 +260,7 @@ pub struct Watch {
 
 /// The point at which a client has replaced a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Resumption {
+pub struct WatchResumption {
     /// The number of responses that the client has consumed.
     pub responses: usize,
     /// The start revision of the new watch.
@@ -271,20 +271,20 @@ pub struct Resumption {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// Calls, in the order in which they began.
-    pub calls: Vec<Call>,
+    pub calls: Vec<RecordedCall>,
     /// Keepalives, in the order in which they were sent.
-    pub renewals: Vec<Renewal>,
+    pub renewals: Vec<RecordedRenewal>,
     /// LeaseTimeToLive calls, in the order of their responses.
     pub ttl_queries: Vec<TtlQuery>,
     /// Watches, in the order in which they were created.
-    pub watches: Vec<Watch>,
+    pub watches: Vec<RecordedWatch>,
     /// Calls of the services Lock and Election, in the order in which they began.
     pub lock_calls: Vec<LockCall>,
 }
 
 /// A change of one key, as a member stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct StoredChange {
     /// True for a deletion, false for a put.
     pub is_delete: bool,
     /// The key after the change. A deletion has only the key and the mod revision.
@@ -293,11 +293,11 @@ pub struct Change {
 
 /// One revision of the key space.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Published {
+pub struct PublishedRevision {
     /// When a view first showed it.
-    pub at: Time,
+    pub at: SimTime,
     /// Its changes, in order.
-    pub changes: Vec<Change>,
+    pub changes: Vec<StoredChange>,
 }
 
 /// The life of a lease, as the views of the members showed it.
@@ -308,25 +308,25 @@ pub struct LeaseLife {
     /// The granted TTL in seconds.
     pub ttl: i64,
     /// When a view first showed the lease.
-    pub from: Time,
+    pub from: SimTime,
     /// When a view first no longer showed it.
-    pub gone: Option<Time>,
+    pub gone: Option<SimTime>,
 }
 
 /// A period in which one member led.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Life {
+pub struct LeadershipPeriod {
     /// When the member could expire leases: it led, and had applied an entry of its own term.
-    pub ready: Time,
+    pub ready: SimTime,
     /// When it stopped leading.
-    pub ended: Time,
+    pub ended: SimTime,
 }
 
 /// The revisions that views showed at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct SeenRevisions {
     /// When the view was examined.
-    pub at: Time,
+    pub at: SimTime,
     /// The revision of the view.
     pub revision: Revision,
     /// The compact revision of the view.
@@ -337,56 +337,56 @@ pub struct Seen {
 #[derive(Clone, Debug, Default)]
 pub struct GroundTruth {
     /// Revisions from 2 on. Revision 1 is the empty store.
-    pub revisions: Vec<Published>,
+    pub revisions: Vec<PublishedRevision>,
     /// Leases, in the order in which they appeared.
     pub leases: Vec<LeaseLife>,
     /// The periods in which a member led and served, and could therefore expire leases.
-    pub lives: Vec<Life>,
+    pub lives: Vec<LeadershipPeriod>,
     /// The revisions that views showed, whenever one of them changed.
-    pub seen: Vec<Seen>,
+    pub seen: Vec<SeenRevisions>,
     /// The sum of the times for which the process was stalled from outside.
-    pub stalled: Time,
+    pub stalled: SimTime,
     /// The total time in which a member could not receive keepalives, because it or its disk was stalled.
-    pub unheard: Time,
+    pub unheard: SimTime,
     /// True if the shards have so few credits that waiting writes leave none for a keepalive.
     pub lacks_credits: bool,
     /// Until shortly before this time, a disk was full or stuck, or a cluster had faults.
-    pub disturbed_until: Time,
+    pub disturbed_until: SimTime,
     /// When the last fault ended.
-    pub calm: Time,
+    pub calm: SimTime,
     /// Lives of members that stayed faulty. Their clients may wait for ever; all other clients have to get
     /// responses in time.
     pub faulty_lives: BTreeSet<usize>,
     /// Lives of members whose machines were silent for a long time.
     pub silent_lives: BTreeSet<usize>,
     /// The periods in which all other members could reach each other meanwhile.
-    pub majorities: Vec<Majority>,
+    pub majorities: Vec<MajorityPeriod>,
     /// The period in which the cluster worked under run-wide conditions, if the run has no other faults.
-    pub steady: Option<Steady>,
+    pub steady: Option<SteadyPeriod>,
     /// How much longer anything may take than in a low-latency cluster with the default timeouts.
-    pub slack: Time,
+    pub slack: SimTime,
     /// When a running member has lost its leader or found another one, and the number of its machine.
-    pub lost_leaders: Vec<(Time, usize)>,
+    pub lost_leaders: Vec<(SimTime, usize)>,
     /// The most messages that a member behind a low-bandwidth link, or one that sends to it, has dropped from full
     /// streams.
     pub dropped_messages: u64,
     /// The error of the clocks in nanoseconds per second, if it is larger than leases allow for.
-    pub clock_error: Time,
+    pub clock_error: SimTime,
     /// The remaining TTL of leases, whenever the log recorded it, in order. 0 means that the lease has its
     /// full TTL again.
-    pub lease_times: Vec<(Time, LeaseId, i64)>,
+    pub lease_times: Vec<(SimTime, LeaseId, i64)>,
     /// When the cluster had recovered after the last fault.
-    pub settled: Time,
+    pub settled: SimTime,
     /// When clients stopped starting new work.
-    pub rest: Time,
+    pub rest: SimTime,
     /// When the run ended.
-    pub ended: Time,
+    pub ended: SimTime,
     /// The highest fill level of each of the member's queues.
     pub queues: Vec<HighWater>,
     /// The replicated state after each entry, once for each time that a member applied the entry.
     pub states: Vec<AppliedState>,
     /// Members that were removed from the cluster and then left to run.
-    pub departures: Vec<Departure>,
+    pub departures: Vec<MemberDeparture>,
     /// Periods in which a leader waited for its disk.
     pub late_leads: Vec<LateLead>,
     /// Each cluster member's Raft status, whenever it changed.
@@ -401,22 +401,22 @@ pub struct GroundTruth {
     /// Hashes of the history that members have computed.
     pub hashes: BTreeSet<HistoryHash>,
     /// If all clients but the first are greedy: the longest time that the first one may wait for a response.
-    pub modest_wait_max: Option<Time>,
+    pub modest_wait_max: Option<SimTime>,
     /// The client with restricted permissions, if the run has one.
-    pub guest: Option<Guest>,
+    pub guest: Option<RestrictedClient>,
 }
 
 /// A client whose user has one role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Guest {
+pub struct RestrictedClient {
     /// The number of the client.
     pub client: usize,
     /// The permissions of the role.
     pub grants: Vec<Permission>,
     /// When the role took effect; `None` if it never did.
-    pub since: Option<Time>,
+    pub since: Option<SimTime>,
     /// When the operator first requested to revoke a permission.
-    pub until: Option<Time>,
+    pub until: Option<SimTime>,
     /// The permissions that the client has had, in order.
     pub periods: Vec<AccessPeriod>,
     /// The numbers of the client's watches.
@@ -427,7 +427,7 @@ pub struct Guest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessPeriod {
     /// When a view first showed it.
-    pub from: Time,
+    pub from: SimTime,
     /// The revision of that view. Later revisions were not written in an earlier period.
     pub revision: Revision,
     /// The permissions, or `None` for changes that no examined view has shown one by one.
@@ -436,38 +436,38 @@ pub struct AccessPeriod {
 
 /// The time in which a cluster has to serve steadily.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Steady {
+pub struct SteadyPeriod {
     /// The end of the time allowed for the cluster's startup.
-    pub from: Time,
+    pub from: SimTime,
     /// When clients stopped starting new work.
-    pub until: Time,
+    pub until: SimTime,
     /// True if a firewall or a proxy has rejected connections between members.
     pub has_barrier: bool,
 }
 
-impl Steady {
+impl SteadyPeriod {
     /// True if `moment` is within this period.
-    pub fn has(&self, moment: Time) -> bool {
+    pub fn has(&self, moment: SimTime) -> bool {
         (self.from..self.until).contains(&moment)
     }
 }
 
 /// The end of a member that was removed from the cluster while it knew members that stayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Departure {
+pub struct MemberDeparture {
     /// When the member was removed.
-    pub removed: Time,
+    pub removed: SimTime,
     /// When its process exited by itself, or when the run stopped waiting for that.
-    pub ended: Time,
+    pub ended: SimTime,
 }
 
 /// A time in which a majority of the members was healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Majority {
+pub struct MajorityPeriod {
     /// When the others fell silent, or when the links within the majority worked again.
-    pub from: Time,
+    pub from: SimTime,
     /// When the next fault began.
-    pub until: Time,
+    pub until: SimTime,
     /// True if links within the majority were cut before this time.
     pub was_parted: bool,
 }
@@ -476,9 +476,9 @@ pub struct Majority {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LateLead {
     /// When the write began.
-    pub from: Time,
+    pub from: SimTime,
     /// When the member was last seen to lead and to wait.
-    pub until: Time,
+    pub until: SimTime,
 }
 
 /// A member's Raft role, and the entries that it has learned to be committed since the last observation.
@@ -491,7 +491,7 @@ pub struct RaftStatus {
     /// True if the member leads in that term.
     pub leads: bool,
     /// The entries that are newly known to be committed, in order.
-    pub committed: Vec<Committed>,
+    pub committed: Vec<CommittedEntry>,
 }
 
 /// What one message between members says about the state of its sender.
@@ -522,7 +522,7 @@ pub struct WrittenCheckpoint {
 
 /// An entry that a member considers committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Committed {
+pub struct CommittedEntry {
     /// The index of the entry in the log.
     pub index: u64,
     /// The term in which the entry was created.
@@ -561,7 +561,7 @@ impl GroundTruth {
     }
 
     /// The last revision that was published by this time.
-    pub fn revision_at(&self, time: Time) -> Revision {
+    pub fn revision_at(&self, time: SimTime) -> Revision {
         self.revisions.partition_point(|published| published.at <= time) as Revision + 1
     }
 
@@ -580,7 +580,7 @@ impl GroundTruth {
     }
 
     /// The changes of a revision, or `None` if there is no such revision.
-    pub fn at(&self, revision: Revision) -> Option<&Published> {
+    pub fn at(&self, revision: Revision) -> Option<&PublishedRevision> {
         self.revisions.get(usize::try_from(revision - 2).ok()?)
     }
 }
@@ -600,7 +600,7 @@ pub struct HighWater {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceEvent {
     /// When it happened.
-    pub at: Time,
+    pub at: SimTime,
     /// A number for its kind.
     pub what: u64,
     /// Its length in bytes.
@@ -612,16 +612,16 @@ pub struct TraceEvent {
 /// A hash of everything that went into or out of the member under test, in order. Each event is kept too, if
 /// that was requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trace {
+pub struct TraceHash {
     hash: u64,
     count: u64,
     events: Option<Vec<TraceEvent>>,
 }
 
-impl Trace {
+impl TraceHash {
     /// An empty trace. With `keep_trace_events` it keeps all events and not only their hash.
-    pub fn new(keep_trace_events: bool) -> Trace {
-        Trace { hash: 0xcbf2_9ce4_8422_2325, count: 0, events: keep_trace_events.then(Vec::new) }
+    pub fn new(keep_trace_events: bool) -> TraceHash {
+        TraceHash { hash: 0xcbf2_9ce4_8422_2325, count: 0, events: keep_trace_events.then(Vec::new) }
     }
 
     /// Appends an event.

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::history::{Change, Found, KeyValue, Request, ResponseBody};
+use super::history::{StoredChange, RecordedRange, KeyValue, RecordedRequest, ResponseBody};
 use etchd_state::api::requests::{
     Compare, CompareOperand, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
@@ -19,7 +19,7 @@ use etchd_stdx::types::{LeaseId, Revision};
 
 /// All versions of all keys.
 #[derive(Clone, Debug, Default)]
-pub struct Model {
+pub struct KvModel {
     /// The last revision minus 1. An empty store has revision 1, which is 0 here.
     committed: Revision,
     /// The versions of each key, in ascending order of revisions. `None` is a deletion.
@@ -35,7 +35,7 @@ pub fn contains(start: &[u8], end: &[u8], key: &[u8]) -> bool {
     }
 }
 
-impl Model {
+impl KvModel {
     /// The last revision; 1 if the store is empty.
     pub fn revision(&self) -> Revision {
         self.committed + 1
@@ -49,7 +49,7 @@ impl Model {
     }
 
     /// Appends one revision with these changes.
-    pub fn commit(&mut self, changes: &[Change]) {
+    pub fn commit(&mut self, changes: &[StoredChange]) {
         self.committed += 1;
         let revision = self.revision();
         for change in changes {
@@ -66,16 +66,16 @@ impl Model {
 
     /// The correct response to a request that is evaluated directly after `revision`, and the changes that it
     /// makes.
-    pub fn evaluate(&self, request: &Request, revision: Revision) -> (ResponseBody, Vec<Change>) {
-        let mut draft = Draft { model: self, revision, after: BTreeMap::new(), changes: Vec::new() };
+    pub fn evaluate(&self, request: &RecordedRequest, revision: Revision) -> (ResponseBody, Vec<StoredChange>) {
+        let mut draft = DraftTxn { model: self, revision, after: BTreeMap::new(), changes: Vec::new() };
         let response = match request {
-            Request::Range(range) => ResponseBody::Range(draft.range(range)),
-            Request::Put(put) => draft.put(put),
-            Request::Delete(delete) => draft.delete(delete),
-            Request::Txn(txn) => draft.txn(txn),
-            Request::Compact(_) => ResponseBody::Compact,
-            Request::Grant(grant) => ResponseBody::Grant { id: grant.id, ttl: grant.ttl },
-            Request::Revoke(revoke) => {
+            RecordedRequest::Range(range) => ResponseBody::Range(draft.range(range)),
+            RecordedRequest::Put(put) => draft.put(put),
+            RecordedRequest::Delete(delete) => draft.delete(delete),
+            RecordedRequest::Txn(txn) => draft.txn(txn),
+            RecordedRequest::Compact(_) => ResponseBody::Compact,
+            RecordedRequest::Grant(grant) => ResponseBody::Grant { id: grant.id, ttl: grant.ttl },
+            RecordedRequest::Revoke(revoke) => {
                 for key in self.attached(revoke.id, revision) {
                     draft.remove(&key);
                 }
@@ -87,14 +87,14 @@ impl Model {
 }
 
 /// A request under evaluation. Its later operations see the changes of its earlier ones.
-struct Draft<'a> {
-    model: &'a Model,
+struct DraftTxn<'a> {
+    model: &'a KvModel,
     revision: Revision,
     after: BTreeMap<Bytes, Option<KeyValue>>,
-    changes: Vec<Change>,
+    changes: Vec<StoredChange>,
 }
 
-impl Draft<'_> {
+impl DraftTxn<'_> {
     fn get(&self, key: &[u8]) -> Option<KeyValue> {
         match self.after.get(key) {
             Some(changed) => changed.clone(),
@@ -111,7 +111,7 @@ impl Draft<'_> {
         keys.into_iter().filter_map(|key| self.get(key)).collect()
     }
 
-    fn range(&self, request: &RangeRequest) -> Found {
+    fn range(&self, request: &RangeRequest) -> RecordedRange {
         let mut kvs: Vec<KeyValue> = if request.revision > 0 {
             let inside = self.model.keys.keys().filter(|key| contains(&request.key, &request.range_end, key));
             inside.filter_map(|key| self.model.get(key, request.revision).cloned()).collect()
@@ -120,7 +120,7 @@ impl Draft<'_> {
         };
         let count = i64::try_from(kvs.len()).expect("few keys");
         if request.count_only {
-            return Found { kvs: Vec::new(), more: false, count };
+            return RecordedRange { kvs: Vec::new(), more: false, count };
         }
         kvs.retain(|kv| request.max_mod_revision == 0 || kv.mod_revision <= request.max_mod_revision);
         kvs.retain(|kv| request.min_mod_revision == 0 || kv.mod_revision >= request.min_mod_revision);
@@ -133,7 +133,7 @@ impl Draft<'_> {
         if request.keys_only {
             kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
         }
-        Found { kvs, more, count }
+        RecordedRange { kvs, more, count }
     }
 
     fn put(&mut self, request: &PutRequest) -> ResponseBody {
@@ -148,14 +148,14 @@ impl Draft<'_> {
             lease: request.lease,
         };
         self.after.insert(request.key.clone(), Some(kv.clone()));
-        self.changes.push(Change { is_delete: false, kv });
+        self.changes.push(StoredChange { is_delete: false, kv });
         ResponseBody::Put(before.filter(|_| request.prev_kv))
     }
 
     fn remove(&mut self, key: &Bytes) {
         self.after.insert(key.clone(), None);
         let kv = KeyValue { key: key.clone(), mod_revision: self.revision + 1, ..KeyValue::default() };
-        self.changes.push(Change { is_delete: true, kv });
+        self.changes.push(StoredChange { is_delete: true, kv });
     }
 
     fn delete(&mut self, request: &DeleteRangeRequest) -> ResponseBody {
@@ -211,13 +211,13 @@ impl Draft<'_> {
 mod tests {
     use super::*;
 
-    fn put(key: &'static str, value: &'static str) -> Request {
-        Request::Put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() })
+    fn put(key: &'static str, value: &'static str) -> RecordedRequest {
+        RecordedRequest::Put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() })
     }
 
     #[test]
     fn versions_deletes_and_old_revisions() {
-        let mut model = Model::default();
+        let mut model = KvModel::default();
         assert_eq!(model.revision(), 1);
         for request in [put("a", "1"), put("a", "2"), put("b", "3")] {
             let (_, changes) = model.evaluate(&request, model.revision());
@@ -226,7 +226,7 @@ mod tests {
         let kv = model.get(b"a", 3).expect("there");
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (2, 3, 2));
         let delete = DeleteRangeRequest { key: "a".into(), range_end: "c".into(), prev_kv: true };
-        let (response, changes) = model.evaluate(&Request::Delete(delete), 4);
+        let (response, changes) = model.evaluate(&RecordedRequest::Delete(delete), 4);
         assert!(matches!(response, ResponseBody::Delete { deleted: 2, .. }));
         model.commit(&changes);
         assert_eq!((model.get(b"a", 5), model.get(b"a", 2).map(|kv| kv.version)), (None, Some(1)));

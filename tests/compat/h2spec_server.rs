@@ -18,11 +18,11 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use etchd_protocol::session::{Code, Config, RpcKind, Session, SessionEvent, Transmit};
-use etchd_protocol::wire::grpc::head::Resolved;
+use etchd_protocol::session::{Code, SessionConfig, RpcKind, Session, SessionEvent, Transmit};
+use etchd_protocol::wire::grpc::head::ResolvedPath;
 use etchd_protocol::wire::h2;
-use etchd_protocol::wire::h2::connection::{Connection, Received};
-use etchd_protocol::wire::h2::transmit::Piece;
+use etchd_protocol::wire::h2::connection::{H2Connection, H2Event};
+use etchd_protocol::wire::h2::transmit::ResponsePiece;
 use etchd_protocol::wire::hpack::{FieldSink, encoder};
 use etchd_stdx::time::Monotonic;
 
@@ -66,8 +66,8 @@ fn send_all(socket: &mut TcpStream, transmit: &mut Transmit, mut poll: impl FnMu
 
 fn codec(mut socket: TcpStream) {
     let start = Instant::now();
-    let config = h2::connection::Config { concurrent_streams_max: 100, ..Default::default() };
-    let mut connection = Connection::<()>::new(config, now(start));
+    let config = h2::connection::H2Config { concurrent_streams_max: 100, ..Default::default() };
+    let mut connection = H2Connection::<()>::new(config, now(start));
     let mut transmit = Transmit::new(256 * 1024, 64);
     let mut buffer = vec![0; 16 * 1024];
     let mut head = Vec::new();
@@ -82,34 +82,34 @@ fn codec(mut socket: TcpStream) {
         let mut input = &buffer[..count];
         while let Some(received) = connection.handle_bytes(now(start), &mut input, &mut IgnoreFields) {
             let ended = match received {
-                Received::Head { key, end, .. } => end.then_some(key),
-                Received::Data { key, bytes, end } => {
+                H2Event::Head { key, end, .. } => end.then_some(key),
+                H2Event::Data { key, bytes, end } => {
                     connection.credit(bytes.len() as i64);
                     connection.credit_stream(key, bytes.len());
                     end.then_some(key)
                 }
-                Received::End { key } => Some(key),
-                Received::Gone { .. } => None,
+                H2Event::End { key } => Some(key),
+                H2Event::Gone { .. } => None,
             };
             if let Some(key) = ended {
                 connection.send_head(key, &head, false);
-                connection.send_piece(key, Piece::from(vec![b'x'; 1024]));
+                connection.send_piece(key, ResponsePiece::from(vec![b'x'; 1024]));
                 connection.send_end(key, None);
             }
         }
     }
 }
 
-fn resolve(path: &[u8]) -> Resolved {
-    let rpc = |route, kind| Resolved::Rpc { route, kind };
+fn resolve(path: &[u8]) -> ResolvedPath {
+    let rpc = |route, kind| ResolvedPath::Rpc { route, kind };
     match path {
         b"/test.Echo/Unary" => rpc(0, RpcKind::Unary),
         b"/test.Echo/Sized" => rpc(1, RpcKind::Unary),
         b"/test.Echo/Silent" => rpc(2, RpcKind::Unary),
         b"/test.Echo/Down" => rpc(3, RpcKind::ServerStream),
         b"/test.Echo/Both" => rpc(4, RpcKind::ClientStream),
-        _ if path.starts_with(b"/test.Echo/") => Resolved::UnknownMethod,
-        _ => Resolved::UnknownService,
+        _ if path.starts_with(b"/test.Echo/") => ResolvedPath::UnknownMethod,
+        _ => ResolvedPath::UnknownService,
     }
 }
 
@@ -119,7 +119,7 @@ fn respond(session: &mut Session, now: Monotonic, event: SessionEvent) {
         SessionEvent::Call { stream, route: 1, message, .. } => {
             let text = String::from_utf8_lossy(&message).into_owned();
             let bytes = vec![b'y'; text.parse().unwrap_or(0)];
-            session.send_unary_pieces(stream, vec![Piece::from(bytes)]);
+            session.send_unary_pieces(stream, vec![ResponsePiece::from(bytes)]);
         }
         SessionEvent::Call { stream, route: 3, message, .. } => {
             (0..5).for_each(|_| session.send_message(stream, &message));
@@ -151,7 +151,7 @@ fn session(mut socket: TcpStream) {
     let drain_after = std::env::var("DRAIN_AFTER_MS").ok().and_then(|text| text.parse().ok());
     let drain_at = drain_after.map(Duration::from_millis);
     let mut drained = false;
-    let mut session = Session::new(Config::new(resolve), now(start));
+    let mut session = Session::new(SessionConfig::new(resolve), now(start));
     let mut transmit = Transmit::new(256 * 1024, 64);
     let mut buffer = vec![0; 16 * 1024];
     socket.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout can be set");

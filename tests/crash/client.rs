@@ -11,8 +11,8 @@ use bytes::Bytes;
 use etchd_protocol::wire::grpc::message;
 use etchd_protocol::wire::grpc::request;
 use etchd_protocol::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
-use etchd_protocol::wire::hpack::{Decoder, FieldSink};
-use etchd_protocol::wire::protobuf::{Reader, Value};
+use etchd_protocol::wire::hpack::{HpackDecoder, FieldSink};
+use etchd_protocol::wire::protobuf::{FieldReader, FieldValue};
 use etchd_state::api::codec::{Encode, encode};
 use etchd_state::api::requests::{
     CompactionRequest, EmptyRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -78,7 +78,7 @@ pub(crate) struct Client {
     /// The number of bytes of `input` that were already processed.
     taken: usize,
     output: Vec<u8>,
-    decoder: Decoder,
+    decoder: HpackDecoder,
     stream_next: u32,
     /// Incomplete messages, by their streams.
     bodies: HashMap<u32, Vec<u8>>,
@@ -134,7 +134,7 @@ impl Client {
             input: Vec::new(),
             taken: 0,
             output: PREFACE.to_vec(),
-            decoder: Decoder::default(),
+            decoder: HpackDecoder::default(),
             stream_next: 1,
             bodies: HashMap::new(),
             statuses: HashMap::new(),
@@ -350,9 +350,9 @@ pub(crate) mod path {
 
 /// The first integer field with this number, or 0 if there is none, as in protobuf.
 pub(crate) fn integer(message: &[u8], number: u32) -> i64 {
-    let mut reader = Reader::new(message);
+    let mut reader = FieldReader::new(message);
     while let Some(field) = reader.next().expect("the answer decodes") {
-        if let (true, Value::Varint(value)) = (field.number == number, field.value) {
+        if let (true, FieldValue::Varint(value)) = (field.number == number, field.value) {
             return value.cast_signed();
         }
     }
@@ -362,9 +362,9 @@ pub(crate) fn integer(message: &[u8], number: u32) -> i64 {
 /// All length-delimited fields with this number.
 pub(crate) fn nested(message: &[u8], number: u32) -> Vec<&[u8]> {
     let mut found = Vec::new();
-    let mut reader = Reader::new(message);
+    let mut reader = FieldReader::new(message);
     while let Some(field) = reader.next().expect("the answer decodes") {
-        if let (true, Value::Bytes(bytes)) = (field.number == number, field.value) {
+        if let (true, FieldValue::Bytes(bytes)) = (field.number == number, field.value) {
             found.push(bytes);
         }
     }

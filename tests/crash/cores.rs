@@ -13,7 +13,7 @@ use etchd_state::api::requests::{
 use etchd_stdx::prng::Prng;
 use etchd_testing::checkers::replay;
 use etchd_testing::history::{
-    Call, Change, GroundTruth, History, Life, Outcome, Published, Request, ResponseBody, Time,
+    RecordedCall, StoredChange, GroundTruth, History, LeadershipPeriod, CallOutcome, PublishedRevision, RecordedRequest, ResponseBody, SimTime,
 };
 use etchd_testing::world::responses;
 
@@ -36,16 +36,16 @@ fn key(random: &mut Prng) -> Bytes {
 }
 
 /// A random request. `value` is unique within the run.
-fn request(random: &mut Prng, value: String) -> Request {
+fn request(random: &mut Prng, value: String) -> RecordedRequest {
     let key = key(random);
     let put = PutRequest { key: key.clone(), value: value.into(), ..PutRequest::default() };
     let range = RangeRequest { key: key.clone(), ..RangeRequest::default() };
     match random.below(10) {
-        0..4 => Request::Put(PutRequest { prev_kv: random.chance(1, 2), ..put }),
-        4..7 => Request::Range(range),
-        7 => Request::Range(RangeRequest { key: "key/".into(), range_end: "key0".into(), ..range }),
-        8 => Request::Delete(DeleteRangeRequest { key, prev_kv: true, ..DeleteRangeRequest::default() }),
-        _ => Request::Txn(TxnRequest {
+        0..4 => RecordedRequest::Put(PutRequest { prev_kv: random.chance(1, 2), ..put }),
+        4..7 => RecordedRequest::Range(range),
+        7 => RecordedRequest::Range(RangeRequest { key: "key/".into(), range_end: "key0".into(), ..range }),
+        8 => RecordedRequest::Delete(DeleteRangeRequest { key, prev_kv: true, ..DeleteRangeRequest::default() }),
+        _ => RecordedRequest::Txn(TxnRequest {
             compare: vec![Compare {
                 // This compares whether the version is greater than the operand.
                 result: 1,
@@ -60,20 +60,20 @@ fn request(random: &mut Prng, value: String) -> Request {
     }
 }
 
-fn perform(client: &mut Client, request: &Request) -> Result<Vec<u8>, Failure> {
+fn perform(client: &mut Client, request: &RecordedRequest) -> Result<Vec<u8>, Failure> {
     match request {
-        Request::Range(range) => client.unary(path::RANGE, range),
-        Request::Put(put) => client.unary(path::PUT, put),
-        Request::Delete(delete) => client.unary(path::DELETE, delete),
-        Request::Txn(txn) => client.unary(path::TXN, txn),
+        RecordedRequest::Range(range) => client.unary(path::RANGE, range),
+        RecordedRequest::Put(put) => client.unary(path::PUT, put),
+        RecordedRequest::Delete(delete) => client.unary(path::DELETE, delete),
+        RecordedRequest::Txn(txn) => client.unary(path::TXN, txn),
         other => unreachable!("{other:?} is not drawn"),
     }
 }
 
 /// A client with a connection to each of two shards. Each call uses one of them.
-fn client(number: usize, mut connections: Vec<Client>, began: Instant) -> Vec<Call> {
+fn client(number: usize, mut connections: Vec<Client>, began: Instant) -> Vec<RecordedCall> {
     let mut random = Prng::new(number as u64 + 1);
-    let now = || Time::try_from(began.elapsed().as_nanos()).expect("short");
+    let now = || SimTime::try_from(began.elapsed().as_nanos()).expect("short");
     let calls = (0..CALLS).map(|count| {
         let request = request(&mut random, format!("{number}-{count}"));
         let connection = random.below(connections.len() as u64) as usize;
@@ -81,17 +81,17 @@ fn client(number: usize, mut connections: Vec<Client>, began: Instant) -> Vec<Ca
         let message = perform(&mut connections[connection], &request).expect("the server answers");
         let returned = now();
         let (revision, response) = responses::decode_response(&request, &message);
-        let outcome = Outcome::Responded { revision, response };
-        Call { client: number, life: 0, invoked, returned, request, outcome }
+        let outcome = CallOutcome::Responded { revision, response };
+        RecordedCall { client: number, life: 0, invoked, returned, request, outcome }
     });
     calls.collect()
 }
 
 /// When each revision was requested, which is the earliest time at which it can have been published.
-fn requested(history: &History) -> BTreeMap<i64, Time> {
+fn requested(history: &History) -> BTreeMap<i64, SimTime> {
     let mut requested = BTreeMap::new();
     for call in &history.calls {
-        let Outcome::Responded { revision, response } = &call.outcome else { continue };
+        let CallOutcome::Responded { revision, response } = &call.outcome else { continue };
         let has_written = match response {
             ResponseBody::Put(_) => true,
             ResponseBody::Delete { deleted, .. } => *deleted > 0,
@@ -119,11 +119,11 @@ fn watch_from_the_start() -> WatchRequest {
 }
 
 /// The log of revisions, as a watch of all keys reports it.
-fn truth(server: &Server, requested: &BTreeMap<i64, Time>, upto: i64) -> GroundTruth {
+fn truth(server: &Server, requested: &BTreeMap<i64, SimTime>, upto: i64) -> GroundTruth {
     let mut watcher = server.connect();
     let stream = watcher.open(path::WATCH, &watch_from_the_start()).expect("the watch opens");
     let mut truth = GroundTruth::default();
-    truth.lives.push(Life { ready: 0, ended: Time::MAX });
+    truth.lives.push(LeadershipPeriod { ready: 0, ended: SimTime::MAX });
     while truth.revision() < upto {
         let message = watcher.next_message(stream).expect("the watch goes on");
         for event in responses::watch(&message).events {
@@ -132,10 +132,10 @@ fn truth(server: &Server, requested: &BTreeMap<i64, Time>, upto: i64) -> GroundT
                 // A revision is never published before the one that precedes it.
                 let earliest = truth.revisions.last().map_or(0, |before| before.at);
                 let at = requested[&event.kv.mod_revision].max(earliest);
-                truth.revisions.push(Published { at, changes: Vec::new() });
+                truth.revisions.push(PublishedRevision { at, changes: Vec::new() });
             }
             let changes = &mut truth.revisions.last_mut().expect("it was just pushed").changes;
-            changes.push(Change { is_delete: event.is_delete, kv: event.kv });
+            changes.push(StoredChange { is_delete: event.is_delete, kv: event.kv });
         }
     }
     truth
@@ -144,21 +144,21 @@ fn truth(server: &Server, requested: &BTreeMap<i64, Time>, upto: i64) -> GroundT
 /// Rewrites one read to return stale state, as a shard with an outdated view would.
 fn with_a_stale_read(history: &History, truth: &GroundTruth) -> Option<History> {
     let (replay, _) = replay::replay(history, truth);
-    let is_late = |call: &Call, revision: i64| {
-        let has_written = |other: &Call| {
+    let is_late = |call: &RecordedCall, revision: i64| {
+        let has_written = |other: &RecordedCall| {
             other.returned < call.invoked && other.request.is_mutation() && other.revision() == Some(revision)
         };
         history.calls.iter().any(has_written)
     };
     let (number, stale) = history.calls.iter().enumerate().find_map(|(number, call)| {
-        let Outcome::Responded { revision, response: ResponseBody::Range(_) } = &call.outcome else {
+        let CallOutcome::Responded { revision, response: ResponseBody::Range(_) } = &call.outcome else {
             return None;
         };
         if *revision < 3 || !is_late(call, *revision) {
             return None;
         }
         let before = replay.model.evaluate(&call.request, revision - 1).0;
-        Some((number, Outcome::Responded { revision: revision - 1, response: before }))
+        Some((number, CallOutcome::Responded { revision: revision - 1, response: before }))
     })?;
     let mut history = history.clone();
     history.calls[number].outcome = stale;
@@ -185,7 +185,7 @@ fn one_client_on_several_shards_sees_one_order() {
         let calls = threads.into_iter().flat_map(|thread| thread.join().expect("a client"));
         let mut history = History { calls: calls.collect(), ..History::default() };
         history.calls.sort_by_key(|call| call.invoked);
-        let upto = history.calls.iter().filter_map(Call::revision).max().expect("there were calls");
+        let upto = history.calls.iter().filter_map(RecordedCall::revision).max().expect("there were calls");
         let truth = truth(&server, &requested(&history), upto);
         let (_, violations) = replay::replay(&history, &truth);
         assert!(violations.is_empty(), "{} violations, first {:?}", violations.len(), violations[0]);

@@ -5,8 +5,8 @@ use std::io::Write;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use etchd_member::server::{EXIT_LOG_FAILED, Exit, run_with};
-use etchd_member::start::Stop;
+use etchd_member::server::{EXIT_LOG_FAILED, ProcessExit, run_with};
+use etchd_member::start::StopReason;
 use etchd_state::api::requests::{
     AlarmRequest, DeleteRangeRequest, EmptyRequest, LeaseGrantRequest, LeaseRevokeRequest,
 };
@@ -284,7 +284,7 @@ fn a_failed_writeback_ends_the_process_before_the_checkpoint_counts() {
 fn a_failed_log_has_its_own_exit_code() {
     let arguments = ["etchd", "--data-dir", "nowhere"].map(Into::into).to_vec();
     let exit = run_with(arguments, Vec::new(), |_| {
-        Ok(Stop::LogFailed { what: "a write to the log failed".into(), advice: "check the disk".into() })
+        Ok(StopReason::LogFailed { what: "a write to the log failed".into(), advice: "check the disk".into() })
     });
-    assert_eq!(exit, Exit::Code(74));
+    assert_eq!(exit, ProcessExit::Code(74));
 }

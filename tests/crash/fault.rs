@@ -8,17 +8,17 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use etchd_clients::front;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::raft::{self, MemberId};
-use etchd_consensus::wal::{self, Identity};
-use etchd_member::recovery::{self, Found};
-use etchd_member::shard::assemble::{Wiring, assemble};
-use etchd_member::shard::{Loop, Stopped};
-use etchd_platform::disk::{DataDirectory, DiskOptions, Syncs};
+use etchd_consensus::wal::{self, WalIdentity};
+use etchd_member::recovery::{self, DataDirContent};
+use etchd_member::shard::assemble::{CoreWiring, assemble};
+use etchd_member::shard::{EventLoop, LoopExit};
+use etchd_platform::disk::{DataDirectory, DiskOptions, SyncPolicy};
 use etchd_platform::net::{ListenAddress, Listener};
 use etchd_platform::os::clock::Clock;
-use etchd_platform::reactor::epoll::Epoll;
-use etchd_platform::reactor::host::{Faults, Operation};
+use etchd_platform::reactor::epoll::EpollReactor;
+use etchd_platform::reactor::host::{FaultInjection, IoOperation};
 use etchd_platform::reactor::host::{HostIo, HostOptions};
-use etchd_platform::reactor::ring::Ring;
+use etchd_platform::reactor::ring::RingReactor;
 use etchd_sequencer::node;
 use etchd_state::api::log_payload::RequestIds;
 use etchd_stdx::prng::Prng;
@@ -29,20 +29,20 @@ use super::system::Scratch;
 const MEMBER: u64 = 7;
 
 /// A new member in an empty directory, assembled as the server does it.
-fn core<I: HostIo>(data: PathBuf, stop: Arc<AtomicBool>) -> Loop<I> {
-    let options = DiskOptions { data_dir: data, wal_dir: None, syncs: Syncs::On };
+fn core<I: HostIo>(data: PathBuf, stop: Arc<AtomicBool>) -> EventLoop<I> {
+    let options = DiskOptions { data_dir: data, wal_dir: None, syncs: SyncPolicy::On };
     let data = DataDirectory::open(&options).expect("opens the data directory");
-    let config = wal::Config::standard();
-    let Found::Nothing(none, restored) =
+    let config = wal::WalConfig::standard();
+    let DataDirContent::Nothing(none, restored) =
         recovery::recover(config, &data, 1, &mut |_, _, _| {}).expect("reads nothing")
     else {
         panic!("a log in nothing")
     };
-    let identity = Identity { cluster_id: MEMBER, member_id: MEMBER };
+    let identity = WalIdentity { cluster_id: MEMBER, member_id: MEMBER };
     let log = recovery::create(config, &data, &none, *restored, 1, identity).expect("makes a log");
     let io = I::set_up(HostOptions::new(Vec::new(), Some(data))).expect("can be used here");
 
-    let raft_config = raft::Config::standard(MemberId(MEMBER), 1);
+    let raft_config = raft::RaftConfig::standard(MemberId(MEMBER), 1);
     let member = Member {
         id: MEMBER,
         name: String::new(),
@@ -52,13 +52,13 @@ fn core<I: HostIo>(data: PathBuf, stop: Arc<AtomicBool>) -> Loop<I> {
     };
     let raft = recovery::bootstrap_raft(raft_config, std::slice::from_ref(&member));
     let ids = RequestIds::new(MEMBER, Clock.unix_millis());
-    let node_config = node::Config { can_be_joined: false, ..node::Config::standard(MEMBER) };
-    let front = front::Config::standard(MEMBER, MEMBER, ids, &mut Prng::new(1));
-    let mut wiring = Wiring { cores: 1, connections_max: 100, ..Wiring::default() };
+    let node_config = node::NodeConfig { can_be_joined: false, ..node::NodeConfig::standard(MEMBER) };
+    let front = front::FrontConfig::standard(MEMBER, MEMBER, ids, &mut Prng::new(1));
+    let mut wiring = CoreWiring { cores: 1, connections_max: 100, ..CoreWiring::default() };
     wiring.has_to_stop = Some(Box::new(move || stop.load(Ordering::SeqCst)));
     let parts = assemble(log, raft, node_config, front, wiring).remove(0);
     let wakers = vec![io.waker()];
-    Loop::new(io, parts, wakers)
+    EventLoop::new(io, parts, wakers)
 }
 
 /// An address with a free port.
@@ -71,11 +71,11 @@ fn address() -> std::net::SocketAddr {
 /// acknowledged.
 #[test]
 fn nothing_is_acknowledged_after_a_failed_log_write() {
-    end_by_failed_writes::<Ring>();
-    end_by_failed_writes::<Epoll>();
+    end_by_failed_writes::<RingReactor>();
+    end_by_failed_writes::<EpollReactor>();
 }
 
-fn end_by_failed_writes<I: HostIo + Faults>() {
+fn end_by_failed_writes<I: HostIo + FaultInjection>() {
     const GOOD: i64 = 10;
     type Corrupter = fn(i32) -> i32;
     let corruptions: [(&str, Corrupter); 4] = [
@@ -98,7 +98,7 @@ fn end_by_failed_writes<I: HostIo + Faults>() {
         let armed = Arc::new(AtomicBool::new(false));
         let (is_armed, good) = (Arc::clone(&armed), AtomicI64::new(GOOD));
         core.io().set_fault_hook(Some(Box::new(move |operation, result| {
-            let counts = operation == Operation::LogWrite && is_armed.load(Ordering::SeqCst);
+            let counts = operation == IoOperation::LogWrite && is_armed.load(Ordering::SeqCst);
             if counts && good.fetch_sub(1, Ordering::SeqCst) <= 0 { corruption(result) } else { result }
         })));
         // Puts are sent one at a time, so that each is one WAL write.
@@ -118,7 +118,7 @@ fn end_by_failed_writes<I: HostIo + Faults>() {
             acknowledged
         });
         let stopped = core.run();
-        assert!(matches!(stopped, Stopped::LogFailed(_)), "{name}: {stopped:?}");
+        assert!(matches!(stopped, LoopExit::LogFailed(_)), "{name}: {stopped:?}");
         drop(core);
         // The count is lower if the client was so slow that the WAL wrote a block of its own in between.
         let acknowledged = client.join().expect("the client");

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::sync::mpsc;
 
 use bytes::Bytes;
-use etchd_protocol::wire::grpc::message::Assembler;
+use etchd_protocol::wire::grpc::message::MessageAssembler;
 use etchd_protocol::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{WatchCancelRequest, WatchCreateRequest, WatchRequest};
@@ -185,7 +185,7 @@ fn watches_in_one_go() {
     let (say, reported) = mpsc::channel();
     let mut reading = socket.try_clone().expect("descriptors are left");
     let reader = std::thread::spawn(move || {
-        let (mut responses, mut created) = (Assembler::default(), 0);
+        let (mut responses, mut created) = (MessageAssembler::default(), 0);
         while created < WATCHES {
             let mut head = [0; HEAD_BYTES];
             reading.read_exact(&mut head).expect("the server answers");

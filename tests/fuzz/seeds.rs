@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use etchd_consensus::raft::{
-    ConfState, Entry, EntryKind, HardState, MemberId, Message, MessageKind, SnapshotMeta, Ticket,
+    ConfState, Entry, EntryKind, HardState, MemberId, Message, MessageKind, SnapshotMeta, PersistTicket,
 };
-use etchd_consensus::wal::{Identity, Outcome, Recovery, RecoveryStart, SEGMENT_HEADER_BYTES, Writer};
+use etchd_consensus::wal::{WalIdentity, RecoveryOutcome, WalRecovery, RecoveryStart, SEGMENT_HEADER_BYTES, WalWriter};
 use etchd_protocol::wire::dns;
 use etchd_protocol::wire::grpc::request;
 use etchd_protocol::wire::grpc::{gzip, message, status};
@@ -164,7 +164,7 @@ fn response_of_names() -> Vec<u8> {
     response[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, 2, 0, 0, 0, 1]);
     let records = b"\xc0\x0c\0\x05\0\x01\0\0\0\x3c\0\x04\x01c\xc0\x0c\xc0\x0c\0\x21\0\x01\0\0\0\x3c\0\x0a\0\x01\0\x02\x09\x4c\x01d\xc0\x0c";
     response.splice(query_bytes..query_bytes, records.iter().copied());
-    assert!(matches!(dns::read_answer(7, NAME, &response, true), dns::Answer::Services(_)));
+    assert!(matches!(dns::read_answer(7, NAME, &response, true), dns::DnsOutcome::Services(_)));
     response
 }
 
@@ -287,7 +287,7 @@ fn roots() -> Vec<Vec<u8>> {
 }
 
 fn payloads() -> Vec<Vec<u8>> {
-    let header = log_payload::Header { id: 77, ..Default::default() };
+    let header = log_payload::EntryHeader { id: 77, ..Default::default() };
     vec![
         log_payload::encode_typed(&header, &txn(3)),
         log_payload::encode_typed(&header, &LeaseGrantRequest::new(60, 9)),
@@ -312,21 +312,21 @@ fn records(changes: usize) -> Vec<u8> {
 /// The segments of a WAL with this number of entries.
 fn log(entries: u64) -> Vec<u8> {
     let config = log_config();
-    let recovery = Recovery::new(config, RecoveryStart::WHOLE, Vec::new()).expect("no file, no fault");
-    let Ok(Outcome::NoLog(none)) = recovery.finish(None) else { panic!("there is no log") };
-    let (fresh, resume) = none.create(&config, 0x5a17, Identity { cluster_id: 1, member_id: 2 });
+    let recovery = WalRecovery::new(config, RecoveryStart::WHOLE, Vec::new()).expect("no file, no fault");
+    let Ok(RecoveryOutcome::NoLog(none)) = recovery.finish(None) else { panic!("there is no log") };
+    let (fresh, resume) = none.create(&config, 0x5a17, WalIdentity { cluster_id: 1, member_id: 2 });
     let mut image = vec![0; SEGMENT_BYTES as usize];
     image[SEGMENT_HEADER_BYTES..][..fresh.batches.len()].copy_from_slice(&fresh.batches);
     image[..fresh.header.len()].copy_from_slice(&fresh.header);
     let first = fresh.number;
-    let mut writer = Writer::resume(config, resume);
+    let mut writer = WalWriter::resume(config, resume);
     let mut buffer = Vec::new();
     for index in 1..=entries {
         let payload = Bytes::from(vec![index as u8; 100 + (index as usize * 37) % 900]);
         let entry = Entry { term: Term(1), index: LogIndex(index), kind: EntryKind::Normal, payload };
         let state =
             HardState { term: Term(1), commit: LogIndex(index.saturating_sub(3)), ..HardState::default() };
-        writer.append(Ticket(index), Some(state), vec![entry]);
+        writer.append(PersistTicket(index), Some(state), vec![entry]);
         loop {
             if let Some(need) = writer.poll_segment() {
                 image.resize(((need.number - first + 1) * SEGMENT_BYTES) as usize, 0);

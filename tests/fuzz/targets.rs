@@ -4,38 +4,38 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
-use etchd_backup_core::catalogue::{Catalogue, Point};
-use etchd_backup_core::changes::Changes;
-use etchd_backup_core::choice::Choice;
-use etchd_backup_core::names::Object;
-use etchd_backup_core::replay::{self, Problem};
+use etchd_backup_core::catalogue::{BackupCatalogue, RestorePoint};
+use etchd_backup_core::changes::ChangeBatch;
+use etchd_backup_core::choice::StateSearch;
+use etchd_backup_core::names::BackupObject;
+use etchd_backup_core::replay::{self, ReadError};
 use etchd_backup_core::retention::Retention;
 use etchd_clients::front::resolve;
 use etchd_clients::gateway;
 use etchd_clients::gateway::socket::SocketText;
-use etchd_consensus::cluster::registry::{self, Registry};
-use etchd_consensus::peers::{self, ConnectionId, Contact, Effect, PeerResponse, Peers, SnapshotEvent};
+use etchd_consensus::cluster::registry::{self, DiscoveryRegistry};
+use etchd_consensus::peers::{self, ConnectionId, MemberContact, PeerEffect, PeerResponse, PeerTransport, SnapshotEvent};
 use etchd_consensus::raft::MemberId;
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{
-    self, Outcome, Recovery, RecoveryStart, Rejected, SEGMENT_HEADER_BYTES, SegmentBlock,
+    self, RecoveryOutcome, WalRecovery, RecoveryStart, WalError, SEGMENT_HEADER_BYTES, SegmentBlock,
 };
-use etchd_member::config::Host;
-use etchd_member::config::options::{self, Command};
+use etchd_member::config::HostFacts;
+use etchd_member::config::options::{self, RequestedCommand};
 use etchd_protocol::session::{
-    Code, Config, HttpRequest, HttpVersion, JsonCall, JsonMessage, JsonWriter, Meta, Piece, Pressure,
-    Protocols, RpcKind, Session, SessionEvent, TextReader, Transmit, Upgrade,
+    Code, SessionConfig, HttpRequest, HttpVersion, JsonCall, JsonMessage, JsonWriter, RequestMetadata, ResponsePiece, MemoryPressure,
+    AcceptedProtocols, RpcKind, Session, SessionEvent, TextReader, Transmit, SocketUpgrade,
 };
-use etchd_protocol::wire::client::Client;
+use etchd_protocol::wire::client::GrpcClient;
 use etchd_protocol::wire::dns;
 use etchd_protocol::wire::grpc::gzip;
-use etchd_protocol::wire::grpc::message::Assembler;
-use etchd_protocol::wire::hpack::{Decoder, FieldSink};
+use etchd_protocol::wire::grpc::message::MessageAssembler;
+use etchd_protocol::wire::hpack::{HpackDecoder, FieldSink};
 use etchd_protocol::wire::protobuf;
 use etchd_sequencer::etcd::received::InstallMark;
-use etchd_sequencer::etcd::schema::Record;
-use etchd_sequencer::etcd::source::{Files, Source};
-use etchd_sequencer::etcd::wal::{Segment, SegmentName};
+use etchd_sequencer::etcd::schema::KeyRecord;
+use etchd_sequencer::etcd::source::{SourceFiles, EtcdSource};
+use etchd_sequencer::etcd::wal::{EtcdWalSegment, SegmentName};
 use etchd_state::api::canonical;
 use etchd_state::api::codec::{Decode, Encode, decode, decode_txn, encode};
 use etchd_state::api::login;
@@ -46,7 +46,7 @@ use etchd_state::checkpoint::rebuild;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Revision};
-use etchd_store::mvcc::{Marks, salvage_segment};
+use etchd_store::mvcc::{StoreMetadata, salvage_segment};
 
 /// A target, and the memory that it may use: a fixed number of bytes, plus a number for each byte of input.
 pub(crate) struct Target {
@@ -99,17 +99,17 @@ pub(crate) const ALL: [Target; 19] = [
 /// A client connection. The bytes arrive in fragments, and the application responds to requests, ends streams and
 /// forgets them.
 pub(crate) fn frames(input: &[u8]) {
-    connection(input, Protocols::Both);
+    connection(input, AcceptedProtocols::Both);
 }
 
 /// The connection of a client at a listener that speaks only HTTP/1.
 pub(crate) fn http1(input: &[u8]) {
-    connection(input, Protocols::Http);
+    connection(input, AcceptedProtocols::Http);
 }
 
-fn connection(input: &[u8], protocols: Protocols) {
+fn connection(input: &[u8], protocols: AcceptedProtocols) {
     let mut now = Monotonic(1);
-    let mut session = Session::new(Config { protocols, ..Config::new(resolve) }, now);
+    let mut session = Session::new(SessionConfig { protocols, ..SessionConfig::new(resolve) }, now);
     let mut transmit = Transmit::new(64 * 1024, 16);
     let mut rest = input;
     let mut turn = input.len();
@@ -117,7 +117,7 @@ fn connection(input: &[u8], protocols: Protocols) {
         turn = turn.wrapping_mul(31).wrapping_add(7);
         let (part, after) = rest.split_at((1 + turn % 5_000).min(rest.len()));
         let client_excess = if turn.is_multiple_of(11) { usize::MAX } else { 0 };
-        session.set_pressure(Pressure { is_shard_full: turn.is_multiple_of(53), client_excess });
+        session.set_pressure(MemoryPressure { is_shard_full: turn.is_multiple_of(53), client_excess });
         session.handle_bytes(now, part);
         rest = after;
         loop {
@@ -165,7 +165,7 @@ struct Verbatim {
 }
 
 impl JsonMessage for Verbatim {
-    fn append(&mut self, pieces: Vec<Piece>) {
+    fn append(&mut self, pieces: Vec<ResponsePiece>) {
         pieces.iter().for_each(|piece| self.unwritten.extend_from_slice(piece.as_slice()));
     }
 
@@ -184,7 +184,7 @@ impl JsonMessage for Verbatim {
         self.unwritten.capacity()
     }
 
-    fn pieces(&mut self) -> &mut [Piece] {
+    fn pieces(&mut self) -> &mut [ResponsePiece] {
         &mut []
     }
 
@@ -219,12 +219,12 @@ fn respond(session: &mut Session, event: SessionEvent, turn: usize, now: Monoton
                 2 => RpcKind::ClientStream,
                 _ => return session.respond(now, stream, 200, &[("A", "b")], Bytes::from_static(b"body")),
             };
-            let (meta, messages) = (Meta::default(), vec![request.body; turn % 3]);
+            let (meta, messages) = (RequestMetadata::default(), vec![request.body; turn % 3]);
             let (fields, writer, deadline) = (Vec::new(), WRITER, turn.is_multiple_of(7).then_some(now));
             let call = JsonCall { route: 0, kind, meta, messages, deadline, fields, writer };
             if is_upgrade {
                 let rpc = if kind == RpcKind::ClientStream { Rpc::Watch } else { Rpc::Txn };
-                let upgrade = Upgrade { fields: Vec::new(), reader: Box::new(SocketText::new(rpc, 1_000)) };
+                let upgrade = SocketUpgrade { fields: Vec::new(), reader: Box::new(SocketText::new(rpc, 1_000)) };
                 return session.begin_socket(stream, JsonCall { messages: Vec::new(), ..call }, upgrade);
             }
             session.begin_json(stream, call);
@@ -251,7 +251,7 @@ pub(crate) fn json(input: &[u8]) {
     };
     // The receiver of a message has to be able to decode it.
     for message in gateway::begin(&request, 1 << 20).map(|begun| begun.messages).unwrap_or_default() {
-        let mut reader = protobuf::Reader::new(&message);
+        let mut reader = protobuf::FieldReader::new(&message);
         while reader.next().expect("it was just written").is_some() {}
     }
     // A WebSocket that sends the lines of a body as messages yields the same requests as that body.
@@ -269,11 +269,11 @@ pub(crate) fn json(input: &[u8]) {
 
 /// A configuration file, with all rules for its settings.
 pub(crate) fn configuration(input: &[u8]) {
-    let files = options::Files { read: &|_| Ok(input.to_vec()), exists: &|_| false };
+    let files = options::ConfigFiles { read: &|_| Ok(input.to_vec()), exists: &|_| false };
     let arguments = ["--config-file=etcd.yml".to_owned()];
-    if let Ok(Command::Serve(options, _)) = options::parse(&arguments, &[], &files) {
-        let host = Host { default_address: None, cores: 1, memory_bytes: u64::MAX, resolve: &|_| None };
-        drop(etchd_member::config::Config::new(&options, &host));
+    if let Ok(RequestedCommand::Serve(options, _)) = options::parse(&arguments, &[], &files) {
+        let host = HostFacts { default_address: None, cores: 1, memory_bytes: u64::MAX, resolve: &|_| None };
+        drop(etchd_member::config::ServerConfig::new(&options, &host));
     }
 }
 
@@ -298,7 +298,7 @@ const VARYING: &[u8] = b"grpc-timeout";
 /// A sequence of header blocks, each with a two-byte length prefix. A second decoder skips those that have an
 /// outline.
 pub(crate) fn hpack(input: &[u8]) {
-    let (mut decoder, mut passing) = (Decoder::default(), Decoder::default());
+    let (mut decoder, mut passing) = (HpackDecoder::default(), HpackDecoder::default());
     let mut last = (Vec::new(), Vec::new());
     let mut rest = input;
     while let Some((length, tail)) = rest.split_first_chunk::<2>() {
@@ -336,7 +336,7 @@ pub(crate) fn hpack(input: &[u8]) {
 /// The body of a request, which arrives in parts and has compressed messages.
 pub(crate) fn grpc(input: &[u8]) {
     const BYTES_MAX: usize = 1 << 20;
-    let mut assembler = Assembler::default();
+    let mut assembler = MessageAssembler::default();
     let (mut rest, mut turn) = (input, input.len());
     while !rest.is_empty() {
         turn = turn.wrapping_mul(31).wrapping_add(7);
@@ -432,7 +432,7 @@ pub(crate) fn payloads(input: &[u8]) {
     if let Ok(mut request) = log_payload::decode(&payload) {
         let encoded = Bytes::from(log_payload::encode(&request));
         // An entry that was read can have a password, but none may be written.
-        if let Operation::Auth(operation) = &mut request.operation
+        if let LogOperation::Auth(operation) = &mut request.operation
             && let AuthOperation::Authenticate(InternalAuthenticateRequest { password, .. })
             | AuthOperation::UserAdd(AuthUserAddRequest { password, .. })
             | AuthOperation::UserChangePassword(AuthUserChangePasswordRequest { password, .. }) = operation
@@ -459,9 +459,9 @@ pub(crate) fn canonical_form(input: &[u8]) {
 pub(crate) const SEGMENT_BYTES: u64 = 32 << 10;
 
 /// The WAL configuration in these tests.
-pub(crate) fn log_config() -> wal::Config {
+pub(crate) fn log_config() -> wal::WalConfig {
     let (segment_bytes_first, segment_bytes) = (SEGMENT_BYTES, SEGMENT_BYTES);
-    wal::Config { segment_bytes_first, segment_bytes, batch_bytes_max: 6 << 10, ..wal::Config::standard() }
+    wal::WalConfig { segment_bytes_first, segment_bytes, batch_bytes_max: 6 << 10, ..wal::WalConfig::standard() }
 }
 
 /// The concatenated segments of a WAL. All but the last have `SEGMENT_BYTES`.
@@ -473,7 +473,7 @@ pub(crate) fn log(input: &[u8]) {
     let left = wal::salvage(RecoveryStart::WHOLE, segments.collect(), None);
     let gaps = left.gaps_after(LogIndex(0));
     assert!(gaps.iter().all(|(first, last)| first <= last && !left.entries.contains_key(first)));
-    let mut remains = wal::Remains::default();
+    let mut remains = wal::IntactWalState::default();
     for (image, number) in input.chunks(SEGMENT_BYTES as usize).zip(1..) {
         remains.add(&log_config(), number, Some(image));
         std::hint::black_box(wal::verify(number, image.len() as u64, image)).ok();
@@ -498,15 +498,15 @@ pub(crate) fn records(input: &[u8]) {
         return;
     };
     let revision = segment.0.span()[1].0;
-    let marks = Marks { revision, compact_revision: -1, cleaned_revision: 0, next_file: 2, keys: 0 };
+    let marks = StoreMetadata { revision, compact_revision: -1, cleaned_revision: 0, next_file: 2, keys: 0 };
     drop(rebuild(marks, vec![segment], None, 1, pages));
 }
 
-fn recover(input: &[u8]) -> Result<(), Rejected> {
+fn recover(input: &[u8]) -> Result<(), WalError> {
     let images: Vec<Bytes> = input.chunks(SEGMENT_BYTES as usize).map(Bytes::copy_from_slice).collect();
     let head = |bytes: &Bytes| bytes[..bytes.len().min(SEGMENT_HEADER_BYTES)].to_vec();
     let blocks = images.iter().zip(1..).map(|(image, number)| SegmentBlock { number, bytes: head(image) });
-    let mut recovery = Recovery::new(log_config(), RecoveryStart::WHOLE, blocks.collect())?;
+    let mut recovery = WalRecovery::new(log_config(), RecoveryStart::WHOLE, blocks.collect())?;
     let mut last = 0;
     let mut follows = |index: u64| {
         assert_eq!(index, last + 1, "entries have no gaps");
@@ -517,8 +517,8 @@ fn recover(input: &[u8]) -> Result<(), Rejected> {
         recovery.drain_committed(|entry| follows(entry.index.0));
     }
     match recovery.finish(None)? {
-        Outcome::NoLog(_) => {}
-        Outcome::Log(found) => found.entries.iter().for_each(|entry| follows(entry.index.0)),
+        RecoveryOutcome::NoLog(_) => {}
+        RecoveryOutcome::Log(found) => found.entries.iter().for_each(|entry| follows(entry.index.0)),
     }
     Ok(())
 }
@@ -535,27 +535,27 @@ pub(crate) fn etcd_files(input: &[u8]) {
     let (database, rest) = files.split_at(length(0).min(files.len()));
     let (snapshot, log) = rest.split_at(length(4).min(rest.len()));
     let name = SegmentName { sequence: 0, index: 0 };
-    let files = Files {
+    let files = SourceFiles {
         database,
         received: Vec::new(),
         snapshots: vec![Bytes::copy_from_slice(snapshot)],
-        log: vec![Segment { name, bytes: Bytes::copy_from_slice(log) }],
+        log: vec![EtcdWalSegment { name, bytes: Bytes::copy_from_slice(log) }],
     };
-    let Ok(mut source) = Source::of_member(&files).or_else(|_| Source::of_database(database)) else { return };
+    let Ok(mut source) = EtcdSource::of_member(&files).or_else(|_| EtcdSource::of_database(database)) else { return };
     while let Ok(Some((key, value))) = source.records.next() {
-        if Record::decode(key, value).is_err() {
+        if KeyRecord::decode(key, value).is_err() {
             return;
         }
     }
 }
 
 /// Member 1 or 2 of a cluster. Each requests the streams of the other.
-pub(crate) fn member(id: u64) -> Peers {
+pub(crate) fn member(id: u64) -> PeerTransport {
     let url = |id: u64| vec![format!("http://m{id}")];
     let (member, urls, election_timeout) = (MemberId(id), url(id), Duration::from_secs(1));
     let version = "3.7.0".to_owned();
-    let timeouts = peers::Timeouts::default();
-    let mut peers = Peers::new(peers::Config {
+    let timeouts = peers::PeerTimeouts::default();
+    let mut peers = PeerTransport::new(peers::PeerConfig {
         member,
         cluster: 7,
         version,
@@ -564,7 +564,7 @@ pub(crate) fn member(id: u64) -> Peers {
         timeouts,
         avoids_leading: false,
     });
-    peers.set_members(NOW, &[Contact { id: MemberId(3 - id), urls: url(3 - id) }], &[]);
+    peers.set_members(NOW, &[MemberContact { id: MemberId(3 - id), urls: url(3 - id) }], &[]);
     peers.handle_timeout(NOW);
     peers
 }
@@ -574,24 +574,24 @@ pub(crate) const NOW: Monotonic = Monotonic(1);
 
 /// Executes all effects that a member requests. Returns the connections that it has opened, and all bytes that it
 /// has written.
-pub(crate) fn carry_out(peers: &mut Peers) -> (Vec<ConnectionId>, Vec<u8>) {
+pub(crate) fn carry_out(peers: &mut PeerTransport) -> (Vec<ConnectionId>, Vec<u8>) {
     let (mut dialled, mut written) = (Vec::new(), Vec::new());
     while let Some(effect) = peers.poll_effect(NOW) {
         match effect {
-            Effect::Dial { connection, .. } => {
+            PeerEffect::Dial { connection, .. } => {
                 dialled.push(connection);
                 peers.handle_connected(NOW, connection);
             }
-            Effect::Write { connection, pieces } => {
+            PeerEffect::Write { connection, pieces } => {
                 written.extend(pieces.concat());
                 peers.handle_written(NOW, connection);
             }
-            Effect::Requested { request, .. } => peers.respond(NOW, request, &PeerResponse::InternalError),
-            Effect::Snapshot(SnapshotEvent::Ends(connection)) => {
+            PeerEffect::Requested { request, .. } => peers.respond(NOW, request, &PeerResponse::InternalError),
+            PeerEffect::Snapshot(SnapshotEvent::Ends(connection)) => {
                 peers.respond_to_snapshot(NOW, connection, Ok(()))
             }
-            Effect::Snapshot(SnapshotEvent::Wanted(to)) => peers.send_snapshot_part(to, &Bytes::new()),
-            Effect::Snapshot(SnapshotEvent::Part { connection, bytes }) => {
+            PeerEffect::Snapshot(SnapshotEvent::Wanted(to)) => peers.send_snapshot_part(to, &Bytes::new()),
+            PeerEffect::Snapshot(SnapshotEvent::Part { connection, bytes }) => {
                 peers.handle_snapshot_kept(NOW, connection, bytes.len());
             }
             _ => {}
@@ -602,7 +602,7 @@ pub(crate) fn carry_out(peers: &mut Peers) -> (Vec<ConnectionId>, Vec<u8>) {
 
 /// A discovery service's responses to several calls, which arrive in fragments.
 pub(crate) fn services(input: &[u8]) {
-    let mut client = Client::new("a:1".to_owned(), false);
+    let mut client = GrpcClient::new("a:1".to_owned(), false);
     let (mut rest, mut turn, mut has_response) = (input, input.len(), true);
     while !rest.is_empty() {
         if has_response && client.call("/a.B/C", &[("token", "t")], b"message").is_err() {
@@ -614,7 +614,7 @@ pub(crate) fn services(input: &[u8]) {
         has_response = respond.is_some();
         if let Some(Ok(message)) = respond {
             assert!(message.len() <= etchd_stdx::limits::discovery::RESPONSE_BYTES_MAX);
-            let registry = Registry::new("t", 1);
+            let registry = DiscoveryRegistry::new("t", 1);
             drop(registry::read_entries(&message).map(|entries| registry.registration_state(entries, 2)));
             drop(login::read_token(&message));
         }
@@ -627,24 +627,24 @@ pub(crate) fn services(input: &[u8]) {
 pub(crate) fn backups(input: &[u8]) {
     let (mut objects, mut rest) = (Vec::new(), input);
     while let Some(end) = rest.iter().position(|byte| *byte == b'\n')
-        && let Some(object) = std::str::from_utf8(&rest[..end]).ok().and_then(Object::parse)
+        && let Some(object) = std::str::from_utf8(&rest[..end]).ok().and_then(BackupObject::parse)
     {
         objects.push(object);
         rest = &rest[end + 1..];
     }
-    if let Some(Ok(changes)) = objects.last().map(|last| Changes::of(last, Bytes::copy_from_slice(rest))) {
+    if let Some(Ok(changes)) = objects.last().map(|last| ChangeBatch::of(last, Bytes::copy_from_slice(rest))) {
         changes.commits.iter().flat_map(|commit| &commit.events).for_each(|event| drop(event.key_value()));
     }
-    let catalogue = Catalogue::new(objects);
+    let catalogue = BackupCatalogue::new(objects);
     for span in catalogue.spans() {
         let chain = catalogue.chain(span.chain);
-        for point in [Point::Revision(span.oldest), Point::Revision(span.last.revision), Point::Newest] {
+        for point in [RestorePoint::Revision(span.oldest), RestorePoint::Revision(span.last.revision), RestorePoint::Newest] {
             assert!(chain.plan(point).is_some(), "{point:?} of {span:?}");
         }
-        for point in [Point::Revision(span.oldest), Point::Time(span.last.time), Point::Newest] {
+        for point in [RestorePoint::Revision(span.oldest), RestorePoint::Time(span.last.time), RestorePoint::Newest] {
             let catalogue = &mut catalogue.clone();
             assert!(
-                Choice { catalogue, source: &Unreadable, now: 0, warnings: Vec::new() }
+                StateSearch { catalogue, source: &Unreadable, now: 0, warnings: Vec::new() }
                     .state_at(point)
                     .is_err()
             );
@@ -658,24 +658,24 @@ pub(crate) fn backups(input: &[u8]) {
 /// Backup storage whose objects are all unreadable.
 struct Unreadable;
 
-impl replay::Source for Unreadable {
-    fn load(&self, base: &Object, _: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
-        Err(Problem::corrupt(base)(String::new()))
+impl replay::ObjectSource for Unreadable {
+    fn load(&self, base: &BackupObject, _: &[BackupObject]) -> Result<(Bytes, Vec<Bytes>), ReadError> {
+        Err(ReadError::corrupt(base)(String::new()))
     }
 
-    fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {
-        objects.iter().map(|object| Err(Problem::corrupt(object)(String::new())))
+    fn changes(&self, objects: &[BackupObject]) -> impl Iterator<Item = Result<ChangeBatch, ReadError>> {
+        objects.iter().map(|object| Err(ReadError::corrupt(object)(String::new())))
     }
 }
 
 /// Parses the input as a DNS response and as a `resolv.conf`.
 pub(crate) fn names(input: &[u8]) {
     for by_datagram in [true, false] {
-        if let dns::Answer::Services(services) = dns::read_answer(7, NAME, input, by_datagram) {
+        if let dns::DnsOutcome::Services(services) = dns::read_answer(7, NAME, input, by_datagram) {
             assert!(!services.is_empty() && services.is_sorted());
         }
     }
-    let settings = dns::Settings::read(&String::from_utf8_lossy(input));
+    let settings = dns::ResolverSettings::read(&String::from_utf8_lossy(input));
     assert!(!settings.servers.is_empty() && settings.attempts > 0);
     settings.names(NAME);
 }

@@ -13,15 +13,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use etchd_reclaim::mesh::{Publisher, Reader, Sleep, mailbox, notice, published};
+use etchd_reclaim::mesh::{Publisher, EpochReader, SleepState, mailbox, notice, published};
 use etchd_reclaim::mvcc::{
-    KeyRange, KvView, LogCursor, RangeQuery, RangeResult, RangeWalk, RecordRef, Retired, SortOrder, Store,
-    Version,
+    KeyRange, KvView, LogCursor, RangeQuery, RangeResult, RangeWalk, RecordRef, RetiredMemory, SortOrder, Store,
+    KeyVersion,
 };
 use etchd_reclaim::prng::Prng;
 use etchd_reclaim::shard::slot::ShardSlot;
 use etchd_reclaim::types::Revision;
-use etchd_reclaim::work::{Step, Work};
+use etchd_reclaim::work::{SliceStep, WorkBudget};
 
 const READERS: usize = 3;
 const KEYS: usize = 96;
@@ -109,8 +109,8 @@ fn check_record(record: &RecordRef, key: usize, known: Known) {
     }
 }
 
-fn check_version(view: &KvView, key: usize, version: Option<Version>, known: Option<Known>, what: &str) {
-    let numbers = |v: Version| (v.main, v.create, v.version);
+fn check_version(view: &KvView, key: usize, version: Option<KeyVersion>, known: Option<Known>, what: &str) {
+    let numbers = |v: KeyVersion| (v.main, v.create, v.version);
     let expected = known.map(|known| (known.main, known.create, known.version));
     assert_eq!(version.map(numbers), expected, "{what} of key {key}");
     if let (Some(version), Some(known)) = (version, known) {
@@ -155,7 +155,7 @@ impl LongRead {
 /// A reader, which does the work of a shard.
 struct Shard<'a> {
     history: &'a History,
-    views: Reader<KvView>,
+    views: EpochReader<KvView>,
     slot: ShardSlot,
     prng: Prng,
     long_reads: VecDeque<LongRead>,
@@ -197,12 +197,12 @@ impl Shard<'_> {
         // Each of them may see a newer view.
         for _ in 0..long_reads.len() {
             let mut read = long_reads.pop_front().expect("it was counted");
-            match read.walk.step(&views.load().clone(), &mut Work::new(1 + prng.below(6) as u32)) {
-                Step::Done(found) => {
+            match read.walk.step(&views.load().clone(), &mut WorkBudget::new(1 + prng.below(6) as u32)) {
+                SliceStep::Done(found) => {
                     read.check(&found, history);
                     self.long_reads_done += 1;
                 }
-                Step::More => long_reads.push_back(read),
+                SliceStep::More => long_reads.push_back(read),
             }
         }
         let view = views.load();
@@ -262,7 +262,7 @@ impl Shard<'_> {
 struct Writer<'a> {
     history: &'a History,
     store: Store,
-    publisher: Publisher<KvView, Vec<Retired>>,
+    publisher: Publisher<KvView, Vec<RetiredMemory>>,
     slots: Vec<ShardSlot>,
     compacted: (Revision, u64),
     prng: Prng,
@@ -299,15 +299,15 @@ impl Writer<'_> {
         }
     }
 
-    /// Cleans as `Sequencer::turn` does. True if nothing is left to clean.
+    /// Cleans as `SequencerDriver::turn` does. True if nothing is left to clean.
     fn clean(&mut self) -> bool {
         let mut is_done = false;
         if self.publisher.has_passed(self.compacted.1) {
             let oldest_pinned = self.slots.iter().filter_map(ShardSlot::oldest_pinned).min();
             let target = oldest_pinned.unwrap_or(Revision::MAX).min(self.store.compact_revision());
             self.held_back += u64::from(target < self.store.compact_revision());
-            let mut work = Work::new(400);
-            is_done = self.store.clean(target, self.prng.chance(1, 50), &mut work) == Step::Done(());
+            let mut work = WorkBudget::new(400);
+            is_done = self.store.clean(target, self.prng.chance(1, 50), &mut work) == SliceStep::Done(());
             if work.used() > 0 {
                 self.cleaned += 1;
                 self.publish();
@@ -413,7 +413,7 @@ fn pass_messages(count: usize, progress: &AtomicU64) {
     const CREDITS: usize = 3;
     let (mut there, mut from_here) = mailbox::<Box<usize>>(CREDITS);
     let (mut back, mut from_there) = mailbox::<Box<usize>>(CREDITS);
-    let sleeps = [Sleep::new(), Sleep::new()];
+    let sleeps = [SleepState::new(), SleepState::new()];
     let here = thread::current();
     thread::scope(|scope| {
         let responding = scope.spawn(|| {
@@ -457,7 +457,7 @@ fn pass_messages(count: usize, progress: &AtomicU64) {
 }
 
 /// Sleeps until another thread sends a notice.
-fn sleep(state: &Sleep) {
+fn sleep(state: &SleepState) {
     if state.try_sleep() {
         thread::park();
     }

@@ -19,14 +19,14 @@ use std::task::{Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
-use etchd_bench::suite::directory::Directory;
+use etchd_bench::suite::directory::TempDirectory;
 use etchd_bench::system::{cpu_of, own_cpu};
-use etchd_platform::disk::{DataDirectory, DiskOptions, Syncs};
+use etchd_platform::disk::{DataDirectory, DiskOptions, SyncPolicy};
 use etchd_platform::io::{Completion, SendPieces};
 use etchd_platform::net::{ListenAddress, Listener};
 use etchd_platform::reactor::host::{HostIo, HostOptions};
 
-use super::{CONNECTIONS, Cost, SEGMENT_BYTES, compare, epoll, ring_all};
+use super::{CONNECTIONS, VariantCost, SEGMENT_BYTES, compare, epoll, ring_all};
 
 /// Small enough that one message from every connection fits in a block.
 const MESSAGE_BYTES: usize = 64;
@@ -36,14 +36,14 @@ const TIMES: usize = 600;
 const ANY: &str = "127.0.0.1:0";
 
 /// The parameters of a server under test.
-struct Job<'a> {
+struct EchoParameters<'a> {
     /// Receives the server's listen address.
     report: mpsc::Sender<SocketAddr>,
     /// The log directory, if messages must be durable.
     directory: Option<&'a Path>,
 }
 
-impl Job<'_> {
+impl EchoParameters<'_> {
     /// The runtimes' log file. It is prewritten with zeros, like our WAL segments.
     fn file(&self) -> Option<File> {
         let path = self.directory?.join("log");
@@ -67,10 +67,10 @@ fn aligned_block() -> (Vec<u8>, usize) {
 }
 
 /// Runs a server against clients that each keep one message in flight.
-fn cost(serve: fn(Job<'_>), directory: Option<&Path>) -> Cost {
+fn cost(serve: fn(EchoParameters<'_>), directory: Option<&Path>) -> VariantCost {
     std::thread::scope(|scope| {
         let (report, address) = mpsc::channel();
-        scope.spawn(move || serve(Job { report, directory }));
+        scope.spawn(move || serve(EchoParameters { report, directory }));
         let address = address.recv().expect("it listens");
         let connect = |_| TcpStream::connect(address).expect("connects");
         let mut clients: Vec<TcpStream> = (0..CONNECTIONS).map(connect).collect();
@@ -92,9 +92,9 @@ fn cost(serve: fn(Job<'_>), directory: Option<&Path>) -> Cost {
     })
 }
 
-fn on_our_edge<I: HostIo>(make: fn(HostOptions) -> I, job: &Job<'_>) {
+fn on_our_edge<I: HostIo>(make: fn(HostOptions) -> I, job: &EchoParameters<'_>) {
     let data = job.directory.map(|directory| {
-        let options = DiskOptions { data_dir: directory.join("data"), wal_dir: None, syncs: Syncs::On };
+        let options = DiskOptions { data_dir: directory.join("data"), wal_dir: None, syncs: SyncPolicy::On };
         let data = DataDirectory::open(&options).expect("opens");
         if data.log().segments().expect("lists").is_empty() {
             data.log().create_segment(1, SEGMENT_BYTES).expect("creates");
@@ -146,7 +146,7 @@ fn on_our_edge<I: HostIo>(make: fn(HostOptions) -> I, job: &Job<'_>) {
 
 /// A runtime-independent queue between the connection tasks and the writer task.
 #[derive(Default)]
-struct Log {
+struct WriteQueue {
     is_used: bool,
     bytes: RefCell<Vec<u8>>,
     /// The number of block writes started, and the number that are durable.
@@ -157,9 +157,9 @@ struct Log {
     writer: RefCell<Option<Waker>>,
 }
 
-impl Log {
-    fn new(job: &Job<'_>) -> Rc<Log> {
-        Rc::new(Log { is_used: job.directory.is_some(), ..Log::default() })
+impl WriteQueue {
+    fn new(job: &EchoParameters<'_>) -> Rc<WriteQueue> {
+        Rc::new(WriteQueue { is_used: job.directory.is_some(), ..WriteQueue::default() })
     }
 
     /// Waits until a message is durable.
@@ -199,7 +199,7 @@ impl Log {
     }
 }
 
-fn on_monoio(job: Job<'_>) {
+fn on_monoio(job: EchoParameters<'_>) {
     use monoio::buf::IoBuf;
     use monoio::io::{AsyncReadRent, AsyncWriteRentExt};
 
@@ -207,7 +207,7 @@ fn on_monoio(job: Job<'_>) {
     ring.setup_single_issuer().setup_defer_taskrun().setup_coop_taskrun();
     let builder = monoio::RuntimeBuilder::<monoio::IoUringDriver>::new().uring_builder(ring);
     builder.build().expect("io_uring works here").block_on(async {
-        let (listener, log) = (monoio::net::TcpListener::bind(ANY).expect("binds"), Log::new(&job));
+        let (listener, log) = (monoio::net::TcpListener::bind(ANY).expect("binds"), WriteQueue::new(&job));
         if let Some(file) = job.file() {
             let (file, log) = (monoio::fs::File::from_std(file).expect("takes it"), log.clone());
             let (mut space, first) = aligned_block();
@@ -241,11 +241,11 @@ fn on_monoio(job: Job<'_>) {
     });
 }
 
-fn on_glommio(job: Job<'_>) {
+fn on_glommio(job: EchoParameters<'_>) {
     use futures_lite::{AsyncReadExt, AsyncWriteExt};
 
     glommio::LocalExecutor::default().run(async {
-        let (listener, log) = (glommio::net::TcpListener::bind(ANY).expect("binds"), Log::new(&job));
+        let (listener, log) = (glommio::net::TcpListener::bind(ANY).expect("binds"), WriteQueue::new(&job));
         if let Some(directory) = job.file().and(job.directory) {
             let mut options = glommio::io::OpenOptions::new();
             let file = options.write(true).custom_flags(libc::O_DSYNC).dma_open(directory.join("log")).await;
@@ -276,13 +276,13 @@ fn on_glommio(job: Job<'_>) {
     });
 }
 
-fn on_tokio(job: Job<'_>) {
+fn on_tokio(job: EchoParameters<'_>) {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_io().build().expect("epoll works here");
     tokio::task::LocalSet::new().block_on(&runtime, async {
-        let (listener, log) = (tokio::net::TcpListener::bind(ANY).await.expect("binds"), Log::new(&job));
+        let (listener, log) = (tokio::net::TcpListener::bind(ANY).await.expect("binds"), WriteQueue::new(&job));
         if let Some(file) = job.file() {
             let (file, log, (mut space, first)) = (Arc::new(file), log.clone(), aligned_block());
             // tokio writes files on a thread of its pool.
@@ -315,7 +315,7 @@ fn on_tokio(job: Job<'_>) {
 
 pub fn foundations() {
     let parent = std::env::var_os("BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
-    let directory = Directory::new(&parent).expect("makes a directory");
+    let directory = TempDirectory::new(&parent).expect("makes a directory");
     for (what, directory) in [("echo", None), ("echo and sync", Some(directory.path()))] {
         compare(
             &format!("foundations: {what}, {CONNECTIONS} connections, {MESSAGE_BYTES} B"),

@@ -21,12 +21,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use etchd_platform::disk::{DataDirectory, DiskOptions, Syncs};
+use etchd_platform::disk::{DataDirectory, DiskOptions, SyncPolicy};
 use etchd_platform::io::{Completion, ConnId, SendPieces};
 use etchd_platform::net::{ListenAddress, Listener};
-use etchd_platform::reactor::epoll::Epoll;
-use etchd_platform::reactor::host::{Faults, HostIo, HostOptions, Operation};
-use etchd_platform::reactor::ring::{Features, Ring};
+use etchd_platform::reactor::epoll::EpollReactor;
+use etchd_platform::reactor::host::{FaultInjection, HostIo, HostOptions, IoOperation};
+use etchd_platform::reactor::ring::{RingFeatures, RingReactor};
 
 const ROUNDS: usize = 9;
 const CONNECTIONS: usize = 32;
@@ -53,17 +53,17 @@ fn on_cpu(path: &str) -> u64 {
 }
 
 /// The result of a variant: CPU time and elapsed time per unit of work, in nanoseconds.
-type Cost = (f64, f64);
+type VariantCost = (f64, f64);
 
 /// Runs all variants in turn for some rounds. Prints the medians, and their ratios to the first variant.
-fn compare(title: &str, variants: &[(&str, &dyn Fn() -> Cost)]) {
+fn compare(title: &str, variants: &[(&str, &dyn Fn() -> VariantCost)]) {
     let mut costs = vec![Vec::new(); variants.len()];
     for _ in 0..ROUNDS {
         for (costs, (_, run)) in costs.iter_mut().zip(variants) {
             costs.push(run());
         }
     }
-    let median = |costs: &[Cost], part: fn(&Cost) -> f64| {
+    let median = |costs: &[VariantCost], part: fn(&VariantCost) -> f64| {
         let mut values: Vec<f64> = costs.iter().map(part).collect();
         values.sort_by(f64::total_cmp);
         values[values.len() / 2]
@@ -82,12 +82,12 @@ fn compare(title: &str, variants: &[(&str, &dyn Fn() -> Cost)]) {
     }
 }
 
-fn ring(features: Features) -> impl Fn(HostOptions) -> Ring {
-    move |options| Ring::with_features(options, features).expect("io_uring works here")
+fn ring(features: RingFeatures) -> impl Fn(HostOptions) -> RingReactor {
+    move |options| RingReactor::with_features(options, features).expect("io_uring works here")
 }
 
-fn epoll(options: HostOptions) -> Epoll {
-    Epoll::new(options).expect("epoll works here")
+fn epoll(options: HostOptions) -> EpollReactor {
+    EpollReactor::new(options).expect("epoll works here")
 }
 
 // The cost of a message.
@@ -125,7 +125,7 @@ fn echo<I: HostIo>(io: &mut I) {
     }
 }
 
-fn echo_cost<I: HostIo>(make: impl Fn(HostOptions) -> I + Send + Copy, bytes: usize, depth: usize) -> Cost {
+fn echo_cost<I: HostIo>(make: impl Fn(HostOptions) -> I + Send + Copy, bytes: usize, depth: usize) -> VariantCost {
     thread::scope(|scope| {
         let (report, address) = mpsc::channel::<SocketAddr>();
         let server = scope.spawn(move || {
@@ -153,7 +153,7 @@ fn echo_cost<I: HostIo>(make: impl Fn(HostOptions) -> I + Send + Copy, bytes: us
 }
 
 fn echoes() {
-    let not_deferred = Features { deferred_task_work: false, ..Features::ALL };
+    let not_deferred = RingFeatures { deferred_task_work: false, ..RingFeatures::ALL };
     for (bytes, depth) in [(64, 1), (64, 8), (4_096, 8)] {
         compare(
             &format!("echo, {CONNECTIONS} connections, {bytes} B, {depth} at a time"),
@@ -168,14 +168,14 @@ fn echoes() {
     }
 }
 
-fn ring_all(options: HostOptions) -> Ring {
-    ring(Features::ALL)(options)
+fn ring_all(options: HostOptions) -> RingReactor {
+    ring(RingFeatures::ALL)(options)
 }
 
 // The cost of a wake.
 
 /// Runs two event loops that wake each other in turn.
-fn wake_cost<I: HostIo>(make: impl Fn(HostOptions) -> I + Send + Sync + Copy) -> Cost {
+fn wake_cost<I: HostIo>(make: impl Fn(HostOptions) -> I + Send + Sync + Copy) -> VariantCost {
     let play = |first: bool, report: mpsc::Sender<_>, other: mpsc::Receiver<_>| {
         let mut io = make(HostOptions::new(Vec::new(), None));
         report.send(io.waker()).expect("the other lives");
@@ -207,7 +207,7 @@ fn wake_cost<I: HostIo>(make: impl Fn(HostOptions) -> I + Send + Sync + Copy) ->
 }
 
 fn wakes() {
-    let no_messages = Features { messages: false, ..Features::ALL };
+    let no_messages = RingFeatures { messages: false, ..RingFeatures::ALL };
     compare(
         "two loops wake each other, for each wake, both threads",
         &[
@@ -222,7 +222,7 @@ fn wakes() {
 
 /// How the WAL is written.
 #[derive(Clone, Copy)]
-struct Disk<'a> {
+struct WalWriteMode<'a> {
     directory: &'a Path,
     /// True for O_DIRECT, false for the page cache.
     direct: bool,
@@ -230,10 +230,10 @@ struct Disk<'a> {
     flag: bool,
 }
 
-fn log_cost<I: HostIo + Faults>(make: impl Fn(HostOptions) -> I, disk: Disk<'_>) -> Cost {
+fn log_cost<I: HostIo + FaultInjection>(make: impl Fn(HostOptions) -> I, disk: WalWriteMode<'_>) -> VariantCost {
     // Each variant has its own file, because pages in the cache slow down direct writes.
     let name = format!("{}-{}", disk.direct, disk.flag);
-    let options = DiskOptions { data_dir: disk.directory.join(name), wal_dir: None, syncs: Syncs::On };
+    let options = DiskOptions { data_dir: disk.directory.join(name), wal_dir: None, syncs: SyncPolicy::On };
     let mut data = DataDirectory::open(&options).expect("opens");
     if !disk.direct {
         data.write_through_cache();
@@ -244,7 +244,7 @@ fn log_cost<I: HostIo + Faults>(make: impl Fn(HostOptions) -> I, disk: Disk<'_>)
     let mut io = make(HostOptions::new(Vec::new(), Some(data)));
     let mut reject = !disk.flag;
     io.set_fault_hook(Some(Box::new(move |operation, result| {
-        let rejected = operation == Operation::LogWrite && std::mem::take(&mut reject);
+        let rejected = operation == IoOperation::LogWrite && std::mem::take(&mut reject);
         if rejected { UNSUPPORTED } else { result }
     })));
     let mut out = Vec::new();
@@ -272,9 +272,9 @@ fn logs() {
     let parent = std::env::var_os("BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
     let directory = parent.join(format!("etchd-edges-{}", std::process::id()));
     fs::create_dir(&directory).expect("makes a directory");
-    let disk = Disk { directory: &directory, direct: true, flag: true };
-    let cached = Disk { direct: false, ..disk };
-    let synced = Disk { flag: false, ..disk };
+    let disk = WalWriteMode { directory: &directory, direct: true, flag: true };
+    let cached = WalWriteMode { direct: false, ..disk };
+    let synced = WalWriteMode { flag: false, ..disk };
     compare(
         "log: durable writes of 4 KiB, one at a time, all threads",
         &[
@@ -283,7 +283,7 @@ fn logs() {
             ("ring: O_DIRECT, then fdatasync", &|| log_cost(ring_all, synced)),
             ("epoll: O_DIRECT + RWF_DSYNC in a thread", &|| log_cost(epoll, disk)),
             ("epoll: page cache + RWF_DSYNC", &|| log_cost(epoll, cached)),
-            ("epoll: page cache, then fdatasync", &|| log_cost(epoll, Disk { flag: false, ..cached })),
+            ("epoll: page cache, then fdatasync", &|| log_cost(epoll, WalWriteMode { flag: false, ..cached })),
         ],
     );
     fs::remove_dir_all(&directory).expect("removes the directory");

@@ -6,13 +6,13 @@ use std::time::{Duration, SystemTime};
 
 use etchd_stdx::prng::Prng;
 
-use crate::control::Control;
-use crate::load::kinds::Kind;
-use crate::load::plan::Share;
-use crate::load::{Nanos, Pace, Role, Source, Watchers, Worker};
-use crate::run::Target;
-use crate::threads::{self, Clock, Orders};
-use crate::wire::Headers;
+use crate::control::ControlConnection;
+use crate::load::kinds::RequestKind;
+use crate::load::plan::ThreadShare;
+use crate::load::{Nanos, RequestSchedule, ConnectionUse, RequestSource, ThreadWatchers, LoadWorker};
+use crate::run::RunTarget;
+use crate::threads::{self, RunClock, ThreadSettings};
+use crate::wire::HeaderEncoder;
 
 /// Longer than any run.
 const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
@@ -21,7 +21,7 @@ const PROGRESS: Duration = Duration::from_secs(1);
 
 /// The concurrency, rate and size of a run.
 #[derive(Clone, Copy, Debug)]
-pub struct Load {
+pub struct LoadShape {
     /// The total number of connections.
     pub connections: u32,
     /// The number of clients. Each keeps one request in flight.
@@ -34,20 +34,20 @@ pub struct Load {
 
 /// Sends requests to a target that is known to be reachable.
 #[derive(Clone)]
-pub struct Driver {
-    target: Target,
+pub struct LoadDriver {
+    target: RunTarget,
     token: Option<String>,
     /// The clock of all samples.
-    pub clock: Clock,
+    pub clock: RunClock,
 }
 
-impl Driver {
+impl LoadDriver {
     /// Checks that at least one server is usable.
     ///
     /// # Errors
     /// Fails if no server is usable.
-    pub fn new(target: Target) -> Result<Driver, String> {
-        let mut driver = Driver { target, token: None, clock: Clock::new() };
+    pub fn new(target: RunTarget) -> Result<LoadDriver, String> {
+        let mut driver = LoadDriver { target, token: None, clock: RunClock::new() };
         driver.token = driver.control()?.token().map(str::to_owned);
         Ok(driver)
     }
@@ -56,11 +56,11 @@ impl Driver {
     ///
     /// # Errors
     /// Fails if no server is usable.
-    pub fn control(&self) -> Result<Control, String> {
+    pub fn control(&self) -> Result<ControlConnection, String> {
         let mut last = "no endpoint was specified".to_owned();
         let mut endpoints = self.target.endpoints.iter();
         endpoints
-            .find_map(|one| Control::open(one, &self.target.access).map_err(|why| last = why).ok())
+            .find_map(|one| ControlConnection::open(one, &self.target.access).map_err(|why| last = why).ok())
             .ok_or(last)
     }
 
@@ -79,29 +79,29 @@ impl Driver {
     ///
     /// # Errors
     /// Fails if a server is unreachable.
-    pub fn send(&self, load: Load, make: impl Fn(Share) -> Box<dyn Kind>) -> Result<Nanos, String> {
+    pub fn send(&self, load: LoadShape, make: impl Fn(ThreadShare) -> Box<dyn RequestKind>) -> Result<Nanos, String> {
         // A client has one request in flight, so it can't use more than one connection.
         let connections = load.connections.min(load.clients).max(1);
         let threads = self.target.threads.min(connections);
         let run = Prng::new(self.epoch()).next_u64();
         let workers = (0..threads).map(|thread| {
-            let share = Share { thread, threads, run };
+            let share = ThreadShare { thread, threads, run };
             let total = load.total / u64::from(threads)
                 + u64::from(u64::from(thread) < load.total % u64::from(threads));
-            let mut pace = Pace::closed(share.of(load.clients)).at_most(total);
+            let mut pace = RequestSchedule::closed(share.of(load.clients)).at_most(total);
             if load.rate > 0 {
                 pace = pace.limited(1e9 * f64::from(threads) / f64::from(load.rate), 1);
             }
             let endpoints = self.target.endpoints.iter().cycle().skip(thread as usize);
             let links = endpoints.take(share.of(connections) as usize).map(|endpoint| {
-                let headers = Headers::new(&endpoint.authority, endpoint.is_secure, self.token.as_deref());
-                (headers, Role::Shared)
+                let headers = HeaderEncoder::new(&endpoint.authority, endpoint.is_secure, self.token.as_deref());
+                (headers, ConnectionUse::Shared)
             });
-            let source = Source { kind: make(share), pace, is_fresh: false };
-            Worker::new(links.collect(), vec![source], Watchers::new(run, 0))
+            let source = RequestSource { kind: make(share), pace, is_fresh: false };
+            LoadWorker::new(links.collect(), vec![source], ThreadWatchers::new(run, 0))
         });
         let (begun, begins) = channel();
-        let orders = Orders {
+        let orders = ThreadSettings {
             endpoints: self.target.endpoints.clone(),
             access: self.target.access.clone(),
             warmup: Duration::ZERO,
@@ -112,7 +112,7 @@ impl Driver {
             is_interrupted: || false,
             begun,
         };
-        let (ticks, heard) = channel::<crate::load::Tick>();
+        let (ticks, heard) = channel::<crate::load::IntervalStats>();
         let is_shown = std::io::stderr().is_terminal();
         let done = std::thread::scope(|scope| {
             scope.spawn(move || {

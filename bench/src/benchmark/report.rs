@@ -7,7 +7,7 @@ use std::time::Duration;
 use etchd_stdx::time::go_duration;
 
 use super::go;
-use super::samples::{Sample, Samples};
+use super::samples::{RequestSample, RequestSamples};
 use crate::report::escape::printable;
 
 /// The percentiles of the report.
@@ -17,7 +17,7 @@ const BAR_MAX: usize = 40;
 
 /// Formatting options for a report.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Form {
+pub struct ReportFormat {
     /// Whether to print numbers at full precision.
     pub is_precise: bool,
     /// If set, adds a line per second. The value is the Unix time of the run clock's zero, in nanoseconds.
@@ -25,21 +25,21 @@ pub struct Form {
 }
 
 /// The requests of a run, from which the report is calculated.
-pub struct Result {
+pub struct RunSamples {
     /// Seconds from the first request to the last response.
     total: f64,
-    samples: Vec<Sample>,
+    samples: Vec<RequestSample>,
     errors: BTreeMap<String, u64>,
     /// Latencies in seconds, sorted.
     latencies: Vec<f64>,
 }
 
-impl Result {
+impl RunSamples {
     /// Summarizes a run that lasted `total` nanoseconds.
-    pub fn new(samples: Samples, total: u64) -> Result {
+    pub fn new(samples: RequestSamples, total: u64) -> RunSamples {
         let mut latencies: Vec<f64> = samples.responded.iter().map(|one| one.took as f64 / 1e9).collect();
         latencies.sort_unstable_by(f64::total_cmp);
-        Result { total: total as f64 / 1e9, samples: samples.responded, errors: samples.errors, latencies }
+        RunSamples { total: total as f64 / 1e9, samples: samples.responded, errors: samples.errors, latencies }
     }
 
     /// Each percentile with its latency, which is 0 if there are too few requests to compute it.
@@ -56,7 +56,7 @@ impl Result {
     }
 
     /// Formats the report.
-    pub fn text(&self, form: Form) -> String {
+    pub fn text(&self, form: ReportFormat) -> String {
         let number = |value: f64| if form.is_precise { go::shortest(value) } else { format!("{value:.4}") };
         let mut text = String::new();
         let mut add = |line: std::fmt::Arguments<'_>| text.write_fmt(line).expect("a string takes all");
@@ -152,16 +152,16 @@ impl Result {
 mod tests {
     use super::*;
 
-    fn result() -> Result {
-        let sample = |number: u64| Sample { began: number * 10_000_000, took: number * 1_000_000 };
+    fn result() -> RunSamples {
+        let sample = |number: u64| RequestSample { began: number * 10_000_000, took: number * 1_000_000 };
         let responded = (1..=200).rev().map(sample).collect();
-        Result::new(Samples { responded, errors: [("oops".to_owned(), 2)].into() }, 4_000_000_000)
+        RunSamples::new(RequestSamples { responded, errors: [("oops".to_owned(), 2)].into() }, 4_000_000_000)
     }
 
     /// The expected text is the original's output for the same requests.
     #[test]
     fn the_form_is_the_originals() {
-        let text = result().text(Form { is_precise: false, by_second: Some(1_700_000_000_000_000_000) });
+        let text = result().text(ReportFormat { is_precise: false, by_second: Some(1_700_000_000_000_000_000) });
         let expected = "
 Summary:
   Total:\t4.0000 secs.
@@ -202,7 +202,7 @@ Error distribution:
 
     #[test]
     fn all_digits_and_perfdash() {
-        let text = result().text(Form { is_precise: true, by_second: None });
+        let text = result().text(ReportFormat { is_precise: true, by_second: None });
         assert!(text.contains("Average:\t0.1005") && text.contains("  Total:\t4 secs.\n"), "{text}");
         let json: serde_json::Value =
             serde_json::from_str(&result().perfdash("txn-put")).expect("it is JSON");
@@ -212,9 +212,9 @@ Error distribution:
 
     #[test]
     fn no_responses_and_equal_ones() {
-        assert_eq!(Result::new(Samples::default(), 1).text(Form::default()), "");
-        let responded = vec![Sample { began: 0, took: 0 }; 3];
-        let text = Result::new(Samples { responded, ..Samples::default() }, 1).text(Form::default());
+        assert_eq!(RunSamples::new(RequestSamples::default(), 1).text(ReportFormat::default()), "");
+        let responded = vec![RequestSample { began: 0, took: 0 }; 3];
+        let text = RunSamples::new(RequestSamples { responded, ..RequestSamples::default() }, 1).text(ReportFormat::default());
         assert!(text.contains("  0.0000 [3]\t|∎"), "{text}");
     }
 }

@@ -1,15 +1,15 @@
 //! The requests of the simple subcommands: single calls and paginated reads.
 
-use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
+use etchd_protocol::wire::protobuf::{FieldValue, put_bytes_field, put_int_field, put_uint_field};
 use etchd_stdx::prng::Prng;
 
 use super::go::put_varint;
-use super::samples::Own;
+use super::samples::ThreadSamples;
 use crate::load::Nanos;
-use crate::load::kinds::slots::Slots;
-use crate::load::kinds::{Call, Kind, Times, bytes_field, for_each_field, int_field, path, revision};
-use crate::load::plan::Share;
-use crate::wire::Rejection;
+use crate::load::kinds::slots::OperationSlots;
+use crate::load::kinds::{PendingCall, RequestKind, CallTimes, bytes_field, for_each_field, int_field, path, revision};
+use crate::load::plan::ThreadShare;
+use crate::wire::GrpcError;
 
 /// The page size that Kubernetes' watch cache uses.
 const PAGE_KEYS: u64 = 10_000;
@@ -35,7 +35,7 @@ const CODES: [&str; 17] = [
 ];
 
 /// Formats an error as etcd's Go client does.
-pub fn error_text(rejection: &Rejection) -> String {
+pub fn error_text(rejection: &GrpcError) -> String {
     if rejection.text.starts_with("etcdserver: ") {
         return rejection.text.clone();
     }
@@ -44,36 +44,36 @@ pub fn error_text(rejection: &Rejection) -> String {
 }
 
 /// Operations of one call each. `write` appends the message, and returns the path and the report's index.
-pub struct Simple<W> {
+pub struct SingleCallLoad<W> {
     write: W,
-    reports: Vec<Own>,
-    calls: Slots<(usize, Option<Times>)>,
+    reports: Vec<ThreadSamples>,
+    calls: OperationSlots<(usize, Option<CallTimes>)>,
 }
 
-impl<W> Simple<W> {
+impl<W> SingleCallLoad<W> {
     /// Creates a workload that records into `reports`.
-    pub fn new(write: W, reports: Vec<Own>) -> Simple<W> {
-        Simple { write, reports, calls: Slots::default() }
+    pub fn new(write: W, reports: Vec<ThreadSamples>) -> SingleCallLoad<W> {
+        SingleCallLoad { write, reports, calls: OperationSlots::default() }
     }
 }
 
-impl<W: FnMut(&mut Vec<u8>) -> (&'static str, usize) + Send> Kind for Simple<W> {
-    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> Call {
+impl<W: FnMut(&mut Vec<u8>) -> (&'static str, usize) + Send> RequestKind for SingleCallLoad<W> {
+    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let (path, report) = (self.write)(message);
-        Call { path, note: self.calls.add((report, None)) }
+        PendingCall { path, note: self.calls.add((report, None)) }
     }
 
-    fn on_response(&mut self, times: Times, note: u64, _message: &[u8]) {
+    fn on_response(&mut self, times: CallTimes, note: u64, _message: &[u8]) {
         // A stream's latency ends at its last message.
         self.calls.get(note).1 = Some(times);
     }
 
-    fn rejected(&mut self, note: u64, rejection: &Rejection) {
+    fn rejected(&mut self, note: u64, rejection: &GrpcError) {
         let report = self.calls.get(note).0;
         self.reports[report].fail(error_text(rejection));
     }
 
-    fn next(&mut self, note: u64, is_ok: bool, _message: &mut Vec<u8>) -> Option<Call> {
+    fn next(&mut self, note: u64, is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
         let (report, times) = *self.calls.get(note);
         if let Some(times) = times
             && is_ok
@@ -87,7 +87,7 @@ impl<W: FnMut(&mut Vec<u8>) -> (&'static str, usize) + Send> Kind for Simple<W> 
 
 /// The keys and values that puts write.
 #[derive(Clone, Copy, Debug)]
-pub struct Writes {
+pub struct PutSpec {
     /// The key size in bytes.
     pub key_bytes: usize,
     /// The value size in bytes.
@@ -99,20 +99,20 @@ pub struct Writes {
 }
 
 /// Generates puts. The threads interleave their indexes to form one sequence.
-pub struct Puts {
-    writes: Writes,
+pub struct PutGenerator {
+    writes: PutSpec,
     value: Vec<u8>,
     next: u64,
     step: u64,
     random: Prng,
 }
 
-impl Puts {
+impl PutGenerator {
     /// Creates the generator for one thread.
-    pub fn new(writes: Writes, share: Share) -> Puts {
+    pub fn new(writes: PutSpec, share: ThreadShare) -> PutGenerator {
         let mut random = Prng::new(share.run ^ u64::from(share.thread) << 32);
         let value = (0..writes.value_bytes).map(|_| random.next_u64() as u8).collect();
-        Puts { writes, value, next: share.thread.into(), step: share.threads.into(), random }
+        PutGenerator { writes, value, next: share.thread.into(), step: share.threads.into(), random }
     }
 
     /// Returns the global index of this thread's next request, and advances it.
@@ -154,7 +154,7 @@ pub fn add_operation(branch: u32, kind: u32, request: &[u8], transaction: &mut V
 
 /// A read as the flags of `range` describe it.
 #[derive(Clone, Debug, Default)]
-pub struct Read {
+pub struct RangeSpec {
     /// The first key.
     pub key: Vec<u8>,
     /// The exclusive end of the range; empty for a single key.
@@ -169,7 +169,7 @@ pub struct Read {
     pub count_only: bool,
 }
 
-impl Read {
+impl RangeSpec {
     /// Appends the request. A `revision` of 0 reads the latest.
     pub fn write(&self, revision: i64, message: &mut Vec<u8>) {
         put_bytes_field(message, 1, &self.key);
@@ -185,33 +185,33 @@ impl Read {
 }
 
 /// Reads all keys of a range, page by page and at one revision.
-pub struct Pages {
-    read: Read,
-    report: Own,
-    lists: Slots<List>,
+pub struct PagedRangeLoad {
+    read: RangeSpec,
+    report: ThreadSamples,
+    lists: OperationSlots<PagedListState>,
 }
 
-struct List {
+struct PagedListState {
     revision: i64,
     next_key: Vec<u8>,
-    times: Option<Times>,
+    times: Option<CallTimes>,
 }
 
-impl Pages {
+impl PagedRangeLoad {
     /// Creates a workload that records into `report`.
-    pub fn new(read: Read, report: Own) -> Pages {
-        Pages { read: Read { limit: PAGE_KEYS, ..read }, report, lists: Slots::default() }
+    pub fn new(read: RangeSpec, report: ThreadSamples) -> PagedRangeLoad {
+        PagedRangeLoad { read: RangeSpec { limit: PAGE_KEYS, ..read }, report, lists: OperationSlots::default() }
     }
 }
 
-impl Kind for Pages {
-    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> Call {
+impl RequestKind for PagedRangeLoad {
+    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         self.read.write(0, message);
-        let list = List { revision: 0, next_key: Vec::new(), times: None };
-        Call { path: path::RANGE, note: self.lists.add(list) }
+        let list = PagedListState { revision: 0, next_key: Vec::new(), times: None };
+        PendingCall { path: path::RANGE, note: self.lists.add(list) }
     }
 
-    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         let list = self.lists.get(note);
         list.times = Some(times);
         if list.revision == 0 {
@@ -221,7 +221,7 @@ impl Kind for Pages {
         if int_field(message, 3) != 0 {
             let mut last: &[u8] = &[];
             for_each_field(message, |number, value| {
-                if let (2, Value::Bytes(kv)) = (number, value) {
+                if let (2, FieldValue::Bytes(kv)) = (number, value) {
                     last = bytes_field(kv, 1);
                 }
             });
@@ -230,17 +230,17 @@ impl Kind for Pages {
         }
     }
 
-    fn rejected(&mut self, _note: u64, rejection: &Rejection) {
+    fn rejected(&mut self, _note: u64, rejection: &GrpcError) {
         self.report.fail(error_text(rejection));
     }
 
-    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<Call> {
+    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         let list = self.lists.get(note);
         if is_ok && !list.next_key.is_empty() {
             let key = std::mem::take(&mut list.next_key);
             let revision = list.revision;
-            Read { key, ..self.read.clone() }.write(revision, message);
-            return Some(Call { path: path::RANGE, note });
+            RangeSpec { key, ..self.read.clone() }.write(revision, message);
+            return Some(PendingCall { path: path::RANGE, note });
         }
         if let Some(times) = list.times
             && is_ok

@@ -7,7 +7,7 @@ use crate::load::Nanos;
 
 /// One successful request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sample {
+pub struct RequestSample {
     /// When it began.
     pub began: Nanos,
     /// Its latency.
@@ -16,31 +16,31 @@ pub struct Sample {
 
 /// All requests of one report.
 #[derive(Clone, Debug, Default)]
-pub struct Samples {
+pub struct RequestSamples {
     /// The successful requests, unordered.
-    pub responded: Vec<Sample>,
+    pub responded: Vec<RequestSample>,
     /// The number of failed requests, by error text.
     pub errors: BTreeMap<String, u64>,
 }
 
 /// The merged samples of all threads.
-pub type Shared = Arc<Mutex<Samples>>;
+pub type SharedSamples = Arc<Mutex<RequestSamples>>;
 
 /// One thread's samples, merged into the shared ones on drop.
-pub struct Own {
-    samples: Samples,
-    all: Shared,
+pub struct ThreadSamples {
+    samples: RequestSamples,
+    all: SharedSamples,
 }
 
-impl Own {
+impl ThreadSamples {
     /// Creates a collector that merges into `all`.
-    pub fn new(all: &Shared) -> Own {
-        Own { samples: Samples::default(), all: all.clone() }
+    pub fn new(all: &SharedSamples) -> ThreadSamples {
+        ThreadSamples { samples: RequestSamples::default(), all: all.clone() }
     }
 
     /// Adds a successful request.
     pub fn add(&mut self, began: Nanos, ended: Nanos) {
-        self.samples.responded.push(Sample { began, took: ended.saturating_sub(began) });
+        self.samples.responded.push(RequestSample { began, took: ended.saturating_sub(began) });
     }
 
     /// Adds a failed request.
@@ -49,7 +49,7 @@ impl Own {
     }
 }
 
-impl Drop for Own {
+impl Drop for ThreadSamples {
     fn drop(&mut self) {
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         all.responded.append(&mut self.samples.responded);
@@ -60,6 +60,6 @@ impl Drop for Own {
 }
 
 /// Takes the merged samples.
-pub fn take(shared: &Shared) -> Samples {
+pub fn take(shared: &SharedSamples) -> RequestSamples {
     std::mem::take(&mut *shared.lock().unwrap_or_else(PoisonError::into_inner))
 }

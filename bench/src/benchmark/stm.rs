@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
+use etchd_protocol::wire::protobuf::{FieldValue, put_bytes_field, put_int_field, put_uint_field};
 use etchd_stdx::prng::Prng;
 
 use super::requests::{add_operation, error_text, key};
-use super::samples::Own;
+use super::samples::ThreadSamples;
 use crate::load::Nanos;
 use crate::load::keys::range_end;
-use crate::load::kinds::slots::Slots;
-use crate::load::kinds::{Call, Kind, Times, bytes_field, for_each_field, int_field, path, revision};
-use crate::wire::{Follow, Rejection};
+use crate::load::kinds::slots::OperationSlots;
+use crate::load::kinds::{PendingCall, RequestKind, CallTimes, bytes_field, for_each_field, int_field, path, revision};
+use crate::wire::{CallFollowUp, GrpcError};
 
 /// The gRPC path for deletes, which no other workload sends.
 const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
@@ -23,7 +23,7 @@ const WAITING: &[u8] = b"stmlock/";
 
 /// The isolation level of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Isolation {
+pub enum IsolationLevel {
     /// Reads see committed data, at any revision.
     ReadCommitted,
     /// The keys read must be unchanged at commit.
@@ -34,15 +34,15 @@ pub enum Isolation {
     SerializableSnapshot,
 }
 
-impl Isolation {
+impl IsolationLevel {
     fn is_serializable(self) -> bool {
-        matches!(self, Isolation::Serializable | Isolation::SerializableSnapshot)
+        matches!(self, IsolationLevel::Serializable | IsolationLevel::SerializableSnapshot)
     }
 }
 
 /// The lock around each transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Locker {
+pub enum StmLock {
     /// There is no lock.
     Stm,
     /// The client locks with transactions and watches, as the Go library does.
@@ -53,11 +53,11 @@ pub enum Locker {
 
 /// The settings from the command line.
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
+pub struct StmSettings {
     /// The isolation level.
-    pub isolation: Isolation,
+    pub isolation: IsolationLevel,
     /// The kind of lock.
-    pub locker: Locker,
+    pub locker: StmLock,
     /// The number of distinct keys.
     pub keys: u64,
     /// The number of keys per transaction.
@@ -69,23 +69,23 @@ pub struct Settings {
 }
 
 /// Runs transactions, retrying each until it commits.
-pub struct Stm {
-    settings: Settings,
-    report: Own,
+pub struct StmLoad {
+    settings: StmSettings,
+    report: ThreadSamples,
     random: Prng,
     /// The leases of idle clients.
     leases: Vec<i64>,
-    running: Slots<Running>,
+    running: OperationSlots<StmTransaction>,
 }
 
-struct Running {
+struct StmTransaction {
     keys: Vec<Vec<u8>>,
     /// For each key read, its mod revision and the revision of the response.
     reads: BTreeMap<Vec<u8>, (i64, i64)>,
     /// The revision of the first read.
     base: i64,
     has_succeeded: bool,
-    step: Step,
+    step: StmStep,
     lease: i64,
     /// This client's lock key.
     owner: Vec<u8>,
@@ -93,12 +93,12 @@ struct Running {
     created: i64,
     /// The key of an earlier waiter, and the revision at which it was seen.
     before: Option<(Vec<u8>, i64)>,
-    times: Option<Times>,
+    times: Option<CallTimes>,
     has_failed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
+enum StmStep {
     /// Calls the lock service.
     Lock,
     /// Creates this client's key in the wait queue.
@@ -112,22 +112,22 @@ enum Step {
     Unlock,
 }
 
-impl Stm {
+impl StmLoad {
     /// Creates a workload that records into `report`. With a lock, each client needs a lease.
-    pub fn new(settings: Settings, report: Own, leases: Vec<i64>, seed: u64) -> Stm {
-        Stm { settings, report, random: Prng::new(seed), leases, running: Slots::default() }
+    pub fn new(settings: StmSettings, report: ThreadSamples, leases: Vec<i64>, seed: u64) -> StmLoad {
+        StmLoad { settings, report, random: Prng::new(seed), leases, running: OperationSlots::default() }
     }
 
     /// Builds the request for an operation's current step.
-    fn call(&mut self, note: u64, message: &mut Vec<u8>) -> Call {
+    fn call(&mut self, note: u64, message: &mut Vec<u8>) -> PendingCall {
         let running = self.running.get(note);
         let path = match running.step {
-            Step::Lock => {
+            StmStep::Lock => {
                 put_bytes_field(message, 1, LOCK);
                 put_int_field(message, 2, running.lease);
                 path::LOCK
             }
-            Step::Enter => {
+            StmStep::Enter => {
                 running.owner = [WAITING, format!("{:x}", running.lease).as_bytes()].concat();
                 let (mut put, mut get, mut first) = (Vec::new(), Vec::new(), Vec::new());
                 compare(1, 0, &running.owner, 0, message);
@@ -142,11 +142,11 @@ impl Stm {
                 add_operation(3, 1, &first, message);
                 path::TXN
             }
-            Step::Look => {
+            StmStep::Look => {
                 read_created(2, running.created - 1, message);
                 path::RANGE
             }
-            Step::Wait => {
+            StmStep::Wait => {
                 let (other, revision) = running.before.clone().unwrap_or_default();
                 let mut create = Vec::new();
                 put_bytes_field(&mut create, 1, &other);
@@ -154,7 +154,7 @@ impl Stm {
                 put_bytes_field(message, 1, &create);
                 path::WATCH
             }
-            Step::Read => {
+            StmStep::Read => {
                 let next = running.keys.iter().find(|key| !running.reads.contains_key(*key));
                 let mut read = Vec::new();
                 put_bytes_field(&mut read, 1, next.expect("one is left"));
@@ -165,27 +165,27 @@ impl Stm {
                 add_operation(2, 1, &read, message);
                 path::TXN
             }
-            Step::Commit => {
+            StmStep::Commit => {
                 commit(self.settings, running, &mut self.random, message);
                 path::TXN
             }
-            Step::Unlock if self.settings.locker == Locker::Service => {
+            StmStep::Unlock if self.settings.locker == StmLock::Service => {
                 put_bytes_field(message, 1, &running.owner);
                 path::UNLOCK
             }
-            Step::Unlock => {
+            StmStep::Unlock => {
                 put_bytes_field(message, 1, &running.owner);
                 DELETE
             }
         };
-        Call { path, note }
+        PendingCall { path, note }
     }
 }
 
-impl Running {
+impl StmTransaction {
     /// The step at which the transaction starts, resumes or retries.
-    fn first(&self) -> Step {
-        if self.keys.iter().all(|key| self.reads.contains_key(key)) { Step::Commit } else { Step::Read }
+    fn first(&self) -> StmStep {
+        if self.keys.iter().all(|key| self.reads.contains_key(key)) { StmStep::Commit } else { StmStep::Read }
     }
 
     /// Records the read of `key` from a `RangeResponse` within a transaction.
@@ -218,14 +218,14 @@ fn read_created(order: u64, latest: i64, message: &mut Vec<u8>) {
 }
 
 /// Appends the commit transaction, which writes only if the keys it depends on are unchanged.
-fn commit(settings: Settings, running: &Running, random: &mut Prng, message: &mut Vec<u8>) {
+fn commit(settings: StmSettings, running: &StmTransaction, random: &mut Prng, message: &mut Vec<u8>) {
     let writes = running.keys.len() as u64 * settings.write_percent / 100;
-    if settings.isolation != Isolation::ReadCommitted {
+    if settings.isolation != IsolationLevel::ReadCommitted {
         for (key, (changed, _)) in &running.reads {
             compare(2, 0, key, *changed, message);
         }
     }
-    if settings.isolation == Isolation::SerializableSnapshot {
+    if settings.isolation == IsolationLevel::SerializableSnapshot {
         let first = running.reads.values().map(|(_, seen)| *seen).min().unwrap_or(0);
         for key in &running.keys[..writes as usize] {
             compare(2, 2, key, first + 1, message);
@@ -251,9 +251,9 @@ fn commit(settings: Settings, running: &Running, random: &mut Prng, message: &mu
 fn operations(response: &[u8]) -> Vec<&[u8]> {
     let mut found = Vec::new();
     for_each_field(response, |number, value| {
-        if let (3, Value::Bytes(operation)) = (number, value) {
+        if let (3, FieldValue::Bytes(operation)) = (number, value) {
             for_each_field(operation, |_, value| {
-                if let Value::Bytes(response) = value {
+                if let FieldValue::Bytes(response) = value {
                     found.push(response);
                 }
             });
@@ -262,18 +262,18 @@ fn operations(response: &[u8]) -> Vec<&[u8]> {
     found
 }
 
-impl Kind for Stm {
-    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> Call {
+impl RequestKind for StmLoad {
+    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let mut numbers = BTreeSet::new();
         while (numbers.len() as u64) < self.settings.keys_per_txn {
             numbers.insert(self.random.below(self.settings.keys));
         }
-        let mut running = Running {
+        let mut running = StmTransaction {
             keys: numbers.into_iter().map(|number| key(number, KEY_BYTES)).collect(),
             reads: BTreeMap::new(),
             base: 0,
             has_succeeded: false,
-            step: Step::Lock,
+            step: StmStep::Lock,
             lease: self.leases.pop().unwrap_or(0),
             owner: Vec::new(),
             created: 0,
@@ -282,20 +282,20 @@ impl Kind for Stm {
             has_failed: false,
         };
         running.step = match self.settings.locker {
-            Locker::Stm => running.first(),
-            Locker::Client => Step::Enter,
-            Locker::Service => Step::Lock,
+            StmLock::Stm => running.first(),
+            StmLock::Client => StmStep::Enter,
+            StmLock::Service => StmStep::Lock,
         };
         let note = self.running.add(running);
         self.call(note, message)
     }
 
-    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         let running = self.running.get(note);
         running.times = Some(times);
         match running.step {
-            Step::Lock => running.owner = bytes_field(message, 2).to_vec(),
-            Step::Enter => {
+            StmStep::Lock => running.owner = bytes_field(message, 2).to_vec(),
+            StmStep::Enter => {
                 let has_made = int_field(message, 2) != 0;
                 let responses = operations(message);
                 let own = responses.first().map(|response| bytes_field(response, 2)).unwrap_or_default();
@@ -304,18 +304,18 @@ impl Kind for Stm {
                 let is_first = int_field(first, 2) == 0 || int_field(first, 2) == running.created;
                 running.before = (!is_first).then(Default::default);
             }
-            Step::Look => {
+            StmStep::Look => {
                 let other = bytes_field(bytes_field(message, 2), 1).to_vec();
                 running.before = (!other.is_empty()).then(|| (other, revision(message)));
             }
-            Step::Wait => for_each_field(message, |number, value| {
-                if let (11, Value::Bytes(event)) = (number, value)
+            StmStep::Wait => for_each_field(message, |number, value| {
+                if let (11, FieldValue::Bytes(event)) = (number, value)
                     && int_field(event, 1) == 1
                 {
                     running.before = None;
                 }
             }),
-            Step::Read => {
+            StmStep::Read => {
                 let responses = operations(message);
                 let next = running.keys.iter().find(|key| !running.reads.contains_key(*key)).cloned();
                 if let (Some(key), Some(response)) = (next, responses.first()) {
@@ -325,7 +325,7 @@ impl Kind for Stm {
                     }
                 }
             }
-            Step::Commit => {
+            StmStep::Commit => {
                 running.has_succeeded = int_field(message, 2) != 0;
                 let known: Vec<Vec<u8>> = std::mem::take(&mut running.reads).into_keys().collect();
                 running.base = 0;
@@ -335,35 +335,35 @@ impl Kind for Stm {
                     }
                 }
             }
-            Step::Unlock => {}
+            StmStep::Unlock => {}
         }
     }
 
-    fn follow(&mut self, note: u64) -> Follow {
+    fn follow(&mut self, note: u64) -> CallFollowUp {
         let running = self.running.get(note);
-        if running.step == Step::Wait && running.before.is_none() { Follow::Cancel } else { Follow::Wait }
+        if running.step == StmStep::Wait && running.before.is_none() { CallFollowUp::Cancel } else { CallFollowUp::Wait }
     }
 
-    fn rejected(&mut self, note: u64, rejection: &Rejection) {
+    fn rejected(&mut self, note: u64, rejection: &GrpcError) {
         self.running.get(note).has_failed = true;
         self.report.fail(error_text(rejection));
     }
 
-    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<Call> {
+    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         let locker = self.settings.locker;
         let running = self.running.get(note);
-        let has_lock = !matches!(running.step, Step::Lock | Step::Unlock) && locker != Locker::Stm;
+        let has_lock = !matches!(running.step, StmStep::Lock | StmStep::Unlock) && locker != StmLock::Stm;
         let next = match running.step {
             // An error ends the transaction, but the lock must still be released.
-            _ if !is_ok => has_lock.then_some(Step::Unlock),
-            Step::Enter | Step::Wait if running.before.is_some() || running.step == Step::Wait => {
-                Some(Step::Look)
+            _ if !is_ok => has_lock.then_some(StmStep::Unlock),
+            StmStep::Enter | StmStep::Wait if running.before.is_some() || running.step == StmStep::Wait => {
+                Some(StmStep::Look)
             }
-            Step::Look if running.before.is_some() => Some(Step::Wait),
-            Step::Lock | Step::Enter | Step::Look | Step::Wait | Step::Read => Some(running.first()),
-            Step::Commit if !running.has_succeeded => Some(running.first()),
-            Step::Commit => has_lock.then_some(Step::Unlock),
-            Step::Unlock => None,
+            StmStep::Look if running.before.is_some() => Some(StmStep::Wait),
+            StmStep::Lock | StmStep::Enter | StmStep::Look | StmStep::Wait | StmStep::Read => Some(running.first()),
+            StmStep::Commit if !running.has_succeeded => Some(running.first()),
+            StmStep::Commit => has_lock.then_some(StmStep::Unlock),
+            StmStep::Unlock => None,
         };
         if let Some(next) = next {
             running.step = next;

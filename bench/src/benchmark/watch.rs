@@ -4,18 +4,18 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
+use etchd_protocol::wire::protobuf::{FieldValue, put_bytes_field, put_int_field, put_uint_field};
 
 use super::requests::error_text;
-use super::samples::Own;
+use super::samples::ThreadSamples;
 use crate::load::Nanos;
-use crate::load::kinds::slots::Slots;
-use crate::load::kinds::{Call, Kind, Times, for_each_field, int_field, path};
-use crate::wire::{Follow, Rejection};
+use crate::load::kinds::slots::OperationSlots;
+use crate::load::kinds::{PendingCall, RequestKind, CallTimes, for_each_field, int_field, path};
+use crate::wire::{CallFollowUp, GrpcError};
 
 /// The watchers of one stream.
 #[derive(Clone, Debug, Default)]
-pub struct Stream {
+pub struct WatchStreamSpec {
     /// The key of each watcher.
     pub keys: VecDeque<Vec<u8>>,
     /// The start revision; 0 for new events only.
@@ -28,7 +28,7 @@ pub struct Stream {
 
 /// An event that a watcher has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct ReceivedEvent {
     /// The stream number and the watch ID.
     pub watcher: (u64, i64),
     /// When it was read.
@@ -37,51 +37,51 @@ pub struct Seen {
 
 /// Progress that the streams share with the thread waiting for them.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct WatchProgress {
     /// The number of watchers that the server has created.
     pub created: AtomicU64,
     /// The events of finished streams, in order for each watcher.
-    pub seen: Mutex<Vec<Seen>>,
+    pub seen: Mutex<Vec<ReceivedEvent>>,
     /// The first error of any watcher.
     pub failure: Mutex<Option<String>>,
 }
 
-impl Progress {
+impl WatchProgress {
     /// The first failure.
     pub fn failure(&self) -> Option<String> {
         self.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The events of streams that have ended.
-    pub fn take_seen(&self) -> Vec<Seen> {
+    pub fn take_seen(&self) -> Vec<ReceivedEvent> {
         std::mem::take(&mut *self.seen.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 /// Opens streams, creates their watchers one after the other, and receives events.
-pub struct Watching {
-    streams: VecDeque<Stream>,
-    progress: Arc<Progress>,
+pub struct WatchLoad {
+    streams: VecDeque<WatchStreamSpec>,
+    progress: Arc<WatchProgress>,
     /// Records the latency of each watch creation.
-    report: Own,
-    running: Slots<Running>,
+    report: ThreadSamples,
+    running: OperationSlots<OpenWatchStream>,
     number: u64,
 }
 
-struct Running {
+struct OpenWatchStream {
     number: u64,
-    stream: Stream,
+    stream: WatchStreamSpec,
     /// When the pending watcher was requested.
     requested: Option<Nanos>,
     /// Whether the next watcher can be requested.
     is_next: bool,
-    seen: Vec<Seen>,
+    seen: Vec<ReceivedEvent>,
 }
 
-impl Watching {
+impl WatchLoad {
     /// The streams of one thread, numbered from `first`.
-    pub fn new(streams: VecDeque<Stream>, first: u64, progress: &Arc<Progress>, report: Own) -> Watching {
-        Watching { streams, progress: progress.clone(), report, running: Slots::default(), number: first }
+    pub fn new(streams: VecDeque<WatchStreamSpec>, first: u64, progress: &Arc<WatchProgress>, report: ThreadSamples) -> WatchLoad {
+        WatchLoad { streams, progress: progress.clone(), report, running: OperationSlots::default(), number: first }
     }
 
     fn fail(&self, why: String) {
@@ -89,7 +89,7 @@ impl Watching {
     }
 }
 
-impl Stream {
+impl WatchStreamSpec {
     fn create(&mut self) -> Option<Vec<u8>> {
         let (mut create, mut message) = (Vec::new(), Vec::new());
         put_bytes_field(&mut create, 1, &self.keys.pop_front()?);
@@ -100,31 +100,31 @@ impl Stream {
     }
 }
 
-impl Kind for Watching {
-    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> Call {
+impl RequestKind for WatchLoad {
+    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let mut stream = self.streams.pop_front().expect("there is one for each request");
         message.extend(stream.create().expect("a stream has a watcher"));
         let number = self.number;
         self.number += 1;
         let note =
-            self.running.add(Running { number, stream, requested: None, is_next: false, seen: Vec::new() });
-        Call { path: path::WATCH, note }
+            self.running.add(OpenWatchStream { number, stream, requested: None, is_next: false, seen: Vec::new() });
+        PendingCall { path: path::WATCH, note }
     }
 
-    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         let running = self.running.get(note);
         let watcher = (running.number, int_field(message, 2));
         let (mut is_canceled, mut reason) = (false, String::new());
         for_each_field(message, |number, value| match (number, value) {
-            (3, Value::Varint(1)) => {
+            (3, FieldValue::Varint(1)) => {
                 self.report.add(running.requested.unwrap_or(times.began), times.ended);
                 running.requested = Some(times.ended);
                 running.is_next = true;
                 self.progress.created.fetch_add(1, Ordering::SeqCst);
             }
-            (4, Value::Varint(canceled)) => is_canceled = canceled != 0,
-            (6, Value::Bytes(text)) => reason = String::from_utf8_lossy(text).into_owned(),
-            (11, Value::Bytes(_)) => running.seen.push(Seen { watcher, at: times.ended }),
+            (4, FieldValue::Varint(canceled)) => is_canceled = canceled != 0,
+            (6, FieldValue::Bytes(text)) => reason = String::from_utf8_lossy(text).into_owned(),
+            (11, FieldValue::Bytes(_)) => running.seen.push(ReceivedEvent { watcher, at: times.ended }),
             _ => {}
         });
         if is_canceled {
@@ -132,26 +132,26 @@ impl Kind for Watching {
         }
     }
 
-    fn follow(&mut self, note: u64) -> Follow {
+    fn follow(&mut self, note: u64) -> CallFollowUp {
         let running = self.running.get(note);
         if std::mem::take(&mut running.is_next)
             && let Some(create) = running.stream.create()
         {
-            return Follow::Send(create);
+            return CallFollowUp::Send(create);
         }
         let has_all = running.stream.keys.is_empty() && running.requested.is_some();
         if has_all && running.seen.len() as u64 >= running.stream.events {
-            Follow::Cancel
+            CallFollowUp::Cancel
         } else {
-            Follow::Wait
+            CallFollowUp::Wait
         }
     }
 
-    fn rejected(&mut self, _note: u64, rejection: &Rejection) {
+    fn rejected(&mut self, _note: u64, rejection: &GrpcError) {
         self.fail(error_text(rejection));
     }
 
-    fn next(&mut self, note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<Call> {
+    fn next(&mut self, note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
         let mut seen = std::mem::take(&mut self.running.get(note).seen);
         self.progress.seen.lock().unwrap_or_else(PoisonError::into_inner).append(&mut seen);
         self.running.remove(note);

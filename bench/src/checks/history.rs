@@ -7,13 +7,13 @@ use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
 
-use super::Verdict;
+use super::ConsistencyVerdict;
 use crate::load::Nanos;
-use crate::load::kinds::Times;
+use crate::load::kinds::CallTimes;
 
 /// A read or a write of one key.
 #[derive(Clone, Copy, Debug)]
-pub struct Seen {
+pub struct KeyObservation {
     key: u64,
     began: Nanos,
     ended: Nanos,
@@ -24,15 +24,15 @@ pub struct Seen {
     is_write: bool,
 }
 
-impl Seen {
+impl KeyObservation {
     /// An operation with these times.
-    pub fn new(key: u64, times: Times, revision: i64, stamp: Nanos, is_write: bool) -> Seen {
-        Seen { key, began: times.began, ended: times.ended, revision, stamp, is_write }
+    pub fn new(key: u64, times: CallTimes, revision: i64, stamp: Nanos, is_write: bool) -> KeyObservation {
+        KeyObservation { key, began: times.began, ended: times.ended, revision, stamp, is_write }
     }
 }
 
 /// Checks the operations on the keys under one prefix.
-pub fn evaluate(prefix: &str, seen: &mut [Seen], verdict: &mut Verdict) {
+pub fn evaluate(prefix: &str, seen: &mut [KeyObservation], verdict: &mut ConsistencyVerdict) {
     seen.sort_by_key(|one| (one.key, one.began));
     verdict.operations += seen.len() as u64;
     for of_key in seen.chunk_by(|one, next| one.key == next.key) {
@@ -41,8 +41,8 @@ pub fn evaluate(prefix: &str, seen: &mut [Seen], verdict: &mut Verdict) {
 }
 
 /// Checks the operations on one key, which must be sorted by start time.
-fn check_key(prefix: &str, seen: &[Seen], verdict: &mut Verdict) {
-    let mut by_end: Vec<&Seen> = seen.iter().collect();
+fn check_key(prefix: &str, seen: &[KeyObservation], verdict: &mut ConsistencyVerdict) {
+    let mut by_end: Vec<&KeyObservation> = seen.iter().collect();
     by_end.sort_by_key(|one| one.ended);
     let (mut over, mut newest) = (by_end.into_iter().peekable(), i64::MIN);
     let mut stamps: HashMap<i64, Nanos, RandomState> = HashMap::default();
@@ -73,13 +73,13 @@ mod tests {
 
     /// Counts the contradictions among operations given as `(began, ended, revision, stamp, is_write)`.
     fn contradictions(operations: &[(Nanos, Nanos, i64, Nanos, bool)]) -> u64 {
-        let mut seen: Vec<Seen> = operations
+        let mut seen: Vec<KeyObservation> = operations
             .iter()
             .map(|&(began, ended, revision, stamp, is_write)| {
-                Seen::new(1, Times { due: 0, began, ended }, revision, stamp, is_write)
+                KeyObservation::new(1, CallTimes { due: 0, began, ended }, revision, stamp, is_write)
             })
             .collect();
-        let mut verdict = Verdict::default();
+        let mut verdict = ConsistencyVerdict::default();
         evaluate("/a/", &mut seen, &mut verdict);
         verdict.contradictions
     }

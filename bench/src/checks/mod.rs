@@ -1,6 +1,6 @@
 //! Checks that the server kept the API's guarantees during the run.
 //!
-//! Owns: the record of what loads wrote and observed ([`Log`]), and the final verdict.
+//! Owns: the record of what loads wrote and observed ([`ObservationLog`]), and the final verdict.
 //! Always true: a correct server is never blamed. Timestamps are the client's, and the server acted somewhere
 //! between them. A missing response proves nothing.
 //! Not here: watch events (`load::order`).
@@ -13,12 +13,12 @@ use std::collections::{BTreeMap, HashMap};
 use foldhash::fast::RandomState;
 use serde_derive::{Deserialize, Serialize};
 
-use crate::load::kinds::Times;
+use crate::load::kinds::CallTimes;
 use crate::load::{Nanos, STAMP_BYTES};
-use crate::scenario::Keys;
+use crate::scenario::KeySet;
 
-pub use history::Seen;
-pub use written::{Found, Written};
+pub use history::KeyObservation;
+pub use written::{FinalKeyState, AcknowledgedPuts};
 
 /// How many keys of each key group have all their reads and writes recorded.
 const SAMPLED_KEYS: u64 = 16;
@@ -33,7 +33,7 @@ const EXAMPLES_MAX: usize = 10;
 /// The consistency violations found in reads and writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Verdict {
+pub struct ConsistencyVerdict {
     /// Acknowledged writes that were verified at the end.
     pub writes: u64,
     /// Acknowledged writes that the server lost.
@@ -50,7 +50,7 @@ pub struct Verdict {
     pub examples: Vec<String>,
 }
 
-impl Verdict {
+impl ConsistencyVerdict {
     /// True if there was no violation.
     pub fn is_clean(&self) -> bool {
         self.lost + self.altered + self.contradictions + self.shared_locks == 0
@@ -65,7 +65,7 @@ impl Verdict {
 
 /// An interval during which a client certainly held a lock.
 #[derive(Clone, Copy, Debug)]
-pub struct Hold {
+pub struct LockHoldInterval {
     /// The number of the lock's key.
     pub lock: u64,
     /// When the client learned that it held the lock.
@@ -76,7 +76,7 @@ pub struct Hold {
 
 /// An acknowledged put that watchers must receive.
 #[derive(Clone, Copy, Debug)]
-pub struct Event {
+pub struct ExpectedEvent {
     /// The number of the key.
     pub key: u64,
     /// The revision of the put.
@@ -87,7 +87,7 @@ pub struct Event {
 
 /// What loads wrote and observed under one key prefix.
 #[derive(Default)]
-pub struct Log {
+pub struct ObservationLog {
     /// The key prefix.
     pub prefix: String,
     /// Every `stride`-th key is sampled.
@@ -96,35 +96,35 @@ pub struct Log {
     is_stamped: bool,
     /// The value size in bytes.
     value_bytes: usize,
-    written: HashMap<u64, Written, RandomState>,
-    seen: Vec<Seen>,
-    holds: Vec<Hold>,
+    written: HashMap<u64, AcknowledgedPuts, RandomState>,
+    seen: Vec<KeyObservation>,
+    holds: Vec<LockHoldInterval>,
     /// True if slow watchers may leave events of these keys unread.
     keeps_events: bool,
-    events: Vec<Event>,
+    events: Vec<ExpectedEvent>,
 }
 
-impl Log {
+impl ObservationLog {
     /// An empty log.
-    pub fn new(keys: &Keys) -> Log {
+    pub fn new(keys: &KeySet) -> ObservationLog {
         let stride = (keys.count / SAMPLED_KEYS).max(1);
         let value_bytes = keys.value_size.0;
         let is_stamped = value_bytes >= STAMP_BYTES;
-        Log { prefix: keys.prefix.clone(), stride, is_stamped, value_bytes, ..Log::default() }
+        ObservationLog { prefix: keys.prefix.clone(), stride, is_stamped, value_bytes, ..ObservationLog::default() }
     }
 
     /// Sets whether the log records every put.
-    pub fn keeping_events(self, keeps_events: bool) -> Log {
-        Log { keeps_events, ..self }
+    pub fn keeping_events(self, keeps_events: bool) -> ObservationLog {
+        ObservationLog { keeps_events, ..self }
     }
 
     /// The recorded puts, unordered.
-    pub fn events(&self) -> &[Event] {
+    pub fn events(&self) -> &[ExpectedEvent] {
         &self.events
     }
 
     /// Records a put for the watch checks only. It is not read back at the end.
-    pub fn event(&mut self, event: Event) {
+    pub fn event(&mut self, event: ExpectedEvent) {
         if self.keeps_events && self.events.len() < EVENTS_MAX {
             self.events.push(event);
         }
@@ -136,24 +136,24 @@ impl Log {
     }
 
     /// Records a put that was acknowledged at `revision`.
-    pub fn put(&mut self, key: u64, times: Times, revision: i64) {
-        self.written.entry(key).or_default().add(Written { count: 1, revision, stamp: times.due });
-        self.event(Event { key, revision, due: times.due });
+    pub fn put(&mut self, key: u64, times: CallTimes, revision: i64) {
+        self.written.entry(key).or_default().add(AcknowledgedPuts { count: 1, revision, stamp: times.due });
+        self.event(ExpectedEvent { key, revision, due: times.due });
         if self.is_sampled(key) {
             let stamp = if self.is_stamped { times.due } else { 0 };
-            self.seen.push(Seen::new(key, times, revision, stamp, true));
+            self.seen.push(KeyObservation::new(key, times, revision, stamp, true));
         }
     }
 
     /// Records a read that observed the put at `revision`, which was due at `stamp`.
-    pub fn got(&mut self, key: u64, times: Times, revision: i64, stamp: Nanos) {
+    pub fn got(&mut self, key: u64, times: CallTimes, revision: i64, stamp: Nanos) {
         if self.is_sampled(key) {
-            self.seen.push(Seen::new(key, times, revision, stamp, false));
+            self.seen.push(KeyObservation::new(key, times, revision, stamp, false));
         }
     }
 
     /// Records that a lock was held.
-    pub fn held(&mut self, hold: Hold) {
+    pub fn held(&mut self, hold: LockHoldInterval) {
         if self.holds.len() < SEEN_MAX {
             self.holds.push(hold);
         }
@@ -164,7 +164,7 @@ impl Log {
         !self.written.is_empty()
     }
 
-    fn add(&mut self, other: Log) {
+    fn add(&mut self, other: ObservationLog) {
         for (key, written) in other.written {
             self.written.entry(key).or_default().add(written);
         }
@@ -175,8 +175,8 @@ impl Log {
 }
 
 /// Merges the logs of all loads and threads, by prefix.
-pub fn merge(logs: impl IntoIterator<Item = Log>) -> BTreeMap<String, Log> {
-    let mut all: BTreeMap<String, Log> = BTreeMap::new();
+pub fn merge(logs: impl IntoIterator<Item = ObservationLog>) -> BTreeMap<String, ObservationLog> {
+    let mut all: BTreeMap<String, ObservationLog> = BTreeMap::new();
     for log in logs {
         match all.get_mut(&log.prefix) {
             Some(known) => known.add(log),
@@ -186,9 +186,9 @@ pub fn merge(logs: impl IntoIterator<Item = Log>) -> BTreeMap<String, Log> {
     all
 }
 
-impl Log {
+impl ObservationLog {
     /// Runs all checks except the read-back of writes.
-    pub fn evaluate(&mut self, verdict: &mut Verdict) {
+    pub fn evaluate(&mut self, verdict: &mut ConsistencyVerdict) {
         history::evaluate(&self.prefix, &mut self.seen, verdict);
         self.holds.sort_by_key(|hold| (hold.lock, hold.from));
         for pair in self.holds.windows(2) {

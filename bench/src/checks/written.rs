@@ -1,12 +1,12 @@
 //! Checks that acknowledged writes are still present at the end.
 
-use super::{Log, Verdict};
-use crate::load::stamp::Values;
-use crate::load::{Nanos, order::Versions};
+use super::{ObservationLog, ConsistencyVerdict};
+use crate::load::stamp::ValueGenerator;
+use crate::load::{Nanos, order::KeyVersions};
 
 /// The acknowledged puts of a key.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Written {
+pub struct AcknowledgedPuts {
     /// The number of puts.
     pub count: u64,
     /// The revision of the last one.
@@ -15,9 +15,9 @@ pub struct Written {
     pub stamp: Nanos,
 }
 
-impl Written {
+impl AcknowledgedPuts {
     /// Adds other puts of the same key.
-    pub fn add(&mut self, other: Written) {
+    pub fn add(&mut self, other: AcknowledgedPuts) {
         self.count += other.count;
         if other.revision > self.revision {
             self.revision = other.revision;
@@ -28,7 +28,7 @@ impl Written {
 
 /// A key as read back at the end.
 #[derive(Clone, Copy, Debug)]
-pub struct Found<'a> {
+pub struct FinalKeyState<'a> {
     /// The number of the key.
     pub key: u64,
     /// The revision of its last put.
@@ -39,10 +39,10 @@ pub struct Found<'a> {
     pub value: &'a [u8],
 }
 
-impl Log {
+impl ObservationLog {
     /// Compares a key with its acknowledged puts, and removes it from the log. `before` holds the versions from
     /// before the run.
-    pub fn find(&mut self, found: Found<'_>, before: &Versions, values: &Values, verdict: &mut Verdict) {
+    pub fn find(&mut self, found: FinalKeyState<'_>, before: &KeyVersions, values: &ValueGenerator, verdict: &mut ConsistencyVerdict) {
         let Some(written) = self.written.remove(&found.key) else { return };
         verdict.writes += written.count;
         let name = || format!("{}{:08}", self.prefix, found.key);
@@ -71,7 +71,7 @@ impl Log {
     }
 
     /// Counts the writes to keys that were never found as lost.
-    pub fn finish(&mut self, verdict: &mut Verdict) {
+    pub fn finish(&mut self, verdict: &mut ConsistencyVerdict) {
         for (key, written) in self.written.drain() {
             verdict.writes += written.count;
             verdict.lost += written.count;

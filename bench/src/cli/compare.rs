@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use super::files;
-use super::progress::{Shown, with_progress};
+use super::progress::{Verbosity, with_progress};
 use super::run::{admit, read_scenario, scenario_options, target_of, target_options};
-use crate::compare::{Contender, Line, ROUNDS_MIN, Runs, compare, lines};
+use crate::compare::{ComparedServer, ComparisonLine, ROUNDS_MIN, ServerReports, compare, lines};
 use crate::report::table::number;
-use crate::report::{Report, html, names};
+use crate::report::{ScenarioReport, html, names};
 
 /// The options.
 pub fn command() -> Command {
@@ -62,7 +62,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
             format!("invalid server `{server}`: expected a value such as `etcd=127.0.0.1:2379`")
         })?;
         let target = target_of(endpoints.split(','), arguments)?;
-        contenders.push(Contender { name: name.to_owned(), target });
+        contenders.push(ComparedServer { name: name.to_owned(), target });
     }
     names::check("servers", contenders.iter().map(|one| one.name.as_str()))?;
     if contenders.len() < 2 {
@@ -72,16 +72,16 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     admit(&mut scenario, contenders.iter().map(|one| &one.target), arguments)?;
     let rounds = *arguments.get_one::<u32>("rounds").expect("it has a default");
     crate::system::note_interrupts();
-    let measured = with_progress(Shown::Waits, |events| {
+    let measured = with_progress(Verbosity::Waits, |events| {
         compare(&scenario, &text, &contenders, rounds, events, |round, name, report| {
             eprintln!("finished round {} of {rounds}: {name}", round + 1);
             report.warnings.iter().for_each(|warning| eprintln!("  warning: {warning}"));
         })
     })?;
-    measured.iter().flat_map(Runs::failures).for_each(|failure| println!("warning: {failure}"));
+    measured.iter().flat_map(ServerReports::failures).for_each(|failure| println!("warning: {failure}"));
     let (first, interrupted) = (&measured[0], measured[0].reports.len() < rounds as usize);
-    let lines: Vec<Line> = measured[1..].iter().flat_map(|own| lines(first, own, interrupted)).collect();
-    for Runs { name, .. } in &measured[1..] {
+    let lines: Vec<ComparisonLine> = measured[1..].iter().flat_map(|own| lines(first, own, interrupted)).collect();
+    for ServerReports { name, .. } in &measured[1..] {
         println!("{:<23} {:>9} {name:>9}  {:<15} verdict", "", first.name, "ratio (95 %)");
         for line in lines.iter().filter(|line| line.server == *name) {
             let quantity = &line.quantity;
@@ -102,7 +102,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
             std::fs::write(file, text).map_err(|error| format!("{}: {error}", file.display()))?;
         }
     }
-    let has_failed = |report: &Report| !report.is_correct() || report.has_only_failures();
+    let has_failed = |report: &ScenarioReport| !report.is_correct() || report.has_only_failures();
     match measured.iter().find(|runs| runs.reports.iter().any(has_failed)) {
         _ if interrupted => Err(super::INTERRUPTED.to_owned()),
         Some(runs) => Err(format!("{}: a check or all requests of a round failed", runs.name)),

@@ -8,10 +8,10 @@ use serde_json::json;
 
 use super::suite::{describe, programs, shared_options};
 use super::{INTERRUPTED, files};
-use crate::compare::Measure;
-use crate::costs::{self, CPU_GAIN_TARGET, Row, Settings, Setup};
+use crate::compare::QuantityKind;
+use crate::costs::{self, CPU_GAIN_TARGET, CostRow, CostSettings, CostSetup};
 use crate::report::table::time;
-use crate::suite::servers::Program;
+use crate::suite::servers::ServerProgram;
 use crate::system;
 
 /// The options.
@@ -32,7 +32,7 @@ pub fn command() -> Command {
                 .value_name("NAME")
                 .action(ArgAction::Append)
                 .value_delimiter(',')
-                .value_parser(PossibleValuesParser::new(Setup::ALL.iter().map(|setup| setup.name())))
+                .value_parser(PossibleValuesParser::new(CostSetup::ALL.iter().map(|setup| setup.name())))
                 .help("Setups to run. The default is all"),
         )
         .arg(
@@ -45,20 +45,20 @@ pub fn command() -> Command {
         )
 }
 
-fn line(row: &Row) -> String {
+fn line(row: &CostRow) -> String {
     let name = format!("{:<25} {:<13}", row.name, row.setup.name());
     if let Some(why) = &row.error {
         return format!("{name} failed: {why}");
     }
     let cells = row.medians().into_iter().enumerate().map(|(at, medians)| {
         let [first, second] = medians.map(|it| if it.is_finite() { time(it) } else { "-".to_owned() });
-        let gain = row.gains().map_or("-".to_owned(), |gains| gains[at].text(Measure::Time));
+        let gain = row.gains().map_or("-".to_owned(), |gains| gains[at].text(QuantityKind::Time));
         format!(" {first:>9} {second:>9}  {gain:<40}")
     });
     (name + &cells.collect::<String>()).trim_end().to_owned()
 }
 
-fn print(programs: &[Program; 2], rows: &[Row]) {
+fn print(programs: &[ServerProgram; 2], rows: &[CostRow]) {
     let [first, second] = programs.each_ref().map(|program| &program.name);
     println!("{:39} {:>19}  {:40} {:>19}", "", "CPU time", "", "wall time");
     println!(
@@ -66,7 +66,7 @@ fn print(programs: &[Program; 2], rows: &[Row]) {
         "row", "setup", "gain"
     );
     rows.iter().for_each(|row| println!("{}", line(row)));
-    let margins: Vec<f64> = rows.iter().filter_map(Row::margin).collect();
+    let margins: Vec<f64> = rows.iter().filter_map(CostRow::margin).collect();
     let missed = margins.iter().filter(|margin| **margin < 1.0).count();
     println!(
         "{missed} of {} compared rows have a CPU gain below {CPU_GAIN_TARGET} or take longer",
@@ -86,14 +86,14 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
         return Ok(());
     }
     let is_chosen =
-        |setup: &&Setup| !arguments.contains_id("setup") || words("setup").any(|it| it == setup.name());
-    let setups: Vec<Setup> = Setup::ALL.iter().filter(is_chosen).copied().collect();
+        |setup: &&CostSetup| !arguments.contains_id("setup") || words("setup").any(|it| it == setup.name());
+    let setups: Vec<CostSetup> = CostSetup::ALL.iter().filter(is_chosen).copied().collect();
     if !operations.iter().flat_map(|operation| operation.setups).any(|setup| setups.contains(setup)) {
         return Err("none of these rows runs in these setups".to_owned());
     }
-    let programs: [Program; 2] =
+    let programs: [ServerProgram; 2] =
         programs(arguments)?.try_into().map_err(|_| "exactly two `--server` options are required")?;
-    let settings = Settings {
+    let settings = CostSettings {
         rounds: *arguments.get_one("rounds").expect("it has a default"),
         keys: *arguments.get_one("keys").expect("it has a default"),
         directory: arguments.get_one::<PathBuf>("folder").expect("it has a default"),
@@ -112,7 +112,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
         costs::sort(&mut rows);
         print(&programs, &rows);
         if let Some(file) = arguments.get_one::<PathBuf>("json") {
-            let Settings { rounds, keys, .. } = settings;
+            let CostSettings { rounds, keys, .. } = settings;
             let results = json!({
                 "machine": machine, "servers": servers, "rounds": rounds, "keys": keys,
                 "incomplete": ran.is_err(), "rows": rows,

@@ -41,11 +41,11 @@ pub fn try_file(file: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::suite::directory::Directory;
+    use crate::suite::directory::TempDirectory;
 
     #[test]
     fn the_scenario_is_not_overwritten_under_another_name() {
-        let directory = Directory::new(&std::env::temp_dir()).expect("it can be made");
+        let directory = TempDirectory::new(&std::env::temp_dir()).expect("it can be made");
         let named = |name: &str| directory.path().join(name).into_os_string();
         fs::write(named("s.toml"), "").expect("it can be written");
         let checked = |html| {
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_try_changes_nothing() {
-        let directory = Directory::new(&std::env::temp_dir()).expect("it can be made");
+        let directory = TempDirectory::new(&std::env::temp_dir()).expect("it can be made");
         let tried = |name: &str| try_file(&directory.path().join(name)).map_err(|error| error.kind());
         fs::write(directory.path().join("old"), "kept").expect("it can be written");
         assert_eq!([tried("old"), tried("new")], [Ok(()), Ok(())]);

@@ -3,7 +3,7 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use crate::load::Tick;
+use crate::load::IntervalStats;
 use crate::report::escape::printable;
 use crate::report::table::{number, time};
 use crate::run::RunEvent;
@@ -17,7 +17,7 @@ const LAST_RESPONSES: &str = "waiting for outstanding responses and commands";
 
 /// How much is shown.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Shown {
+pub enum Verbosity {
     /// Each step and each interval.
     All,
     /// Only reminders about slow steps.
@@ -27,10 +27,10 @@ pub enum Shown {
 }
 
 /// Runs `work` and prints its progress to stderr.
-pub fn with_progress<R>(shown: Shown, work: impl FnOnce(&Sender<RunEvent>) -> R) -> R {
+pub fn with_progress<R>(shown: Verbosity, work: impl FnOnce(&Sender<RunEvent>) -> R) -> R {
     let (events, heard) = channel();
     std::thread::scope(|scope| {
-        if shown != Shown::Nothing {
+        if shown != Verbosity::Nothing {
             scope.spawn(move || show(&heard, shown));
         }
         let result = work(&events);
@@ -39,8 +39,8 @@ pub fn with_progress<R>(shown: Shown, work: impl FnOnce(&Sender<RunEvent>) -> R)
     })
 }
 
-fn show(heard: &Receiver<RunEvent>, shown: Shown) {
-    let (began, mut progress) = (Instant::now(), Progress::default());
+fn show(heard: &Receiver<RunEvent>, shown: Verbosity) {
+    let (began, mut progress) = (Instant::now(), ProgressFormatter::default());
     let mut is_interrupted = false;
     loop {
         if !is_interrupted && crate::system::is_interrupted() {
@@ -51,7 +51,7 @@ fn show(heard: &Receiver<RunEvent>, shown: Shown) {
         let line = match heard.recv_timeout(LOOK) {
             Ok(events) => {
                 let line = progress.hear(events, began.elapsed());
-                if shown == Shown::All { line } else { None }
+                if shown == Verbosity::All { line } else { None }
             }
             Err(RecvTimeoutError::Timeout) => progress.remind(began.elapsed()),
             Err(RecvTimeoutError::Disconnected) => return,
@@ -64,7 +64,7 @@ fn show(heard: &Receiver<RunEvent>, shown: Shown) {
 
 /// Formats progress lines. Times are relative to an arbitrary origin.
 #[derive(Default)]
-struct Progress {
+struct ProgressFormatter {
     /// The names of the loads.
     names: Vec<String>,
     /// The step that the run is assumed to be in until the next event.
@@ -74,7 +74,7 @@ struct Progress {
     reminders: u32,
 }
 
-impl Progress {
+impl ProgressFormatter {
     fn hear(&mut self, events: RunEvent, now: Duration) -> Option<String> {
         let (step, since, is_shown) = match events {
             RunEvent::Tick(tick) => return Some(self.interval(&tick)),
@@ -92,7 +92,7 @@ impl Progress {
         is_shown.then(|| self.step.clone())
     }
 
-    fn interval(&self, tick: &Tick) -> String {
+    fn interval(&self, tick: &IntervalStats) -> String {
         let loads = self.names.iter().zip(&tick.latencies).map(|(name, times)| match times.len() {
             0 => format!("{name} 0 p99 -"),
             count => {
@@ -125,8 +125,8 @@ mod tests {
 
     use super::*;
 
-    fn begun() -> Progress {
-        let mut progress = Progress::default();
+    fn begun() -> ProgressFormatter {
+        let mut progress = ProgressFormatter::default();
         progress.hear(
             RunEvent::Begins(vec!["put".into(), "get".into()], Duration::from_secs(10)),
             Duration::ZERO,
@@ -139,7 +139,7 @@ mod tests {
         let mut latencies = vec![Histogram::new(2).expect("two digits are valid"); 2];
         latencies[1].record(250).expect("it grows");
         let line =
-            begun().hear(RunEvent::Tick(Tick { interval: 0, latencies, in_flight: 7 }), Duration::ZERO);
+            begun().hear(RunEvent::Tick(IntervalStats { interval: 0, latencies, in_flight: 7 }), Duration::ZERO);
         assert_eq!(line.as_deref(), Some("   1  put 0 p99 -   get 1 p99 0.25 us   waiting 7"));
     }
 

@@ -6,10 +6,10 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use hdrhistogram::Histogram;
 
 use super::files;
-use super::progress::{Shown, with_progress};
-use crate::control::{Access, ClientSettings, Endpoint, Login};
-use crate::report::{Disk, Distribution, Report, hdrlog, html, table};
-use crate::run::{Target, run};
+use super::progress::{Verbosity, with_progress};
+use crate::control::{ClientCredentials, ClientSettings, ServerEndpoint, LoginCredentials};
+use crate::report::{DiskLatencies, LatencyDistribution, ScenarioReport, hdrlog, html, table};
+use crate::run::{RunTarget, run};
 use crate::scenario::Scenario;
 use crate::{disk, footprint};
 
@@ -64,7 +64,7 @@ pub fn scenario_options() -> [Arg; 3] {
 /// As [`footprint::check`].
 pub fn admit<'a>(
     scenario: &mut Scenario,
-    targets: impl IntoIterator<Item = &'a Target>,
+    targets: impl IntoIterator<Item = &'a RunTarget>,
     arguments: &ArgMatches,
 ) -> Result<(), String> {
     if !arguments.get_flag(footprint::ALLOWANCE) {
@@ -130,7 +130,7 @@ pub fn target_options() -> [Arg; 8] {
 ///
 /// # Errors
 /// Fails if an endpoint does not resolve, or a file is unusable.
-pub fn target(arguments: &ArgMatches) -> Result<Target, String> {
+pub fn target(arguments: &ArgMatches) -> Result<RunTarget, String> {
     target_of(arguments.get_one::<String>("endpoints").expect("it has a default").split(','), arguments)
 }
 
@@ -141,8 +141,8 @@ pub fn target(arguments: &ArgMatches) -> Result<Target, String> {
 pub fn target_of<'a>(
     endpoints: impl Iterator<Item = &'a str>,
     arguments: &ArgMatches,
-) -> Result<Target, String> {
-    let endpoints = endpoints.map(|text| text.trim().parse::<Endpoint>()).collect::<Result<Vec<_>, _>>()?;
+) -> Result<RunTarget, String> {
+    let endpoints = endpoints.map(|text| text.trim().parse::<ServerEndpoint>()).collect::<Result<Vec<_>, _>>()?;
     let file = |name: &str| arguments.get_one::<PathBuf>(name).cloned();
     let security = ClientSettings {
         identity: [file("cert").unwrap_or_default(), file("key").unwrap_or_default()],
@@ -158,9 +158,9 @@ pub fn target_of<'a>(
             Some(user.split_once(':').ok_or("--user needs a password: NAME:PASSWORD, or --password")?)
         }
     };
-    let login = login.map(|(user, password)| Login { user: user.to_owned(), password: password.to_owned() });
-    let access = Access::new(&endpoints, &security, login)?;
-    Ok(Target { endpoints, access, threads: threads(arguments) })
+    let login = login.map(|(user, password)| LoginCredentials { user: user.to_owned(), password: password.to_owned() });
+    let access = ClientCredentials::new(&endpoints, &security, login)?;
+    Ok(RunTarget { endpoints, access, threads: threads(arguments) })
 }
 
 /// The number of load generator threads.
@@ -189,22 +189,22 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     };
     measure_disk()?;
     crate::system::note_interrupts();
-    let shown = if arguments.get_flag("quiet") { Shown::Nothing } else { Shown::All };
+    let shown = if arguments.get_flag("quiet") { Verbosity::Nothing } else { Verbosity::All };
     let mut report = with_progress(shown, |events| run(&scenario, &text, &target, events))?;
     measure_disk()?;
-    report.disk = file("disk").map(|directory| Disk {
+    report.disk = file("disk").map(|directory| DiskLatencies {
         directory: directory.display().to_string(),
-        syncs: Distribution::from(&syncs),
+        syncs: LatencyDistribution::from(&syncs),
     });
     print!("{}", table::table(&report));
-    let save = |name: &str, write: fn(&Report) -> String| match file(name) {
+    let save = |name: &str, write: fn(&ScenarioReport) -> String| match file(name) {
         Some(file) => {
             std::fs::write(file, write(&report)).map_err(|error| format!("{}: {error}", file.display()))
         }
         None => Ok(()),
     };
     save("html", html::html)?;
-    save("json", Report::to_json)?;
+    save("json", ScenarioReport::to_json)?;
     save("hdr", hdrlog::log)?;
     if !report.is_correct() {
         return Err("the server violated an etcd API guarantee".to_owned());

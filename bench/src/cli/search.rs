@@ -2,10 +2,10 @@
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 
-use super::progress::{Shown, with_progress};
+use super::progress::{Verbosity, with_progress};
 use super::run::{admit, read_scenario, scenario_options, target, target_options};
 use crate::report::table::{number, time};
-use crate::search::{Promise, search};
+use crate::search::{LatencyTarget, search};
 use crate::system;
 
 /// The options.
@@ -19,7 +19,7 @@ pub fn command() -> Command {
                 .long("promise")
                 .value_name("LOAD pNN < TIME")
                 .required(true)
-                .value_parser(value_parser!(Promise))
+                .value_parser(value_parser!(LatencyTarget))
                 .help("Latency target, such as 'put p99 < 10ms'. The search starts at that load's rate"),
         )
         .args(target_options())
@@ -31,12 +31,12 @@ pub fn command() -> Command {
 /// Fails on an invalid scenario or endpoint, if the tool itself was the bottleneck, or on an interrupt.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let (mut scenario, text) = read_scenario(arguments)?;
-    let promise = arguments.get_one::<Promise>("promise").expect("it is required");
+    let promise = arguments.get_one::<LatencyTarget>("promise").expect("it is required");
     let target = target(arguments)?;
     admit(&mut scenario, [&target], arguments)?;
     system::note_interrupts();
     let mut kept: Option<f64> = None;
-    let found = with_progress(Shown::Waits, |events| {
+    let found = with_progress(Verbosity::Waits, |events| {
         search(&scenario, &text, &target, promise, events, |step| {
             if step.is_kept {
                 // Once a rate meets the target, the search tries only higher ones.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::{Arg, ArgMatches, Command, value_parser};
 
 use crate::load::Nanos;
-use crate::scenario::Span;
-use crate::stub::{Stub, listen};
+use crate::scenario::TimeSpan;
+use crate::stub::{StubServer, listen};
 
 /// Clients time out long before this.
 const DELAY_MAX: Duration = Duration::from_secs(3_600);
@@ -21,7 +21,7 @@ pub fn command() -> Command {
                 .long("delay")
                 .value_name("TIME")
                 .default_value("0")
-                .value_parser(value_parser!(Span))
+                .value_parser(value_parser!(TimeSpan))
                 .help("Response time, such as 5ms"),
         )
 }
@@ -31,11 +31,11 @@ pub fn command() -> Command {
 /// # Errors
 /// The delay is too long.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
-    let Span(delay) = *arguments.get_one("delay").expect("it has a default");
+    let TimeSpan(delay) = *arguments.get_one("delay").expect("it has a default");
     if delay > DELAY_MAX {
         return Err("--delay must not exceed one hour".to_owned());
     }
-    let server = listen(Stub::new(delay.as_nanos() as Nanos, &[], None));
+    let server = listen(StubServer::new(delay.as_nanos() as Nanos, &[], None));
     println!("{}", server.endpoint);
     loop {
         std::thread::park();

@@ -10,12 +10,12 @@ use super::run::{target_options, threads};
 use crate::report::escape::printable;
 use crate::report::names;
 use crate::report::table::number;
-use crate::scenario::Span;
-use crate::suite::catalog::{GROUPS, Selection};
+use crate::scenario::TimeSpan;
+use crate::suite::catalog::{GROUPS, RowSelection};
 use crate::suite::machine::Machine;
-use crate::suite::result::{Figure, Results, Server};
-use crate::suite::servers::Program;
-use crate::suite::{self, Settings, page, picture};
+use crate::suite::result::{RowResult, SuiteResults, MeasuredServer};
+use crate::suite::servers::ServerProgram;
+use crate::suite::{self, SuiteSettings, page, picture};
 use crate::system;
 
 /// Warn if other processes use more than this fraction of the CPUs.
@@ -77,16 +77,16 @@ pub fn command() -> Command {
 }
 
 fn load_time(text: &str) -> Result<Duration, String> {
-    let Span(time) = text.parse()?;
+    let TimeSpan(time) = text.parse()?;
     let allowed = Duration::from_millis(50)..=Duration::from_secs(600);
     allowed.contains(&time).then_some(time).ok_or_else(|| "must be between 50ms and 10m".to_owned())
 }
 
-fn program(text: &str) -> Result<Program, String> {
+fn program(text: &str) -> Result<ServerProgram, String> {
     let is_name = |name: &str| !name.is_empty() && !name.contains(|one: char| one.is_control() || one == ' ');
     match text.split_once('=') {
         Some((name, command)) if is_name(name) && !command.trim().is_empty() => {
-            Ok(Program { name: name.to_owned(), command: command.trim().to_owned() })
+            Ok(ServerProgram { name: name.to_owned(), command: command.trim().to_owned() })
         }
         _ => Err(format!(
             "invalid server `{}`: expected a value such as `two='etchd --shards 2'`",
@@ -96,7 +96,7 @@ fn program(text: &str) -> Result<Program, String> {
 }
 
 /// The servers that the options name.
-pub fn programs(arguments: &ArgMatches) -> Result<Vec<Program>, String> {
+pub fn programs(arguments: &ArgMatches) -> Result<Vec<ServerProgram>, String> {
     let texts = arguments.get_many::<String>("server").into_iter().flatten();
     let programs = texts.map(|text| program(text)).collect::<Result<Vec<_>, _>>()?;
     names::check("servers", programs.iter().map(|one| one.name.as_str()))?;
@@ -104,11 +104,11 @@ pub fn programs(arguments: &ArgMatches) -> Result<Vec<Program>, String> {
 }
 
 /// Describes the servers and the machine, and warns if the machine is busy.
-pub fn describe(programs: &[Program], directory: &Path) -> Result<(Vec<Server>, Machine), String> {
+pub fn describe(programs: &[ServerProgram], directory: &Path) -> Result<(Vec<MeasuredServer>, Machine), String> {
     let mut servers = Vec::new();
     for one in programs {
         let command = without_dir(&one.command).to_owned();
-        servers.push(Server { name: one.name.clone(), command, version: one.version()? });
+        servers.push(MeasuredServer { name: one.name.clone(), command, version: one.version()? });
     }
     let machine = Machine::look(directory)?;
     if machine.busy > BUSY_MAX {
@@ -149,7 +149,7 @@ fn print_line(name: &str, values: impl Iterator<Item = String>, gains: impl Iter
     println!("{name:<26}{values} {}", gains.trim_end());
 }
 
-fn print_figure(figure: &Figure) {
+fn print_figure(figure: &RowResult) {
     let (name, count) = (figure.row.name, figure.values.len());
     match &figure.error {
         Some(why) => println!("{name:<26} failed: {why}"),
@@ -172,7 +172,7 @@ fn read(file: &Path) -> Result<String, String> {
 /// # Errors
 /// Fails on an invalid option, an unusable server or file, a failed row, or an interrupt.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
-    let settings = Settings {
+    let settings = SuiteSettings {
         rounds: *arguments.get_one("rounds").expect("it has a default"),
         keys: *arguments.get_one("keys").expect("it has a default"),
         time: *arguments.get_one("time").expect("it has a default"),
@@ -184,7 +184,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
         list(settings.keys);
         return Ok(());
     }
-    let selection = Selection::new(arguments.get_many("rows").into_iter().flatten().cloned().collect())?;
+    let selection = RowSelection::new(arguments.get_many("rows").into_iter().flatten().cloned().collect())?;
     let programs = programs(arguments)?;
     // Fail now rather than after the run.
     let file = |name: &str| arguments.get_one::<PathBuf>(name);
@@ -207,8 +207,8 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     if !interrupted {
         ran?;
     }
-    let Settings { rounds, keys, time, threads, .. } = settings;
-    let results = Results {
+    let SuiteSettings { rounds, keys, time, threads, .. } = settings;
+    let results = SuiteResults {
         machine,
         servers,
         rounds,
@@ -226,7 +226,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     }
 }
 
-fn save(results: &Results, arguments: &ArgMatches) -> Result<(), String> {
+fn save(results: &SuiteResults, arguments: &ArgMatches) -> Result<(), String> {
     let file = |name: &str| arguments.get_one::<PathBuf>(name);
     let write = |name: &str, text: &dyn Fn(&Path) -> Result<String, String>| match file(name) {
         Some(file) => {

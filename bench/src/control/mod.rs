@@ -1,7 +1,7 @@
 //! The blocking control client used before and after a run. It authenticates, queries versions and members, and
 //! reads keys.
 //!
-//! Owns: how servers are reached ([`Endpoint`], [`Access`]), and a connection that makes one call at a time.
+//! Owns: how servers are reached ([`ServerEndpoint`], [`ClientCredentials`]), and a connection that makes one call at a time.
 //! Always true: an endpoint that can't be used is named in the error, with the reason.
 //! Not here: loads with many requests in flight.
 
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etchd_platform::tls;
-use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
+use etchd_protocol::wire::protobuf::{FieldValue, put_bytes_field, put_int_field, put_uint_field};
 use etchd_state::api::login;
 use etchd_state::api::status::{AUTH_NOT_ENABLED, PERMISSION_DENIED};
 use rustls::crypto::aws_lc_rs;
@@ -22,16 +22,16 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 
-pub use etchd_platform::grpc_client::Login;
+pub use etchd_platform::grpc_client::LoginCredentials;
 pub use etchd_platform::tls::ClientSettings;
 use socket2::{Domain, Socket, Type};
 
-use crate::checks::Found;
+use crate::checks::FinalKeyState;
 use crate::load::keys::{key_number, range_end};
 use crate::load::kinds::{bytes_field, for_each_field, int_field, path, revision};
-use crate::load::order::Baseline;
-use crate::wire::gateway::Head;
-use crate::wire::{Connection, Either, Headers, Protocol, Receiver, Rejection};
+use crate::load::order::WatchBaseline;
+use crate::wire::gateway::CommonHeaders;
+use crate::wire::{GrpcConnection, AnyConnection, HeaderEncoder, WireProtocol, ResponseHandler, GrpcError};
 
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
@@ -51,7 +51,7 @@ const READ_BYTES: usize = 64 << 10;
 
 /// A server endpoint given by the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endpoint {
+pub struct ServerEndpoint {
     /// The host and port, such as `example.com:2379`.
     pub authority: String,
     /// The resolved address.
@@ -62,7 +62,7 @@ pub struct Endpoint {
     pub source: Option<IpAddr>,
 }
 
-impl Endpoint {
+impl ServerEndpoint {
     /// Creates a socket for connecting to this endpoint.
     ///
     /// # Errors
@@ -82,10 +82,10 @@ impl Endpoint {
     }
 }
 
-impl std::str::FromStr for Endpoint {
+impl std::str::FromStr for ServerEndpoint {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Endpoint, String> {
+    fn from_str(text: &str) -> Result<ServerEndpoint, String> {
         let (is_secure, rest) = match text.strip_prefix("https://") {
             Some(rest) => (true, rest),
             None => (false, text.strip_prefix("http://").unwrap_or(text)),
@@ -98,23 +98,23 @@ impl std::str::FromStr for Endpoint {
         let address = addresses
             .next()
             .ok_or_else(|| format!("{text}: the host name does not resolve to an address"))?;
-        Ok(Endpoint { authority: authority.to_owned(), address, is_secure, source: None })
+        Ok(ServerEndpoint { authority: authority.to_owned(), address, is_secure, source: None })
     }
 }
 
 /// The client's credentials, and how it verifies servers.
 #[derive(Clone, Default)]
-pub struct Access {
-    login: Option<Login>,
+pub struct ClientCredentials {
+    login: Option<LoginCredentials>,
     settings: ClientSettings,
-    secure: Option<Secure>,
+    secure: Option<ClientTls>,
 }
 
 /// The TLS configuration for new connections.
 #[derive(Clone)]
-enum Secure {
+enum ClientTls {
     /// etchd's own TLS client, which always negotiates HTTP/2.
-    Grpc(Arc<tls::Client>),
+    Grpc(Arc<tls::TlsClient>),
     Gateway(Arc<ClientConfig>),
 }
 
@@ -140,30 +140,30 @@ fn gateway_config(settings: &ClientSettings) -> Result<ClientConfig, Box<dyn std
     Ok(config)
 }
 
-impl Access {
+impl ClientCredentials {
     /// Reads the certificates, if one of the endpoints needs them.
     ///
     /// # Errors
     /// Fails if a file is unusable.
     pub fn new(
-        endpoints: &[Endpoint],
+        endpoints: &[ServerEndpoint],
         security: &ClientSettings,
-        login: Option<Login>,
-    ) -> Result<Access, String> {
+        login: Option<LoginCredentials>,
+    ) -> Result<ClientCredentials, String> {
         let is_needed = endpoints.iter().any(|endpoint| endpoint.is_secure);
-        let secure = is_needed.then(|| tls::Client::new(security).map(Arc::new)).transpose()?;
-        Ok(Access { login, settings: security.clone(), secure: secure.map(Secure::Grpc) })
+        let secure = is_needed.then(|| tls::TlsClient::new(security).map(Arc::new)).transpose()?;
+        Ok(ClientCredentials { login, settings: security.clone(), secure: secure.map(ClientTls::Grpc) })
     }
 
     /// Adapts these settings for connections to the gateway.
     ///
     /// # Errors
     /// Fails if a required option is missing, or a file is unusable.
-    pub fn for_gateway(mut self) -> Result<Access, String> {
+    pub fn for_gateway(mut self) -> Result<ClientCredentials, String> {
         if self.secure.is_some() {
             let config =
                 gateway_config(&self.settings).map_err(|why| format!("the gateway over TLS: {why}"))?;
-            self.secure = Some(Secure::Gateway(Arc::new(config)));
+            self.secure = Some(ClientTls::Gateway(Arc::new(config)));
         }
         Ok(self)
     }
@@ -172,14 +172,14 @@ impl Access {
     ///
     /// # Errors
     /// Fails if the host is not a valid TLS server name.
-    pub fn session(&self, endpoint: &Endpoint) -> Result<Option<rustls::ClientConnection>, String> {
+    pub fn session(&self, endpoint: &ServerEndpoint) -> Result<Option<rustls::ClientConnection>, String> {
         if !endpoint.is_secure {
             return Ok(None);
         }
         let Some(secure) = self.secure.as_ref() else { return Ok(None) };
         let session = match secure {
-            Secure::Grpc(client) => client.open(endpoint.host(), std::io::empty())?.into_parts().0,
-            Secure::Gateway(config) => {
+            ClientTls::Grpc(client) => client.open(endpoint.host(), std::io::empty())?.into_parts().0,
+            ClientTls::Gateway(config) => {
                 let name = ServerName::try_from(endpoint.host().to_owned()).map_err(|why| why.to_string())?;
                 rustls::ClientConnection::new(config.clone(), name).map_err(|why| why.to_string())?
             }
@@ -188,14 +188,14 @@ impl Access {
     }
 }
 
-trait Stream: Read + Write + Send {}
+trait BlockingStream: Read + Write + Send {}
 
-impl<S: Read + Write + Send> Stream for S {}
+impl<S: Read + Write + Send> BlockingStream for S {}
 
 /// The control client's connection.
-pub struct Control {
-    connection: Either<()>,
-    stream: Box<dyn Stream>,
+pub struct ControlConnection {
+    connection: AnyConnection<()>,
+    stream: Box<dyn BlockingStream>,
     /// The socket underlying `stream`.
     socket: TcpStream,
     authority: String,
@@ -206,28 +206,28 @@ pub struct Control {
     buffer: Vec<u8>,
 }
 
-impl AsRawFd for Control {
+impl AsRawFd for ControlConnection {
     fn as_raw_fd(&self) -> RawFd {
         self.socket.as_raw_fd()
     }
 }
 
 /// A callback for each message. It returns true to stop waiting for more.
-type Look<'a> = dyn FnMut(&[u8]) -> bool + 'a;
+type MessageCallback<'a> = dyn FnMut(&[u8]) -> bool + 'a;
 
 /// Collects the response of one call.
 #[derive(Default)]
 struct ResponseCollector<'a> {
-    look: Option<&'a mut Look<'a>>,
+    look: Option<&'a mut MessageCallback<'a>>,
     is_enough: bool,
     /// The last message, unless `look` consumes them.
     message: Vec<u8>,
     messages: usize,
     /// The call's final status. With several calls, a success takes precedence.
-    end: Option<Result<(), Rejection>>,
+    end: Option<Result<(), GrpcError>>,
 }
 
-impl Receiver<()> for ResponseCollector<'_> {
+impl ResponseHandler<()> for ResponseCollector<'_> {
     fn message(&mut self, (): &mut (), message: &[u8]) {
         match &mut self.look {
             Some(look) => self.is_enough |= look(message),
@@ -236,26 +236,26 @@ impl Receiver<()> for ResponseCollector<'_> {
         self.messages += 1;
     }
 
-    fn end(&mut self, (): (), result: Result<(), Rejection>) {
+    fn end(&mut self, (): (), result: Result<(), GrpcError>) {
         if !matches!(self.end, Some(Ok(()))) {
             self.end = Some(result);
         }
     }
 }
 
-impl Control {
+impl ControlConnection {
     /// Connects to a server, and logs in if there is a user.
     ///
     /// # Errors
     /// Fails if the endpoint is unusable. The error names it.
-    pub fn open(endpoint: &Endpoint, access: &Access) -> Result<Control, String> {
-        let mut control = Control::dial(endpoint, access, None)?;
+    pub fn open(endpoint: &ServerEndpoint, access: &ClientCredentials) -> Result<ControlConnection, String> {
+        let mut control = ControlConnection::dial(endpoint, access, None)?;
         let Some(user) = &access.login else { return Ok(control) };
         match control.try_call(AUTHENTICATE, &login::request_token(&user.user, &user.password))? {
             Ok(response) => {
                 let token = login::read_token(&response)
                     .map_err(|_| format!("{}: malformed authentication response", endpoint.authority))?;
-                Control::dial(endpoint, access, Some(token))
+                ControlConnection::dial(endpoint, access, Some(token))
             }
             // Auth is disabled, so no token is needed.
             Err(rejection) if rejection.text == AUTH_NOT_ENABLED.message => Ok(control),
@@ -263,7 +263,7 @@ impl Control {
         }
     }
 
-    fn dial(endpoint: &Endpoint, access: &Access, token: Option<String>) -> Result<Control, String> {
+    fn dial(endpoint: &ServerEndpoint, access: &ClientCredentials, token: Option<String>) -> Result<ControlConnection, String> {
         let authority = endpoint.authority.clone();
         let connect = |new: Socket| {
             new.connect_timeout(&endpoint.address.into(), TIMEOUT).map(|()| TcpStream::from(new))
@@ -274,7 +274,7 @@ impl Control {
         })?;
         let set = socket.set_read_timeout(Some(TIMEOUT)).and_then(|()| socket.set_nodelay(true));
         let kept = set.and_then(|()| socket.try_clone()).map_err(|error| format!("{authority}: {error}"))?;
-        let stream: Box<dyn Stream> = match access.session(endpoint)? {
+        let stream: Box<dyn BlockingStream> = match access.session(endpoint)? {
             Some(mut session) => {
                 // Start the handshake now. The first call completes it.
                 session.write_tls(&mut &socket).map_err(|error| format!("{authority}: {error}"))?;
@@ -282,10 +282,10 @@ impl Control {
             }
             None => Box::new(socket),
         };
-        let headers = Headers::new(&authority, endpoint.is_secure, token.as_deref());
-        let (connection, buffer) = (Either::new(headers.into()), vec![0; READ_BYTES]);
+        let headers = HeaderEncoder::new(&authority, endpoint.is_secure, token.as_deref());
+        let (connection, buffer) = (AnyConnection::new(headers.into()), vec![0; READ_BYTES]);
         let is_secure = endpoint.is_secure;
-        Ok(Control {
+        Ok(ControlConnection {
             connection,
             stream,
             socket: kept,
@@ -305,7 +305,7 @@ impl Control {
     ///
     /// # Errors
     /// The connection is lost.
-    pub fn with_long_timeout(self) -> Result<Control, String> {
+    pub fn with_long_timeout(self) -> Result<ControlConnection, String> {
         self.set_timeout(LONG_TIMEOUT).map(|()| self)
     }
 
@@ -315,13 +315,13 @@ impl Control {
     }
 
     /// Switches an unused plaintext connection to JSON over HTTP/1.1.
-    pub fn into_gateway(self) -> Control {
-        let head = Head::new(&self.authority, self.token.as_deref());
-        Control { connection: Either::new(Protocol::Gateway(head)), ..self }
+    pub fn into_gateway(self) -> ControlConnection {
+        let head = CommonHeaders::new(&self.authority, self.token.as_deref());
+        ControlConnection { connection: AnyConnection::new(WireProtocol::Gateway(head)), ..self }
     }
 
-    fn grpc(&mut self) -> &mut Connection<()> {
-        let Either::Grpc(connection) = &mut self.connection else { panic!("the gateway has no streams") };
+    fn grpc(&mut self) -> &mut GrpcConnection<()> {
+        let AnyConnection::Grpc(connection) = &mut self.connection else { panic!("the gateway has no streams") };
         connection
     }
 
@@ -396,7 +396,7 @@ impl Control {
         Ok(response)
     }
 
-    fn try_call(&mut self, path: &'static str, message: &[u8]) -> Result<Result<Vec<u8>, Rejection>, String> {
+    fn try_call(&mut self, path: &'static str, message: &[u8]) -> Result<Result<Vec<u8>, GrpcError>, String> {
         self.connection.call(path, message, true, ());
         let ResponseCollector { message, end, .. } = self.receive(usize::MAX)?;
         Ok(end.expect("only the end stops it").map(|()| message))
@@ -555,9 +555,9 @@ impl Control {
     pub fn client_urls(&mut self) -> Result<Vec<String>, String> {
         let (members, mut urls) = (self.call(MEMBER_LIST, &[])?, Vec::new());
         for_each_field(&members, |number, value| {
-            let (2, Value::Bytes(member)) = (number, value) else { return };
+            let (2, FieldValue::Bytes(member)) = (number, value) else { return };
             for_each_field(member, |number, value| {
-                if let (4, Value::Bytes(url)) = (number, value) {
+                if let (4, FieldValue::Bytes(url)) = (number, value) {
                     urls.push(String::from_utf8_lossy(url).into_owned());
                 }
             });
@@ -608,10 +608,10 @@ impl Control {
         &mut self,
         prefix: &str,
         value_bytes: Option<usize>,
-        mut look: impl FnMut(Found<'_>),
-    ) -> Result<Baseline, String> {
+        mut look: impl FnMut(FinalKeyState<'_>),
+    ) -> Result<WatchBaseline, String> {
         self.set_timeout(LONG_TIMEOUT)?;
-        let (mut baseline, mut from) = (Baseline::default(), prefix.as_bytes().to_vec());
+        let (mut baseline, mut from) = (WatchBaseline::default(), prefix.as_bytes().to_vec());
         let page = value_bytes.map_or(PAGE_KEYS, |bytes| {
             (PAGE_BYTES / (bytes + prefix.len() + KEY_OVERHEAD_BYTES)).clamp(1, PAGE_KEYS)
         });
@@ -625,7 +625,7 @@ impl Control {
                 if let Some(key) = key_number(prefix, bytes_field(kv, 1)) {
                     let version = int_field(kv, 4);
                     baseline.versions.insert(key, version);
-                    look(Found { key, revision: int_field(kv, 3), version, value: bytes_field(kv, 5) });
+                    look(FinalKeyState { key, revision: int_field(kv, 3), version, value: bytes_field(kv, 5) });
                 }
             });
             match next {
@@ -651,11 +651,11 @@ fn request_page(prefix: &str, from: &[u8], count: usize, revision: i64, is_keys_
 fn read_page(response: &[u8], mut look: impl FnMut(&[u8])) -> Option<Vec<u8>> {
     let (mut has_more, mut next) = (false, None);
     for_each_field(response, |number, value| match (number, value) {
-        (2, Value::Bytes(kv)) => {
+        (2, FieldValue::Bytes(kv)) => {
             next = Some([bytes_field(kv, 1), &[0]].concat());
             look(kv);
         }
-        (3, Value::Varint(more)) => has_more = more != 0,
+        (3, FieldValue::Varint(more)) => has_more = more != 0,
         _ => {}
     });
     if has_more { next } else { None }
@@ -664,12 +664,12 @@ fn read_page(response: &[u8], mut look: impl FnMut(&[u8])) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stub::{Stub, listen, listen_secure};
-    use crate::suite::certificates::{Certificates, Keys};
+    use crate::stub::{StubServer, listen, listen_secure};
+    use crate::suite::certificates::{TestCertificates, KeyAlgorithm};
 
     #[test]
     fn endpoints() {
-        let read = |text: &str| text.parse::<Endpoint>().map(|one| (one.host().to_owned(), one.is_secure));
+        let read = |text: &str| text.parse::<ServerEndpoint>().map(|one| (one.host().to_owned(), one.is_secure));
         assert_eq!(read("127.0.0.1:2379"), Ok(("127.0.0.1".to_owned(), false)));
         assert_eq!(read("http://127.0.0.1:2379/"), Ok(("127.0.0.1".to_owned(), false)));
         assert_eq!(read("https://[::1]:2379"), Ok(("::1".to_owned(), true)));
@@ -684,15 +684,15 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("it has one").to_string();
         let endpoint = address.parse().expect("an address");
-        let mut control = Control::open(&endpoint, &Access::default()).expect("it connects");
+        let mut control = ControlConnection::open(&endpoint, &ClientCredentials::default()).expect("it connects");
         assert_eq!(control.version(), Err(format!("{address}: the server did not respond")));
     }
 
     #[test]
     fn mistakes_with_tls_get_a_hint() {
-        let certificates = Certificates::new(&std::env::temp_dir(), Keys::P256).expect("they can be written");
-        let plain = listen(Stub::new(0, &[], None));
-        let secure = listen_secure(Stub::new(0, &[], None), certificates.server_config());
+        let certificates = TestCertificates::new(&std::env::temp_dir(), KeyAlgorithm::P256).expect("they can be written");
+        let plain = listen(StubServer::new(0, &[], None));
+        let secure = listen_secure(StubServer::new(0, &[], None), certificates.server_config());
         for (scheme, server, authority, hint) in [
             ("https", &plain, "ca.pem", "replace https:// with http://"),
             ("http", &secure, "ca.pem", "prefix the endpoint with https://"),
@@ -701,8 +701,8 @@ mod tests {
             let endpoints = [format!("{scheme}://{}", server.endpoint).parse().expect("an address")];
             let authorities = Some(certificates.file(authority));
             let security = ClientSettings { authorities, ..ClientSettings::default() };
-            let access = Access::new(&endpoints, &security, None).expect("the file is there");
-            let version = Control::open(&endpoints[0], &access).and_then(|mut control| control.version());
+            let access = ClientCredentials::new(&endpoints, &security, None).expect("the file is there");
+            let version = ControlConnection::open(&endpoints[0], &access).and_then(|mut control| control.version());
             assert!(version.as_ref().is_err_and(|why| why.contains(hint)), "{version:?}");
         }
     }

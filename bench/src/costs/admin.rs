@@ -4,9 +4,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::message::{PODS, SMALL_BYTES, key, message, put};
-use super::session::{Cost, Session, path};
-use super::{Operation, Setup};
-use crate::control::Login;
+use super::session::{OperationCost, CostSession, path};
+use super::{TimedOperation, CostSetup};
+use crate::control::LoginCredentials;
 use crate::load::kinds::{bytes_field, int_field};
 use crate::metrics;
 use crate::suite::servers::reserve_port;
@@ -15,16 +15,16 @@ use crate::suite::servers::reserve_port;
 const ROOT_HASH: &str = "$2a$04$etchdbenchetchdbencheeqvT1KydSRJ6fo14hIdUZFOZwgVm1Ewq";
 
 /// An RPC with the same request each time.
-fn fixed(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> Operation {
-    Operation::unary(name, rpc, count, move |_, _| request.clone())
+fn fixed(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> TimedOperation {
+    TimedOperation::unary(name, rpc, count, move |_, _| request.clone())
 }
 
-fn own(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> Operation {
-    Operation { is_own: true, ..fixed(name, rpc, count, request).only(Setup::GRPC) }
+fn own(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> TimedOperation {
+    TimedOperation { is_own: true, ..fixed(name, rpc, count, request).only(CostSetup::GRPC) }
 }
 
 /// Operations that change nothing.
-pub fn status() -> Vec<Operation> {
+pub fn status() -> Vec<TimedOperation> {
     vec![
         fixed("status", "Status", 500, Vec::new()),
         fixed("member-list", "MemberList", 500, Vec::new()),
@@ -33,17 +33,17 @@ pub fn status() -> Vec<Operation> {
         fixed("downgrade-validate", "Downgrade", 300, message! { 2: "3.6.0" }),
         fixed("hash", "Hash", 5, Vec::new()),
         fixed("hash-kv", "HashKV", 5, Vec::new()),
-        Operation::unary("hash-kv-old", "HashKV", 5, |session, _| message! { 1: session.old_revision }),
-        Operation::new("snapshot", "Snapshot", |session| {
+        TimedOperation::unary("hash-kv-old", "HashKV", 5, |session, _| message! { 1: session.old_revision }),
+        TimedOperation::new("snapshot", "Snapshot", |session| {
             session.time(1, |session, _| session.download("Snapshot", &[], |_| ()))
         }),
-        Operation::new("metrics", "", |session| {
+        TimedOperation::new("metrics", "", |session| {
             let target = session.cluster.target(session.member, 1)?;
             session.time(20, |_, _| {
                 metrics::read(&target.endpoints[0], &target.access).map_err(|it| it.to_string())
             })
         })
-        .only(Setup::GRPC),
+        .only(CostSetup::GRPC),
         own("etchd-top", "Top", 100, Vec::new()),
         own("etchd-size", "Size", 2, message! { 2: 2, 3: 1 }),
         own("etchd-settings", "Change", 300, Vec::new()),
@@ -52,20 +52,20 @@ pub fn status() -> Vec<Operation> {
 }
 
 /// Overwrites half of the keys, and returns the request that compacts their old versions.
-fn obsolete(session: &mut Session, is_physical: bool) -> Result<Vec<u8>, String> {
+fn obsolete(session: &mut CostSession, is_physical: bool) -> Result<Vec<u8>, String> {
     session.fill(PODS, session.keys / 2, SMALL_BYTES, 0)?;
     Ok(message! { 1: session.client.revision()?, 2: i64::from(is_physical) })
 }
 
-fn compact(name: &'static str, is_physical: bool) -> Operation {
-    Operation::new(name, "Compact", move |session| {
+fn compact(name: &'static str, is_physical: bool) -> TimedOperation {
+    TimedOperation::new(name, "Compact", move |session| {
         let request = obsolete(session, is_physical)?;
         session.time(1, |session, _| session.call("Compact", &request))
     })
 }
 
-fn after_compaction(name: &'static str, rpc: &'static str, count: u64) -> Operation {
-    Operation::new(name, rpc, move |session| {
+fn after_compaction(name: &'static str, rpc: &'static str, count: u64) -> TimedOperation {
+    TimedOperation::new(name, rpc, move |session| {
         let request = obsolete(session, true)?;
         session.prepare("Compact", &request)?;
         // Servers remember the hash at a compaction's revision.
@@ -74,14 +74,14 @@ fn after_compaction(name: &'static str, rpc: &'static str, count: u64) -> Operat
     })
 }
 
-pub fn maintenance() -> Vec<Operation> {
+pub fn maintenance() -> Vec<TimedOperation> {
     vec![
         compact("compact", false),
         compact("compact-physical", true),
         after_compaction("hash-kv-compacted", "HashKV", 5),
         after_compaction("snapshot-compacted", "Snapshot", 1),
         after_compaction("defragment", "Defragment", 1),
-        Operation::new("alarm-raise-clear", "Alarm", |session| {
+        TimedOperation::new("alarm-raise-clear", "Alarm", |session| {
             let id = session.client.member_id()?.cast_signed();
             session.time(50, |session, _| {
                 session.call("Alarm", &message! { 1: 1, 2: id, 3: 1 })?;
@@ -95,9 +95,9 @@ pub fn maintenance() -> Vec<Operation> {
 fn with_users(
     name: &'static str,
     rpcs: &'static str,
-    turn: impl Fn(&mut Session) -> Result<Cost, String> + 'static,
-) -> Operation {
-    Operation::new(name, rpcs, move |session| {
+    turn: impl Fn(&mut CostSession) -> Result<OperationCost, String> + 'static,
+) -> TimedOperation {
+    TimedOperation::new(name, rpcs, move |session| {
         if !std::mem::replace(&mut session.has_users, true) {
             session.prepare("RoleAdd", &message! { 1: "app" })?;
             let permission = message! { 1: 2, 2: PODS, 3: "/pods0" };
@@ -118,7 +118,7 @@ fn auth_calls<const N: usize>(
     rpcs: &'static str,
     count: u64,
     requests: [Vec<u8>; N],
-) -> Operation {
+) -> TimedOperation {
     with_users(name, rpcs, move |session| {
         session.time(count, |session, _| {
             rpcs.split(' ').zip(&requests).try_for_each(|(rpc, request)| session.call(rpc, request).map(drop))
@@ -126,14 +126,14 @@ fn auth_calls<const N: usize>(
     })
 }
 
-fn log_in(session: &mut Session, user: Option<&str>) -> Result<(), String> {
-    session.cluster.log_in(user.map(|user| Login { user: user.into(), password: "root".into() }));
+fn log_in(session: &mut CostSession, user: Option<&str>) -> Result<(), String> {
+    session.cluster.log_in(user.map(|user| LoginCredentials { user: user.into(), password: "root".into() }));
     session.client = session.connect()?;
     Ok(())
 }
 
 /// Times requests of the user `app` while authentication is on.
-fn authenticated(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> Operation {
+fn authenticated(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> TimedOperation {
     with_users(name, rpc, move |session| {
         session.prepare("AuthEnable", &[])?;
         log_in(session, Some("app"))?;
@@ -144,7 +144,7 @@ fn authenticated(name: &'static str, rpc: &'static str, count: u64, request: Vec
     })
 }
 
-pub fn auth() -> Vec<Operation> {
+pub fn auth() -> Vec<TimedOperation> {
     let (app, new) = (|| message! { 1: "app" }, || message! { 1: "new" });
     let (role, permission) = (|| message! { 1: "root", 2: "app" }, message! { 2: "/a" });
     vec![
@@ -187,9 +187,9 @@ pub fn auth() -> Vec<Operation> {
 fn with_new_member(
     name: &'static str,
     rpcs: &'static str,
-    turn: fn(&mut Session) -> Result<Cost, String>,
-) -> Operation {
-    let turn = move |session: &mut Session| {
+    turn: fn(&mut CostSession) -> Result<OperationCost, String>,
+) -> TimedOperation {
+    let turn = move |session: &mut CostSession| {
         let new = session.cluster.another(session.cluster.directory.path())?;
         let own = std::mem::replace(&mut session.cluster, new);
         session.disturb();
@@ -197,23 +197,23 @@ fn with_new_member(
         session.cluster = own;
         cost
     };
-    Operation::new(name, rpcs, turn).only(&[Setup::Single])
+    TimedOperation::new(name, rpcs, turn).only(&[CostSetup::Single])
 }
 
 /// Times the start of the killed member, until it serves a linearizable read.
-fn start(session: &mut Session) -> Result<Cost, String> {
+fn start(session: &mut CostSession) -> Result<OperationCost, String> {
     session.time(1, |session, _| session.cluster.restart(0))
 }
 
-pub fn members() -> Vec<Operation> {
+pub fn members() -> Vec<TimedOperation> {
     vec![
-        Operation::new("member-update", "MemberUpdate", |session| {
+        TimedOperation::new("member-update", "MemberUpdate", |session| {
             let members = session.prepare("MemberList", &[])?;
             let member = bytes_field(&members, 2);
             let request = message! { 1: int_field(member, 1), 2: bytes_field(member, 3) };
             session.time(20, |session, _| session.call("MemberUpdate", &request))
         }),
-        Operation::new("member-add-remove", "MemberAdd MemberRemove", |session| {
+        TimedOperation::new("member-add-remove", "MemberAdd MemberRemove", |session| {
             // The member ID derives from the URL and the current second, and cannot be reused.
             let ports = (0..10).map(|_| reserve_port()).collect::<Result<Vec<_>, _>>()?;
             session.cluster.wait_until_stable();
@@ -229,7 +229,7 @@ pub fn members() -> Vec<Operation> {
             control.call(path("Put"), &put(PODS, 0, SMALL_BYTES))?;
             session.time(1, |session, _| control.call(session.timed("MemberPromote"), &request))
         }),
-        Operation::new("move-leader", "MoveLeader", |session| {
+        TimedOperation::new("move-leader", "MoveLeader", |session| {
             let other = session.cluster.control((session.member + 1) % 3)?;
             let mut controls = [session.connect()?, other];
             let ids = [controls[1].member_id()?, controls[0].member_id()?].map(u64::cast_signed);
@@ -238,18 +238,18 @@ pub fn members() -> Vec<Operation> {
                 controls[at].call(session.timed("MoveLeader"), &message! { 1: ids[at] })
             })
         })
-        .only(&[Setup::Leader]),
+        .only(&[CostSetup::Leader]),
         with_new_member("start-empty", "", |session| {
             session.cluster.kill(0);
             std::fs::remove_dir_all(session.cluster.data_directory(0)).map_err(|error| error.to_string())?;
             start(session)
         }),
-        Operation::new("start-after-kill", "", |session| {
+        TimedOperation::new("start-after-kill", "", |session| {
             session.cluster.kill(0);
             let cost = start(session)?;
             session.client = session.connect()?;
             Ok(cost)
         })
-        .only(&[Setup::Single]),
+        .only(&[CostSetup::Single]),
     ]
 }

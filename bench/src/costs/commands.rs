@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::message::{PODS, SETTINGS, key};
-use super::session::{Session, path};
-use super::{Operation, Setup};
+use super::session::{CostSession, path};
+use super::{TimedOperation, CostSetup};
 use crate::load::kinds::bytes_field;
 use crate::report::escape::printable;
-use crate::suite::directory::Directory;
+use crate::suite::directory::TempDirectory;
 
 /// The server's own program, or etcd's `tool`.
-fn command(session: &Session, tool: &str) -> Result<Command, String> {
+fn command(session: &CostSession, tool: &str) -> Result<Command, String> {
     let link = format!("/proc/{}/exe", session.cluster.pids()[0]);
     let server = std::fs::read_link(&link).map_err(|error| format!("{link}: {error}"))?;
     let mut command = Command::new(if session.is_etchd { server } else { server.with_file_name(tool) });
@@ -23,7 +23,7 @@ fn command(session: &Session, tool: &str) -> Result<Command, String> {
     Ok(command)
 }
 
-fn client(session: &Session, arguments: &str) -> Result<Command, String> {
+fn client(session: &CostSession, arguments: &str) -> Result<Command, String> {
     let mut command = command(session, "etcdctl")?;
     command.args(arguments.split(' ')).args(session.cluster.client_flags(session.member));
     Ok(command)
@@ -40,24 +40,24 @@ fn run(command: &mut Command) -> Result<(), String> {
     output.status.success().then_some(()).ok_or_else(failed)
 }
 
-fn online(name: &'static str, count: u64, arguments: String) -> Operation {
-    Operation::new(name, "", move |session| {
+fn online(name: &'static str, count: u64, arguments: String) -> TimedOperation {
+    TimedOperation::new(name, "", move |session| {
         let mut command = client(session, &arguments)?;
         session.time(count, |_, _| run(&mut command))
     })
-    .only(Setup::GRPC)
+    .only(CostSetup::GRPC)
 }
 
-fn offline(name: &'static str, arguments: &'static str) -> Operation {
-    Operation::new(name, "", move |session| {
+fn offline(name: &'static str, arguments: &'static str) -> TimedOperation {
+    TimedOperation::new(name, "", move |session| {
         let mut command = command(session, "etcdctl")?;
         command.args(arguments.split(' '));
         session.time(5, |_, _| run(&mut command))
     })
-    .only(&[Setup::Single])
+    .only(&[CostSetup::Single])
 }
 
-fn save_snapshot(session: &mut Session, directory: &Path) -> Result<PathBuf, String> {
+fn save_snapshot(session: &mut CostSession, directory: &Path) -> Result<PathBuf, String> {
     let (file, mut content) = (directory.join("snapshot.db"), Vec::new());
     session.disturb();
     session.client.download(path("Snapshot"), &[], |part| content.extend_from_slice(bytes_field(part, 3)))?;
@@ -66,20 +66,20 @@ fn save_snapshot(session: &mut Session, directory: &Path) -> Result<PathBuf, Str
 }
 
 /// Times a command that reads a snapshot. `words` holds the arguments for etchd and for `etcdutl`.
-fn with_snapshot(name: &'static str, words: [&'static str; 2], has_target: bool) -> Operation {
-    Operation::new(name, "", move |session| {
-        let directory = Directory::new(session.cluster.directory.path())?;
+fn with_snapshot(name: &'static str, words: [&'static str; 2], has_target: bool) -> TimedOperation {
+    TimedOperation::new(name, "", move |session| {
+        let directory = TempDirectory::new(session.cluster.directory.path())?;
         let (file, target) = (save_snapshot(session, directory.path())?, directory.path().join("data"));
         let mut command = command(session, "etcdutl")?;
         command.args(words[usize::from(!session.is_etchd)].split(' ')).arg(file);
         command.args([OsStr::new("--data-dir"), target.as_os_str()].into_iter().filter(|_| has_target));
         session.time(1, |_, _| run(&mut command))
     })
-    .only(&[Setup::Single])
+    .only(&[CostSetup::Single])
 }
 
 /// Watches the history of the small values, and kills the command after the last event.
-fn watch(session: &mut Session, _: u64) -> Result<(), String> {
+fn watch(session: &mut CostSession, _: u64) -> Result<(), String> {
     let mut command = client(session, &format!("watch --prefix {PODS} --rev 1"))?;
     let mut child = command.stdout(Stdio::piped()).spawn().map_err(|error| not_run(&command, &error))?;
     let lines = BufReader::new(child.stdout.take().expect("it is piped")).split(b'\n').map_while(Result::ok);
@@ -89,12 +89,12 @@ fn watch(session: &mut Session, _: u64) -> Result<(), String> {
     (found == expected).then_some(()).ok_or(format!("the command printed {found} of {expected} events"))
 }
 
-pub fn operations() -> Vec<Operation> {
+pub fn operations() -> Vec<TimedOperation> {
     vec![
         online("cli-get", 5, format!("get {}", key(SETTINGS, 0))),
         online("cli-get-all", 1, format!("get --prefix {PODS}")),
         online("cli-get-keys-only", 1, format!("get --prefix --keys-only {PODS}")),
-        Operation::new("cli-watch", "", |session| session.time(1, watch)).only(Setup::GRPC),
+        TimedOperation::new("cli-watch", "", |session| session.time(1, watch)).only(CostSetup::GRPC),
         online("cli-put", 5, "put /cli value".to_owned()),
         online("cli-del", 5, "del /cli".to_owned()),
         online("cli-endpoint-health", 5, "endpoint health".to_owned()),

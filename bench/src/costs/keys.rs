@@ -4,8 +4,8 @@ use super::message::{
     HUGE_BYTES, LARGE, LARGE_BYTES, PODS, SETTINGS, SMALL_BYTES, key, message, prefix, put, transaction,
     value,
 };
-use super::session::Session;
-use super::{Operation, Setup};
+use super::session::CostSession;
+use super::{TimedOperation, CostSetup};
 use crate::load::kinds::{bytes_field, count_fields, revision};
 
 /// The prefixes of keys that rows create, and of those that they delete.
@@ -17,17 +17,17 @@ const PUT: u32 = 2;
 const DELETE: u32 = 3;
 
 /// The request for one of the small values.
-fn get(session: &Session, number: u64) -> Vec<u8> {
+fn get(session: &CostSession, number: u64) -> Vec<u8> {
     message! { 1: key(PODS, (session.turn * 1_009 + number) % session.keys) }
 }
 
 /// Lists all small values with these options.
-fn list(name: &'static str, count: u64, options: Vec<u8>) -> Operation {
-    Operation::unary(name, "Range", count, move |_, _| [prefix(PODS), options.clone()].concat())
+fn list(name: &'static str, count: u64, options: Vec<u8>) -> TimedOperation {
+    TimedOperation::unary(name, "Range", count, move |_, _| [prefix(PODS), options.clone()].concat())
 }
 
-fn stream(name: &'static str, count: u64, request: Vec<u8>, keys: fn(&Session) -> u64) -> Operation {
-    let turn = move |session: &mut Session| {
+fn stream(name: &'static str, count: u64, request: Vec<u8>, keys: fn(&CostSession) -> u64) -> TimedOperation {
+    let turn = move |session: &mut CostSession| {
         session.time(count, |session, _| {
             let mut found = 0;
             session
@@ -35,15 +35,15 @@ fn stream(name: &'static str, count: u64, request: Vec<u8>, keys: fn(&Session) -
             (found == keys(session)).then_some(()).ok_or(format!("the stream had {found} keys"))
         })
     };
-    Operation::new(name, "RangeStream", turn).only(Setup::GRPC)
+    TimedOperation::new(name, "RangeStream", turn).only(CostSetup::GRPC)
 }
 
-pub fn reads() -> Vec<Operation> {
+pub fn reads() -> Vec<TimedOperation> {
     let range =
-        |name, count, request: fn(&Session, u64) -> Vec<u8>| Operation::unary(name, "Range", count, request);
+        |name, count, request: fn(&CostSession, u64) -> Vec<u8>| TimedOperation::unary(name, "Range", count, request);
     let txn =
-        |name, count, request: fn(&Session, u64) -> Vec<u8>| Operation::unary(name, "Txn", count, request);
-    fn old(session: &Session) -> Vec<u8> {
+        |name, count, request: fn(&CostSession, u64) -> Vec<u8>| TimedOperation::unary(name, "Txn", count, request);
+    fn old(session: &CostSession) -> Vec<u8> {
         message! { 4: session.old_revision }
     }
     vec![
@@ -78,8 +78,8 @@ pub fn reads() -> Vec<Operation> {
 }
 
 /// Deletes `keys` keys, one at a time or as one range.
-fn delete(name: &'static str, keys: fn(&Session) -> u64, is_range: bool, options: Vec<u8>) -> Operation {
-    Operation::new(name, "DeleteRange", move |session| {
+fn delete(name: &'static str, keys: fn(&CostSession) -> u64, is_range: bool, options: Vec<u8>) -> TimedOperation {
+    TimedOperation::new(name, "DeleteRange", move |session| {
         session.fill(DELETED, keys(session), SMALL_BYTES, 0)?;
         session.time(if is_range { 1 } else { keys(session) }, |session, number| {
             let keys = if is_range {
@@ -92,11 +92,11 @@ fn delete(name: &'static str, keys: fn(&Session) -> u64, is_range: bool, options
     })
 }
 
-pub fn writes() -> Vec<Operation> {
+pub fn writes() -> Vec<TimedOperation> {
     let put_of =
-        |name, count, request: fn(&Session, u64) -> Vec<u8>| Operation::unary(name, "Put", count, request);
+        |name, count, request: fn(&CostSession, u64) -> Vec<u8>| TimedOperation::unary(name, "Put", count, request);
     let txn =
-        |name, count, request: fn(&Session, u64) -> Vec<u8>| Operation::unary(name, "Txn", count, request);
+        |name, count, request: fn(&CostSession, u64) -> Vec<u8>| TimedOperation::unary(name, "Txn", count, request);
     vec![
         put_of("put-new", 100, |s, n| put(WRITTEN, 100 * s.turn + n, SMALL_BYTES)),
         put_of("put-existing", 100, |_, n| put(PODS, n, SMALL_BYTES)),
@@ -111,7 +111,7 @@ pub fn writes() -> Vec<Operation> {
             let inner = |at| transaction(PUT, [put(WRITTEN, 10 * n + at, SMALL_BYTES)].into_iter());
             transaction(4, (0..10).map(inner))
         }),
-        Operation::new("txn-update", "Txn", |session| {
+        TimedOperation::new("txn-update", "Txn", |session| {
             // As Kubernetes updates an object: compare its revision, and read it if that fails.
             let (key, value) = (key(WRITTEN, 0), value(0, LARGE_BYTES));
             let mut known = revision(&session.prepare("Put", &message! { 1: key, 2: value })?);
@@ -124,7 +124,7 @@ pub fn writes() -> Vec<Operation> {
                 session.call("Txn", &request).map(|response| known = revision(&response))
             })
         }),
-        Operation::new("txn-delete-100", "Txn", |session| {
+        TimedOperation::new("txn-delete-100", "Txn", |session| {
             session.fill(DELETED, 2_000, SMALL_BYTES, 0)?;
             session.time(20, |session, number| {
                 let keys = (0..100).map(|at| message! { 1: key(DELETED, 100 * number + at) });

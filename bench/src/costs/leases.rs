@@ -1,15 +1,15 @@
 //! Leases, and the locks and elections that are built on them.
 
 use super::message::{SMALL_BYTES, message, put, value};
-use super::session::Session;
-use super::{Operation, Setup};
+use super::session::CostSession;
+use super::{TimedOperation, CostSetup};
 use crate::load::kinds::{bytes_field, int_field};
 
 const LEASED: &str = "/leased/";
 /// Long enough that no lease expires during a run.
 const TTL: i64 = 36_000;
 
-fn grant(session: &mut Session) -> Result<i64, String> {
+fn grant(session: &mut CostSession) -> Result<i64, String> {
     Ok(int_field(&session.prepare("LeaseGrant", &message! { 1: TTL })?, 2))
 }
 
@@ -18,9 +18,9 @@ fn with_lease(
     name: &'static str,
     rpcs: &'static str,
     [count, keys]: [u64; 2],
-    operation: fn(&mut Session, i64) -> Result<Vec<u8>, String>,
-) -> Operation {
-    Operation::new(name, rpcs, move |session| {
+    operation: fn(&mut CostSession, i64) -> Result<Vec<u8>, String>,
+) -> TimedOperation {
+    TimedOperation::new(name, rpcs, move |session| {
         let lease = grant(session)?;
         session.fill(LEASED, keys, SMALL_BYTES, lease)?;
         let cost = session.time(count, |session, _| operation(session, lease))?;
@@ -29,8 +29,8 @@ fn with_lease(
 }
 
 /// Sends keepalives on one stream, `in_flight` at a time.
-fn keepalives(name: &'static str, count: u64, in_flight: usize) -> Operation {
-    let turn = move |session: &mut Session| {
+fn keepalives(name: &'static str, count: u64, in_flight: usize) -> TimedOperation {
+    let turn = move |session: &mut CostSession| {
         let (mut control, request) = (session.connect()?, message! { 1: grant(session)? });
         control.begin(session.timed("LeaseKeepAlive"), &request);
         control.watched()?;
@@ -45,7 +45,7 @@ fn keepalives(name: &'static str, count: u64, in_flight: usize) -> Operation {
             ttls.iter().all(|ttl| *ttl == TTL).then_some(()).ok_or("the lease was not renewed".to_owned())
         })
     };
-    Operation::new(name, "LeaseKeepAlive", turn).only(Setup::GRPC)
+    TimedOperation::new(name, "LeaseKeepAlive", turn).only(CostSetup::GRPC)
 }
 
 fn campaign(lease: i64) -> Vec<u8> {
@@ -57,9 +57,9 @@ fn as_leader(
     name: &'static str,
     rpcs: &'static str,
     count: u64,
-    operation: fn(&mut Session, &[u8]) -> Result<Vec<u8>, String>,
-) -> Operation {
-    Operation::new(name, rpcs, move |session| {
+    operation: fn(&mut CostSession, &[u8]) -> Result<Vec<u8>, String>,
+) -> TimedOperation {
+    TimedOperation::new(name, rpcs, move |session| {
         let lease = grant(session)?;
         let elected = session.prepare("Campaign", &campaign(lease))?;
         let cost = session.time(count, |session, _| operation(session, bytes_field(&elected, 2)))?;
@@ -67,14 +67,14 @@ fn as_leader(
     })
 }
 
-pub fn operations() -> Vec<Operation> {
+pub fn operations() -> Vec<TimedOperation> {
     vec![
-        Operation::unary("lease-grant", "LeaseGrant", 100, |_, _| message! { 1: TTL }),
-        Operation::new("lease-revoke", "LeaseRevoke", |session| {
+        TimedOperation::unary("lease-grant", "LeaseGrant", 100, |_, _| message! { 1: TTL }),
+        TimedOperation::new("lease-revoke", "LeaseRevoke", |session| {
             let leases = (0..100).map(|_| grant(session)).collect::<Result<Vec<_>, _>>()?;
             session.time(100, |session, at| session.call("LeaseRevoke", &message! { 1: leases[at as usize] }))
         }),
-        Operation::new("lease-revoke-keys", "LeaseRevoke", |session| {
+        TimedOperation::new("lease-revoke-keys", "LeaseRevoke", |session| {
             let lease = grant(session)?;
             session.fill(LEASED, session.keys / 5, SMALL_BYTES, lease)?;
             session.time(1, |session, _| session.call("LeaseRevoke", &message! { 1: lease }))
@@ -93,7 +93,7 @@ pub fn operations() -> Vec<Operation> {
         }),
         keepalives("lease-keepalive-stream", 300, 1),
         keepalives("lease-keepalive-200", 5, 200),
-        Operation::unary("lease-list", "LeaseLeases", 300, |_, _| Vec::new()),
+        TimedOperation::unary("lease-list", "LeaseLeases", 300, |_, _| Vec::new()),
         with_lease("lock-unlock", "Lock Unlock", [50, 0], |session, lease| {
             let locked = session.call("Lock", &message! { 1: "/lock", 2: lease })?;
             session.call("Unlock", &message! { 1: bytes_field(&locked, 2) })

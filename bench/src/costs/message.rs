@@ -20,18 +20,18 @@ pub const HUGE_BYTES: usize = 1 << 20;
 macro_rules! message {
     ($($number:literal: $value:expr),* $(,)?) => {{
         let mut out = Vec::new();
-        $($crate::costs::message::Field::write(&$value, $number, &mut out);)*
+        $($crate::costs::message::MessageField::write(&$value, $number, &mut out);)*
         out
     }};
 }
 pub(super) use message;
 
 /// The value of a field.
-pub trait Field {
+pub trait MessageField {
     fn write(&self, number: u32, out: &mut Vec<u8>);
 }
 
-impl Field for i64 {
+impl MessageField for i64 {
     fn write(&self, number: u32, out: &mut Vec<u8>) {
         put_int_field(out, number, *self);
     }
@@ -39,7 +39,7 @@ impl Field for i64 {
 
 macro_rules! bytes_fields {
     ($($type:ty),*) => {$(
-        impl Field for $type {
+        impl MessageField for $type {
             fn write(&self, number: u32, out: &mut Vec<u8>) {
                 let bytes: &[u8] = self.as_ref();
                 put_message_head(out, number, bytes.len());

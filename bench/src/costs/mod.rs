@@ -17,12 +17,12 @@ use std::path::Path;
 
 use serde_derive::Serialize;
 
-use crate::compare::{Ratio, median};
+use crate::compare::{MeasuredRatio, median};
 use crate::report::escape::printable;
 use crate::suite::catalog::begins_with_words;
-use crate::suite::servers::Program;
+use crate::suite::servers::ServerProgram;
 use crate::system;
-use session::{Cost, Session};
+use session::{OperationCost, CostSession};
 
 /// The CPU gain that every operation should reach, without taking longer.
 pub const CPU_GAIN_TARGET: f64 = 2.0;
@@ -30,7 +30,7 @@ pub const CPU_GAIN_TARGET: f64 = 2.0;
 /// The servers, and how the client reaches them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(into = "&'static str")]
-pub enum Setup {
+pub enum CostSetup {
     /// One member, gRPC without TLS.
     Single,
     /// One member, gRPC with mTLS.
@@ -43,52 +43,52 @@ pub enum Setup {
     Follower,
 }
 
-impl Setup {
+impl CostSetup {
     /// All setups, in the order in which they run.
-    pub const ALL: &[Setup] = &[Setup::Single, Setup::Mtls, Setup::Gateway, Setup::Leader, Setup::Follower];
-    const GRPC: &[Setup] = &[Setup::Single, Setup::Mtls, Setup::Leader, Setup::Follower];
+    pub const ALL: &[CostSetup] = &[CostSetup::Single, CostSetup::Mtls, CostSetup::Gateway, CostSetup::Leader, CostSetup::Follower];
+    const GRPC: &[CostSetup] = &[CostSetup::Single, CostSetup::Mtls, CostSetup::Leader, CostSetup::Follower];
 
     /// The name on the command line and in results.
     pub fn name(self) -> &'static str {
         match self {
-            Setup::Single => "single",
-            Setup::Mtls => "single-mtls",
-            Setup::Gateway => "gateway",
-            Setup::Leader => "leader",
-            Setup::Follower => "follower-mtls",
+            CostSetup::Single => "single",
+            CostSetup::Mtls => "single-mtls",
+            CostSetup::Gateway => "gateway",
+            CostSetup::Leader => "leader",
+            CostSetup::Follower => "follower-mtls",
         }
     }
 }
 
-impl From<Setup> for &'static str {
-    fn from(setup: Setup) -> &'static str {
+impl From<CostSetup> for &'static str {
+    fn from(setup: CostSetup) -> &'static str {
         setup.name()
     }
 }
 
 /// Measures one round on one server.
-type Turn = dyn Fn(&mut Session) -> Result<Cost, String>;
+type RoundMeasurer = dyn Fn(&mut CostSession) -> Result<OperationCost, String>;
 
 /// A timed operation.
-pub struct Operation {
+pub struct TimedOperation {
     /// The name by which it is selected.
     pub name: &'static str,
     /// The RPCs that it times, separated by spaces. Each turn verifies the list.
     pub rpcs: &'static str,
     /// The setups in which it can run.
-    pub setups: &'static [Setup],
+    pub setups: &'static [CostSetup],
     /// True if etcd has no such operation.
     is_own: bool,
-    turn: Box<Turn>,
+    turn: Box<RoundMeasurer>,
 }
 
-impl Operation {
+impl TimedOperation {
     fn new(
         name: &'static str,
         rpcs: &'static str,
-        turn: impl Fn(&mut Session) -> Result<Cost, String> + 'static,
-    ) -> Operation {
-        Operation { name, rpcs, setups: Setup::ALL, is_own: false, turn: Box::new(turn) }
+        turn: impl Fn(&mut CostSession) -> Result<OperationCost, String> + 'static,
+    ) -> TimedOperation {
+        TimedOperation { name, rpcs, setups: CostSetup::ALL, is_own: false, turn: Box::new(turn) }
     }
 
     /// Sends `count` requests, which need no preparation, one at a time.
@@ -96,15 +96,15 @@ impl Operation {
         name: &'static str,
         rpc: &'static str,
         count: u64,
-        request: impl Fn(&Session, u64) -> Vec<u8> + 'static,
-    ) -> Operation {
-        Operation::new(name, rpc, move |session| {
+        request: impl Fn(&CostSession, u64) -> Vec<u8> + 'static,
+    ) -> TimedOperation {
+        TimedOperation::new(name, rpc, move |session| {
             session.time(count, |session, number| session.call(rpc, &request(session, number)))
         })
     }
 
-    fn only(self, setups: &'static [Setup]) -> Operation {
-        Operation { setups, ..self }
+    fn only(self, setups: &'static [CostSetup]) -> TimedOperation {
+        TimedOperation { setups, ..self }
     }
 
     /// True if `word` is the name or its leading words.
@@ -114,7 +114,7 @@ impl Operation {
 }
 
 /// All operations, in the order in which they run. Those that need the history come before compactions.
-pub fn operations() -> Vec<Operation> {
+pub fn operations() -> Vec<TimedOperation> {
     let lists = [
         keys::reads,
         watches::operations,
@@ -133,7 +133,7 @@ pub fn operations() -> Vec<Operation> {
 ///
 /// # Errors
 /// Fails if a word matches no operation.
-pub fn select(words: &[&str]) -> Result<Vec<Operation>, String> {
+pub fn select(words: &[&str]) -> Result<Vec<TimedOperation>, String> {
     let mut all = operations();
     if let Some(word) = words.iter().find(|word| !all.iter().any(|operation| operation.is_named(word))) {
         return Err(format!("no row is called `{}`; --list shows all rows", printable(word)));
@@ -144,11 +144,11 @@ pub fn select(words: &[&str]) -> Result<Vec<Operation>, String> {
 
 /// The result of one operation in one setup.
 #[derive(Serialize)]
-pub struct Row {
+pub struct CostRow {
     /// The operation's name.
     pub name: &'static str,
     /// The setup that it ran in.
-    pub setup: Setup,
+    pub setup: CostSetup,
     /// Microseconds of CPU time per operation, by server and round. Empty for a server that lacks the operation.
     pub cpu_us: [Vec<f64>; 2],
     /// Microseconds of wall time, likewise.
@@ -157,10 +157,10 @@ pub struct Row {
     pub error: Option<String>,
 }
 
-impl Row {
+impl CostRow {
     /// How many times less CPU and wall time the second server needs.
-    pub fn gains(&self) -> Option<[Ratio; 2]> {
-        let gain = |[first, second]: &[Vec<f64>; 2]| Ratio::of(first, second).filter(|_| !second.is_empty());
+    pub fn gains(&self) -> Option<[MeasuredRatio; 2]> {
+        let gain = |[first, second]: &[Vec<f64>; 2]| MeasuredRatio::of(first, second).filter(|_| !second.is_empty());
         Some([gain(&self.cpu_us)?, gain(&self.wall_us)?])
     }
 
@@ -176,13 +176,13 @@ impl Row {
 }
 
 /// Sorts failures first, then the worst gains, and last the operations that only one server has.
-pub fn sort(rows: &mut [Row]) {
-    let rank = |row: &Row| if row.error.is_some() { 0.0 } else { row.margin().unwrap_or(f64::INFINITY) };
+pub fn sort(rows: &mut [CostRow]) {
+    let rank = |row: &CostRow| if row.error.is_some() { 0.0 } else { row.margin().unwrap_or(f64::INFINITY) };
     rows.sort_by(|one, other| rank(one).total_cmp(&rank(other)));
 }
 
 /// The settings from the command line.
-pub struct Settings<'a> {
+pub struct CostSettings<'a> {
     /// The number of rounds per server and row.
     pub rounds: u32,
     /// The number of keys in the store.
@@ -196,14 +196,14 @@ pub struct Settings<'a> {
 /// # Errors
 /// A server can't be started or filled, or the user has interrupted the run.
 pub fn run(
-    programs: &[Program; 2],
-    operations: &[Operation],
-    setup: Setup,
-    settings: &Settings<'_>,
-    mut look: impl FnMut(Row),
+    programs: &[ServerProgram; 2],
+    operations: &[TimedOperation],
+    setup: CostSetup,
+    settings: &CostSettings<'_>,
+    mut look: impl FnMut(CostRow),
 ) -> Result<(), String> {
-    let start = |program: &Program| {
-        Session::start(program, setup, settings).map_err(|why| format!("{}: {why}", program.name))
+    let start = |program: &ServerProgram| {
+        CostSession::start(program, setup, settings).map_err(|why| format!("{}: {why}", program.name))
     };
     let mut sessions = Vec::new();
     for operation in operations.iter().filter(|operation| operation.setups.contains(&setup)) {
@@ -219,19 +219,19 @@ pub fn run(
             // The servers may now hold different data.
             sessions.clear();
         }
-        let values = |of: fn(&Cost) -> f64| costs.each_ref().map(|rounds| rounds.iter().map(of).collect());
+        let values = |of: fn(&OperationCost) -> f64| costs.each_ref().map(|rounds| rounds.iter().map(of).collect());
         let (cpu_us, wall_us) = (values(|cost| cost.cpu_us), values(|cost| cost.wall_us));
-        look(Row { name: operation.name, setup, cpu_us, wall_us, error });
+        look(CostRow { name: operation.name, setup, cpu_us, wall_us, error });
     }
     Ok(())
 }
 
 fn in_turns(
-    operation: &Operation,
-    programs: &[Program; 2],
-    sessions: &mut [Session],
+    operation: &TimedOperation,
+    programs: &[ServerProgram; 2],
+    sessions: &mut [CostSession],
     rounds: u32,
-) -> Result<[Vec<Cost>; 2], String> {
+) -> Result<[Vec<OperationCost>; 2], String> {
     let mut costs = [Vec::new(), Vec::new()];
     for at in (0..rounds as usize).flat_map(|round| [round % 2, 1 - round % 2]) {
         if sessions[at].is_etchd || !operation.is_own {
@@ -279,19 +279,19 @@ mod tests {
 
     #[test]
     fn failures_come_first_and_then_the_worst_rows() {
-        let row = |name, cpu: f64, wall: f64| Row {
+        let row = |name, cpu: f64, wall: f64| CostRow {
             name,
-            setup: Setup::Single,
+            setup: CostSetup::Single,
             cpu_us: [vec![cpu], vec![1.0]],
             wall_us: [vec![wall], vec![1.0]],
             error: None,
         };
         let mut rows = [
-            Row { cpu_us: [vec![], vec![1.0]], ..row("own", 1.0, 1.0) },
+            CostRow { cpu_us: [vec![], vec![1.0]], ..row("own", 1.0, 1.0) },
             row("good", 9.0, 3.0),
             row("costly", 1.5, 3.0),
             row("slow", 9.0, 0.5),
-            Row { error: Some(String::new()), ..row("failed", 9.0, 9.0) },
+            CostRow { error: Some(String::new()), ..row("failed", 9.0, 9.0) },
         ];
         sort(&mut rows);
         assert_eq!(rows.map(|row| row.name), ["failed", "slow", "costly", "good", "own"]);

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use etchd_state::api::rpcs::Rpc;
 
 use super::message::{LARGE, LARGE_BYTES, PODS, SETTINGS, SMALL_BYTES, message, put, transaction};
-use super::{Operation, Settings, Setup};
-use crate::control::Control;
-use crate::cost::{Members, Sample};
-use crate::suite::certificates::Keys;
-use crate::suite::servers::{Cluster, Layout, Program, Security};
+use super::{TimedOperation, CostSettings, CostSetup};
+use crate::control::ControlConnection;
+use crate::cost::{MemberProcesses, UsageSample};
+use crate::suite::certificates::KeyAlgorithm;
+use crate::suite::servers::{LocalCluster, ClusterLayout, ServerProgram, TransportSecurity};
 use crate::{metrics, system};
 
 /// The number of small values in the store per large value.
@@ -29,24 +29,24 @@ const QUIET_WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// The cost of one operation.
 #[derive(Clone, Copy)]
-pub struct Cost {
+pub struct OperationCost {
     pub cpu_us: f64,
     pub wall_us: f64,
     /// The size of its unary responses.
     pub response_bytes: u64,
 }
 
-impl Cost {
+impl OperationCost {
     /// IDs, tokens and versions differ between servers, but not by much.
-    pub fn has_similar_response(&self, other: &Cost) -> bool {
+    pub fn has_similar_response(&self, other: &OperationCost) -> bool {
         let (own, other) = (self.response_bytes, other.response_bytes);
         own.abs_diff(other) <= 100 + own.max(other) / 20
     }
 }
 
-pub struct Session {
-    pub cluster: Cluster,
-    pub setup: Setup,
+pub struct CostSession {
+    pub cluster: LocalCluster,
+    pub setup: CostSetup,
     pub is_etchd: bool,
     /// The member that gets the requests.
     pub member: usize,
@@ -55,7 +55,7 @@ pub struct Session {
     /// The revision at which each of them had its first version.
     pub old_revision: i64,
     /// The client that is timed.
-    pub client: Control,
+    pub client: ControlConnection,
     /// True once the rows for authentication have created their users.
     pub has_users: bool,
     /// The number of earlier turns.
@@ -74,21 +74,21 @@ pub fn path(rpc: &str) -> &'static str {
     paths.find(|path| path.rsplit('/').next() == Some(rpc)).expect("rows name only RPCs of the schema")
 }
 
-impl Session {
+impl CostSession {
     /// Starts the members and fills the store. Settings and small values get two versions each.
-    pub fn start(program: &Program, setup: Setup, settings: &Settings<'_>) -> Result<Session, String> {
-        let members = if matches!(setup, Setup::Leader | Setup::Follower) { 3 } else { 1 };
-        let is_secure = matches!(setup, Setup::Mtls | Setup::Follower);
-        let security = if is_secure { Security::Mutual(Keys::P256) } else { Security::Plain };
-        let layout = Layout { members, security, ..Layout::ALONE };
-        let mut cluster = Cluster::start(program, layout, settings.directory, None)?;
-        let member = (cluster.leader()? + usize::from(setup == Setup::Follower)) % members;
+    pub fn start(program: &ServerProgram, setup: CostSetup, settings: &CostSettings<'_>) -> Result<CostSession, String> {
+        let members = if matches!(setup, CostSetup::Leader | CostSetup::Follower) { 3 } else { 1 };
+        let is_secure = matches!(setup, CostSetup::Mtls | CostSetup::Follower);
+        let security = if is_secure { TransportSecurity::Mutual(KeyAlgorithm::P256) } else { TransportSecurity::Plain };
+        let layout = ClusterLayout { members, security, ..ClusterLayout::ALONE };
+        let mut cluster = LocalCluster::start(program, layout, settings.directory, None)?;
+        let member = (cluster.leader()? + usize::from(setup == CostSetup::Follower)) % members;
         let target = cluster.target(member, 1)?;
-        if !Members::find(&target.endpoints).contains(cluster.pids()[member]) {
+        if !MemberProcesses::find(&target.endpoints).contains(cluster.pids()[member]) {
             return Err("the server is a child of the command, so its CPU time would not count; use `exec`"
                 .to_owned());
         }
-        let mut session = Session {
+        let mut session = CostSession {
             is_etchd: metrics::product(&target.endpoints[0], &target.access) == "etchd",
             client: cluster.control(member)?,
             cluster,
@@ -123,9 +123,9 @@ impl Session {
     }
 
     /// Opens another connection of the kind that is timed.
-    pub fn connect(&self) -> Result<Control, String> {
+    pub fn connect(&self) -> Result<ControlConnection, String> {
         let control = self.cluster.control(self.member)?;
-        Ok(if self.setup == Setup::Gateway { control.into_gateway() } else { control })
+        Ok(if self.setup == CostSetup::Gateway { control.into_gateway() } else { control })
     }
 
     /// Makes a call that is not timed.
@@ -176,7 +176,7 @@ impl Session {
         self.client.download(path, request, look)
     }
 
-    pub fn take_turn(&mut self, operation: &Operation) -> Result<Cost, String> {
+    pub fn take_turn(&mut self, operation: &TimedOperation) -> Result<OperationCost, String> {
         self.timed_rpcs.clear();
         let cost = (operation.turn)(self);
         self.turn += 1;
@@ -190,14 +190,14 @@ impl Session {
     pub fn time<T>(
         &mut self,
         count: u64,
-        mut operation: impl FnMut(&mut Session, u64) -> Result<T, String>,
-    ) -> Result<Cost, String> {
+        mut operation: impl FnMut(&mut CostSession, u64) -> Result<T, String>,
+    ) -> Result<OperationCost, String> {
         if !self.is_quiet && !self.cluster.pids().is_empty() {
             self.wait_until_quiet()?;
         }
         self.response_bytes = 0;
         let (before, commands, began) =
-            (Sample::of(&self.cluster.pids()), system::children_cpu(), Instant::now());
+            (UsageSample::of(&self.cluster.pids()), system::children_cpu(), Instant::now());
         (0..count).try_for_each(|number| operation(self, number).map(drop))?;
         let wall = began.elapsed();
         self.wait_until_quiet()?;
@@ -207,21 +207,21 @@ impl Session {
             return Err("the CPU time was too small to measure".to_owned());
         }
         let per_operation = |seconds: f64| seconds * 1e6 / count as f64;
-        Ok(Cost {
+        Ok(OperationCost {
             cpu_us: per_operation(cpu),
             wall_us: per_operation(wall.as_secs_f64()),
             response_bytes: self.response_bytes / count,
         })
     }
 
-    fn cpu_since(&self, before: &Sample) -> Result<f64, String> {
-        let used = Sample::of(&self.cluster.pids()).since(before);
+    fn cpu_since(&self, before: &UsageSample) -> Result<f64, String> {
+        let used = UsageSample::of(&self.cluster.pids()).since(before);
         Ok(used.ok_or("the server is no longer running")?.cpu_seconds)
     }
 
     /// The members' CPU usage in cores over the next `QUIET_TIME`.
     fn busy_cores(&self) -> Result<f64, String> {
-        let (before, began) = (Sample::of(&self.cluster.pids()), Instant::now());
+        let (before, began) = (UsageSample::of(&self.cluster.pids()), Instant::now());
         std::thread::sleep(QUIET_TIME);
         Ok(self.cpu_since(&before)? / began.elapsed().as_secs_f64())
     }

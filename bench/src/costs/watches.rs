@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use super::message::{LARGE, LARGE_BYTES, PODS, SETTINGS, SMALL_BYTES, key, message, prefix, put};
-use super::session::{SETTING_KEYS, Session};
-use super::{Operation, Setup};
-use crate::control::Control;
+use super::session::{SETTING_KEYS, CostSession};
+use super::{TimedOperation, CostSetup};
+use crate::control::ControlConnection;
 use crate::load::kinds::{count_fields, int_field};
 
 const WATCHED: &str = "/watched/";
 /// The field of a response that holds its events.
 const EVENTS: u32 = 11;
 
-fn receive_events(control: &mut Control, count: u64) -> Result<(), String> {
+fn receive_events(control: &mut ControlConnection, count: u64) -> Result<(), String> {
     let mut found = 0;
     control.receive_until(|response| {
         found += count_fields(response, EVENTS);
@@ -21,7 +21,7 @@ fn receive_events(control: &mut Control, count: u64) -> Result<(), String> {
 }
 
 /// Opens a stream with `watchers` identical watchers.
-fn open(session: &mut Session, create: &[u8], watchers: usize) -> Result<Control, String> {
+fn open(session: &mut CostSession, create: &[u8], watchers: usize) -> Result<ControlConnection, String> {
     let mut control = session.connect()?;
     session.timed("Watch");
     session.disturb();
@@ -30,8 +30,8 @@ fn open(session: &mut Session, create: &[u8], watchers: usize) -> Result<Control
 }
 
 /// Times a put and the delivery of its event to every watcher.
-fn live(name: &'static str, count: u64, watchers: usize, bytes: usize, options: Vec<u8>) -> Operation {
-    Operation::new(name, "Put Watch", move |session| {
+fn live(name: &'static str, count: u64, watchers: usize, bytes: usize, options: Vec<u8>) -> TimedOperation {
+    TimedOperation::new(name, "Put Watch", move |session| {
         let mut control = open(session, &[prefix(WATCHED), options.clone()].concat(), watchers)?;
         session.time(count, |session, _| {
             session.call("Put", &put(WATCHED, 0, bytes))?;
@@ -41,8 +41,8 @@ fn live(name: &'static str, count: u64, watchers: usize, bytes: usize, options: 
 }
 
 /// Times a new connection that watches from revision 1, until it has received `events` events.
-fn history(name: &'static str, create: Vec<u8>, events: fn(&Session) -> u64) -> Operation {
-    Operation::new(name, "Watch", move |session| {
+fn history(name: &'static str, create: Vec<u8>, events: fn(&CostSession) -> u64) -> TimedOperation {
+    TimedOperation::new(name, "Watch", move |session| {
         session.time(2, |session, _| {
             let mut control = session.connect()?;
             control
@@ -52,13 +52,13 @@ fn history(name: &'static str, create: Vec<u8>, events: fn(&Session) -> u64) -> 
     })
 }
 
-pub fn operations() -> Vec<Operation> {
+pub fn operations() -> Vec<TimedOperation> {
     vec![
         history("watch-history-key", message! { 1: key(SETTINGS, 0) }, |_| 2),
         history("watch-history-all", prefix(PODS), |session| 2 * session.keys),
         history("watch-history-prev-kv", [prefix(PODS), message! { 6: 1 }].concat(), |it| 2 * it.keys),
-        history("watch-history-fragment", [prefix(LARGE), message! { 8: 1 }].concat(), Session::large_keys),
-        Operation::new("watch-history-staggered", "Watch", |session| {
+        history("watch-history-fragment", [prefix(LARGE), message! { 8: 1 }].concat(), CostSession::large_keys),
+        TimedOperation::new("watch-history-staggered", "Watch", |session| {
             // Clients reconnect one after another, as after a restart.
             let mut control = open(session, &message! { 1: WATCHED }, 1)?;
             session.time(SETTING_KEYS / 2, |_, number| {
@@ -71,8 +71,8 @@ pub fn operations() -> Vec<Operation> {
                 }
             })
         })
-        .only(Setup::GRPC),
-        Operation::new("watch-create-cancel", "Watch", |session| {
+        .only(CostSetup::GRPC),
+        TimedOperation::new("watch-create-cancel", "Watch", |session| {
             let mut control = open(session, &message! { 1: WATCHED }, 1)?;
             session.time(300, |_, number| {
                 control.send_more(&[message! { 1: message! { 1: key(WATCHED, number) } }])?;
@@ -81,15 +81,15 @@ pub fn operations() -> Vec<Operation> {
                 control.receive_until(|response| int_field(response, 4) == 1)
             })
         })
-        .only(Setup::GRPC),
-        Operation::new("watch-progress", "Watch", |session| {
+        .only(CostSetup::GRPC),
+        TimedOperation::new("watch-progress", "Watch", |session| {
             let mut control = open(session, &message! { 1: WATCHED }, 1)?;
             session
                 .time(500, |_, _| control.send_more(&[message! { 3: "" }]).and_then(|()| control.watched()))
         })
-        .only(Setup::GRPC),
+        .only(CostSetup::GRPC),
         live("watch-event", 100, 1, SMALL_BYTES, Vec::new()),
         live("watch-event-5k-prev-kv", 100, 1, LARGE_BYTES, message! { 5: 1, 6: 1 }),
-        live("watch-event-1000", 20, 1_000, SMALL_BYTES, Vec::new()).only(Setup::GRPC),
+        live("watch-event-1000", 20, 1_000, SMALL_BYTES, Vec::new()).only(CostSetup::GRPC),
     ]
 }

@@ -2,7 +2,7 @@
 
 use etchd_stdx::prng::Prng;
 
-use crate::scenario::{Keys, Pick};
+use crate::scenario::{KeySet, KeyChoice};
 
 /// The exponent of the zipfian distribution, as in YCSB: key `n`, counted from 1, is `n^0.99` times as rare
 /// as the first.
@@ -53,29 +53,29 @@ pub fn range_end(prefix: &[u8]) -> Vec<u8> {
 }
 
 /// Chooses keys.
-pub struct Picker {
+pub struct KeyPicker {
     /// The key prefix.
     pub prefix: String,
     count: u64,
-    how: How,
+    how: KeyDistribution,
     random: Prng,
 }
 
-enum How {
+enum KeyDistribution {
     Uniform,
     Zipfian(Zipf),
     Sequential { next: u64, step: u64 },
 }
 
-impl Picker {
+impl KeyPicker {
     /// Chooses among `keys` for thread `thread` of `threads`.
-    pub fn new(keys: &Keys, pick: Pick, thread: u64, threads: u64, seed: u64) -> Picker {
+    pub fn new(keys: &KeySet, pick: KeyChoice, thread: u64, threads: u64, seed: u64) -> KeyPicker {
         let how = match pick {
-            Pick::Uniform => How::Uniform,
-            Pick::Zipfian => How::Zipfian(Zipf::new(keys.count)),
-            Pick::Sequential => How::Sequential { next: thread, step: threads },
+            KeyChoice::Uniform => KeyDistribution::Uniform,
+            KeyChoice::Zipfian => KeyDistribution::Zipfian(Zipf::new(keys.count)),
+            KeyChoice::Sequential => KeyDistribution::Sequential { next: thread, step: threads },
         };
-        Picker { prefix: keys.prefix.clone(), count: keys.count, how, random: Prng::new(seed) }
+        KeyPicker { prefix: keys.prefix.clone(), count: keys.count, how, random: Prng::new(seed) }
     }
 
     /// The number of keys.
@@ -86,9 +86,9 @@ impl Picker {
     /// The number of the next key.
     pub fn pick(&mut self) -> u64 {
         match &mut self.how {
-            How::Uniform => self.random.below(self.count),
-            How::Zipfian(zipf) => zipf.number(&mut self.random),
-            How::Sequential { next, step } => {
+            KeyDistribution::Uniform => self.random.below(self.count),
+            KeyDistribution::Zipfian(zipf) => zipf.number(&mut self.random),
+            KeyDistribution::Sequential { next, step } => {
                 let number = *next % self.count;
                 *next += *step;
                 number

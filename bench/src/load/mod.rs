@@ -22,15 +22,15 @@ use std::sync::Arc;
 
 use hdrhistogram::Histogram;
 
-pub use pace::{Nanos, Pace};
-pub use record::{Record, Window};
-pub use stamp::{STAMP_BYTES, Values};
-pub use watchers::Watchers;
+pub use pace::{Nanos, RequestSchedule};
+pub use record::{LoadStats, MeasuredWindow};
+pub use stamp::{STAMP_BYTES, ValueGenerator};
+pub use watchers::ThreadWatchers;
 
-use crate::checks::Log;
-use crate::wire::{ConnectionError, Either, Follow, Protocol, Receiver, Rejection, UNAVAILABLE};
-use kinds::{Call, Kind, Times, path};
-use order::{Baseline, Faults};
+use crate::checks::ObservationLog;
+use crate::wire::{ConnectionError, AnyConnection, CallFollowUp, WireProtocol, ResponseHandler, GrpcError, UNAVAILABLE};
+use kinds::{PendingCall, RequestKind, CallTimes, path};
+use order::{WatchBaseline, WatchViolations};
 
 /// The most requests started in one turn, so that responses are still read while the generator lags behind.
 const TURN_REQUESTS_MAX: usize = 256;
@@ -44,7 +44,7 @@ const REQUEST_OVER: ConnectionError = "the connection's only request is over";
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum ConnectionUse {
     /// For many requests and watchers.
     Shared,
     /// For one watcher, because a gateway watch occupies a whole connection.
@@ -56,72 +56,72 @@ pub enum Role {
 }
 
 /// Requests of one load on one thread.
-pub struct Source {
+pub struct RequestSource {
     /// Builds the requests.
-    pub kind: Box<dyn Kind>,
+    pub kind: Box<dyn RequestKind>,
     /// When they are due.
-    pub pace: Pace,
+    pub pace: RequestSchedule,
     /// True if each gets a new connection.
     pub is_fresh: bool,
 }
 
 /// One thread of the load generator.
-pub struct Worker {
-    /// The [`Role::Shared`] connections come first.
-    links: Vec<Link>,
+pub struct LoadWorker {
+    /// The [`ConnectionUse::Shared`] connections come first.
+    links: Vec<WorkerLink>,
     /// The number of shared connections.
     shared: usize,
-    /// The unused [`Role::Fresh`] slots.
+    /// The unused [`ConnectionUse::Fresh`] slots.
     free: Vec<usize>,
     /// Links that may have bytes to send.
     ready: Vec<usize>,
-    state: State,
+    state: WorkerState,
     message: Vec<u8>,
 }
 
 /// A connection, and the calls whose send time is still to be recorded.
-struct Link {
-    role: Role,
-    connection: Either<Purpose>,
+struct WorkerLink {
+    role: ConnectionUse,
+    connection: AnyConnection<RequestPurpose>,
     /// Calls whose bytes are being sent.
-    departing: Vec<Purpose>,
+    departing: Vec<RequestPurpose>,
     is_ready: bool,
 }
 
 /// What a call is for.
 #[derive(Clone, Copy)]
-enum Purpose {
+enum RequestPurpose {
     Request { load: usize, due: Nanos, began: Nanos, note: u64, is_first: bool },
     Watch(usize),
 }
 
 /// The state that responses update.
-struct State {
+struct WorkerState {
     now: Nanos,
-    window: Window,
-    loads: Vec<Running>,
-    watchers: Watchers,
+    window: MeasuredWindow,
+    loads: Vec<RunningLoad>,
+    watchers: ThreadWatchers,
     in_flight: usize,
     /// The last time that a request was held back because too many were waiting for the server.
     held_at: Nanos,
     /// How long the bytes being handled waited in the socket buffer, if measured.
     unread: Option<Nanos>,
     /// Follow-up calls of operations, not yet sent.
-    again: Vec<(Purpose, Call, Vec<u8>)>,
+    again: Vec<(RequestPurpose, PendingCall, Vec<u8>)>,
     /// True once the run has ended and outstanding calls are abandoned.
     is_over: bool,
 }
 
-struct Running {
-    source: Source,
+struct RunningLoad {
+    source: RequestSource,
     link: usize,
     /// Requests that just completed on the connection being handled.
     ended: usize,
-    record: Record,
+    record: LoadStats,
 }
 
 /// The statistics of one interval, for progress output.
-pub struct Tick {
+pub struct IntervalStats {
     /// The number of the interval.
     pub interval: usize,
     /// The latencies of each load recorded so far.
@@ -131,34 +131,34 @@ pub struct Tick {
 }
 
 /// What a thread has recorded.
-pub struct Outcome {
+pub struct WorkerOutcome {
     /// A record for each load.
-    pub loads: Vec<Record>,
+    pub loads: Vec<LoadStats>,
     /// A record and the faults for each group of watchers.
-    pub watches: Vec<(Record, Faults)>,
+    pub watches: Vec<(LoadStats, WatchViolations)>,
 }
 
-impl Worker {
-    /// Creates a worker. The [`Role::Shared`] connections must come first, and there must be at least one.
-    pub fn new(links: Vec<(impl Into<Protocol>, Role)>, loads: Vec<Source>, watchers: Watchers) -> Worker {
-        let link = |(protocol, role)| Link {
+impl LoadWorker {
+    /// Creates a worker. The [`ConnectionUse::Shared`] connections must come first, and there must be at least one.
+    pub fn new(links: Vec<(impl Into<WireProtocol>, ConnectionUse)>, loads: Vec<RequestSource>, watchers: ThreadWatchers) -> LoadWorker {
+        let link = |(protocol, role)| WorkerLink {
             role,
-            connection: Either::new(Into::into(protocol)),
+            connection: AnyConnection::new(Into::into(protocol)),
             departing: Vec::new(),
             is_ready: false,
         };
-        let links: Vec<Link> = links.into_iter().map(link).collect();
-        let shared = links.iter().take_while(|link| link.role == Role::Shared).count();
-        let free = (0..links.len()).filter(|link| links[*link].role == Role::Fresh).collect();
-        let loads = loads.into_iter().enumerate().map(|(number, source)| Running {
+        let links: Vec<WorkerLink> = links.into_iter().map(link).collect();
+        let shared = links.iter().take_while(|link| link.role == ConnectionUse::Shared).count();
+        let free = (0..links.len()).filter(|link| links[*link].role == ConnectionUse::Fresh).collect();
+        let loads = loads.into_iter().enumerate().map(|(number, source)| RunningLoad {
             source,
             link: number % shared,
             ended: 0,
-            record: Record::default(),
+            record: LoadStats::default(),
         });
-        let state = State {
+        let state = WorkerState {
             now: 0,
-            window: Window { begin: 0, end: Nanos::MAX, interval: Nanos::MAX },
+            window: MeasuredWindow { begin: 0, end: Nanos::MAX, interval: Nanos::MAX },
             loads: loads.collect(),
             watchers,
             in_flight: 0,
@@ -167,13 +167,13 @@ impl Worker {
             again: Vec::new(),
             is_over: false,
         };
-        let mut worker = Worker { links, shared, free, ready: Vec::new(), state, message: Vec::new() };
+        let mut worker = LoadWorker { links, shared, free, ready: Vec::new(), state, message: Vec::new() };
         (0..worker.links.len()).for_each(|link| worker.note_output(link));
         worker
     }
 
     /// What each connection is for.
-    pub fn roles(&self) -> Vec<Role> {
+    pub fn roles(&self) -> Vec<ConnectionUse> {
         self.links.iter().map(|link| link.role).collect()
     }
 
@@ -188,7 +188,7 @@ impl Worker {
     }
 
     /// Starts the loads at `begin`. Only requests that are due within `window` count.
-    pub fn start(&mut self, begin: Nanos, window: Window) {
+    pub fn start(&mut self, begin: Nanos, window: MeasuredWindow) {
         self.state.window = window;
         self.state.loads.iter_mut().for_each(|load| load.source.pace.start(begin, window.end));
     }
@@ -250,7 +250,7 @@ impl Worker {
         self.state.in_flight += 1;
         self.message.clear();
         let call = running.source.kind.begin(due, &mut self.message);
-        let purpose = Purpose::Request { load, due, began: self.state.now, note: call.note, is_first: true };
+        let purpose = RequestPurpose::Request { load, due, began: self.state.now, note: call.note, is_first: true };
         self.links[link].connection.call(call.path, &self.message, call.is_whole(), purpose);
         self.note_output(link);
     }
@@ -258,14 +258,14 @@ impl Worker {
     fn watch(&mut self, watcher: usize) {
         let link = self.state.watchers.link(watcher);
         let message = self.state.watchers.request(watcher);
-        self.links[link].connection.call(path::WATCH, &message, false, Purpose::Watch(watcher));
+        self.links[link].connection.call(path::WATCH, &message, false, RequestPurpose::Watch(watcher));
         self.note_output(link);
     }
 
     fn note_output(&mut self, link: usize) {
         let one = &mut self.links[link];
         // Don't open a connection just to send the preface.
-        let is_wanted = one.role != Role::Fresh || one.connection.calls() > 0;
+        let is_wanted = one.role != ConnectionUse::Fresh || one.connection.calls() > 0;
         if !one.is_ready && is_wanted && one.connection.has_output() {
             one.is_ready = true;
             self.ready.push(link);
@@ -289,7 +289,7 @@ impl Worker {
     pub fn handle_sent(&mut self, link: usize, now: Nanos) {
         for call in self.links[link].departing.drain(..) {
             // Only the first call is timed, because later ones wait for responses.
-            if let Purpose::Request { load, due, is_first: true, .. } = call {
+            if let RequestPurpose::Request { load, due, is_first: true, .. } = call {
                 self.state.loads[load].record.left(&self.state.window, due, now);
             }
         }
@@ -298,7 +298,7 @@ impl Worker {
     /// Handles received bytes. `unread` is how long they waited in the socket buffer, if measured.
     ///
     /// # Errors
-    /// The connection is no longer usable, and the caller must call [`Worker::handle_lost`].
+    /// The connection is no longer usable, and the caller must call [`LoadWorker::handle_lost`].
     pub fn handle_bytes(
         &mut self,
         link: usize,
@@ -311,7 +311,7 @@ impl Worker {
         let result = self.links[link].connection.receive(bytes, &mut self.state);
         self.go_on(link);
         let one = &self.links[link];
-        if one.role == Role::Fresh && one.connection.calls() == 0 {
+        if one.role == ConnectionUse::Fresh && one.connection.calls() == 0 {
             return result.and(Err(REQUEST_OVER));
         }
         result
@@ -323,7 +323,7 @@ impl Worker {
         self.state.unread = None;
         self.links[link].departing.clear();
         self.links[link].connection.restart(why, &mut self.state);
-        if self.links[link].role == Role::Fresh {
+        if self.links[link].role == ConnectionUse::Fresh {
             if self.free.is_empty() {
                 self.state.held_at = now;
             }
@@ -363,27 +363,27 @@ impl Worker {
     }
 
     /// The statistics of an interval.
-    pub fn tick(&self, interval: usize) -> Tick {
+    pub fn tick(&self, interval: usize) -> IntervalStats {
         let latencies = self.state.loads.iter().map(|load| {
             let times = load.record.series.get(interval).cloned();
             times.unwrap_or_else(|| Histogram::new(2).expect("two digits are valid"))
         });
-        Tick { interval, latencies: latencies.collect(), in_flight: self.state.in_flight }
+        IntervalStats { interval, latencies: latencies.collect(), in_flight: self.state.in_flight }
     }
 
     /// Takes the loads' records of writes and reads.
-    pub fn take_logs(&mut self) -> Vec<Log> {
+    pub fn take_logs(&mut self) -> Vec<ObservationLog> {
         self.state.loads.iter_mut().filter_map(|load| load.source.kind.log()).collect()
     }
 
     /// Counts the events that slow watchers have not read at the end. `logs` are those of all threads, by
     /// prefix.
-    pub fn count_unread(&mut self, now: Nanos, logs: &BTreeMap<String, Log>) {
+    pub fn count_unread(&mut self, now: Nanos, logs: &BTreeMap<String, ObservationLog>) {
         self.state.watchers.count_unread(&self.state.window, now, logs);
     }
 
     /// Ends the run and returns the records. `ends` holds the final key versions, by prefix.
-    pub fn finish(mut self, now: Nanos, ends: &BTreeMap<Arc<str>, Arc<Baseline>>) -> Outcome {
+    pub fn finish(mut self, now: Nanos, ends: &BTreeMap<Arc<str>, Arc<WatchBaseline>>) -> WorkerOutcome {
         let window = self.state.window;
         let watches = self.state.watchers.finish(ends);
         self.state.now = now;
@@ -400,36 +400,36 @@ impl Worker {
                 load.record.never_responded(&window, due, now, 1);
             }
         }
-        Outcome {
+        WorkerOutcome {
             loads: self.state.loads.into_iter().map(|load| load.record).collect(),
             watches: self.state.watchers.records.into_iter().zip(watches).collect(),
         }
     }
 }
 
-impl Receiver<Purpose> for State {
-    fn message(&mut self, call: &mut Purpose, message: &[u8]) {
+impl ResponseHandler<RequestPurpose> for WorkerState {
+    fn message(&mut self, call: &mut RequestPurpose, message: &[u8]) {
         match *call {
-            Purpose::Request { load, due, began, note, .. } => {
-                let times = Times { due, began, ended: self.now };
+            RequestPurpose::Request { load, due, began, note, .. } => {
+                let times = CallTimes { due, began, ended: self.now };
                 self.loads[load].source.kind.on_response(times, note, message);
             }
-            Purpose::Watch(watcher) => self.watchers.handle(watcher, message, &self.window, self.now),
+            RequestPurpose::Watch(watcher) => self.watchers.handle(watcher, message, &self.window, self.now),
         }
     }
 
-    fn follow(&mut self, call: &mut Purpose) -> Follow {
+    fn follow(&mut self, call: &mut RequestPurpose) -> CallFollowUp {
         match *call {
-            Purpose::Request { load, note, .. } => self.loads[load].source.kind.follow(note),
-            Purpose::Watch(_) => Follow::Wait,
+            RequestPurpose::Request { load, note, .. } => self.loads[load].source.kind.follow(note),
+            RequestPurpose::Watch(_) => CallFollowUp::Wait,
         }
     }
 
-    fn end(&mut self, call: Purpose, result: Result<(), Rejection>) {
+    fn end(&mut self, call: RequestPurpose, result: Result<(), GrpcError>) {
         let (load, due, note) = match call {
-            Purpose::Watch(_) if self.is_over => return,
-            Purpose::Watch(watcher) => return self.watchers.ended(watcher, result, &self.window, self.now),
-            Purpose::Request { load, due, note, .. } => (load, due, note),
+            RequestPurpose::Watch(_) if self.is_over => return,
+            RequestPurpose::Watch(watcher) => return self.watchers.ended(watcher, result, &self.window, self.now),
+            RequestPurpose::Request { load, due, note, .. } => (load, due, note),
         };
         let running = &mut self.loads[load];
         // A warm-up request that hangs stops a closed loop from sending measured requests, so it is counted
@@ -444,7 +444,7 @@ impl Receiver<Purpose> for State {
         }
         let mut message = Vec::new();
         if let Some(next) = running.source.kind.next(note, result.is_ok(), &mut message) {
-            let purpose = Purpose::Request { load, due, began: self.now, note: next.note, is_first: false };
+            let purpose = RequestPurpose::Request { load, due, began: self.now, note: next.note, is_first: false };
             return self.again.push((purpose, next, message));
         }
         match result {

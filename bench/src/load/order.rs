@@ -7,24 +7,24 @@ use foldhash::fast::RandomState;
 use serde_derive::{Deserialize, Serialize};
 
 /// Versions of keys, by the keys' numbers.
-pub type Versions = HashMap<u64, i64, RandomState>;
+pub type KeyVersions = HashMap<u64, i64, RandomState>;
 
 /// How many missing events per gap are remembered, in order to recognize late arrivals.
 const GAP_EVENTS_MAX: i64 = 1_000;
 
 /// The keys as they were before the watchers began.
 #[derive(Clone, Debug, Default)]
-pub struct Baseline {
+pub struct WatchBaseline {
     /// The revision at which they were read.
     pub revision: i64,
     /// The version of each key, by its number.
-    pub versions: Versions,
+    pub versions: KeyVersions,
 }
 
 /// Counts of watch guarantee violations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Faults {
+pub struct WatchViolations {
     /// Events that never arrived.
     pub missing: u64,
     /// Duplicate events.
@@ -33,9 +33,9 @@ pub struct Faults {
     pub disordered: u64,
 }
 
-impl Faults {
+impl WatchViolations {
     /// Adds the counts of other watchers.
-    pub fn add(&mut self, other: Faults) {
+    pub fn add(&mut self, other: WatchViolations) {
         self.missing += other.missing;
         self.repeated += other.repeated;
         self.disordered += other.disordered;
@@ -44,26 +44,26 @@ impl Faults {
 
 /// Checks the events of one watcher. Each put increments its key's version, so gaps can be detected without
 /// knowing the writers.
-pub struct Order {
-    baseline: Arc<Baseline>,
+pub struct EventOrderChecker {
+    baseline: Arc<WatchBaseline>,
     revision: i64,
-    versions: Versions,
+    versions: KeyVersions,
     /// The key and version of each missing event, which may still arrive late.
     gaps: HashSet<(u64, i64)>,
     /// The violations so far.
-    pub faults: Faults,
+    pub faults: WatchViolations,
 }
 
-impl Order {
+impl EventOrderChecker {
     /// Checks a watcher that began right after `baseline`.
-    pub fn new(baseline: Arc<Baseline>) -> Order {
+    pub fn new(baseline: Arc<WatchBaseline>) -> EventOrderChecker {
         let revision = baseline.revision;
-        Order {
+        EventOrderChecker {
             baseline,
             revision,
-            versions: Versions::default(),
+            versions: KeyVersions::default(),
             gaps: HashSet::new(),
-            faults: Faults::default(),
+            faults: WatchViolations::default(),
         }
     }
 
@@ -123,9 +123,9 @@ mod tests {
     use super::*;
 
     /// The faults of a watcher that receives these versions of one key, each at revision `version + 10`.
-    fn faults(versions: &[i64]) -> Faults {
-        let baseline = Baseline { revision: 12, versions: [(0, 2)].into_iter().collect() };
-        let mut order = Order::new(Arc::new(baseline));
+    fn faults(versions: &[i64]) -> WatchViolations {
+        let baseline = WatchBaseline { revision: 12, versions: [(0, 2)].into_iter().collect() };
+        let mut order = EventOrderChecker::new(Arc::new(baseline));
         versions.iter().for_each(|version| order.event(0, *version, version + 10));
         order.finish(0, 6);
         order.faults
@@ -134,21 +134,21 @@ mod tests {
     #[test]
     fn each_fault_is_distinguished_from_the_others() {
         let (missing, repeated, disordered) = (0, 0, 0);
-        let none = Faults { missing, repeated, disordered };
+        let none = WatchViolations { missing, repeated, disordered };
         assert_eq!(faults(&[3, 4, 5, 6]), none);
-        assert_eq!(faults(&[4, 5, 6]), Faults { missing: 1, ..none });
-        assert_eq!(faults(&[3, 4]), Faults { missing: 2, ..none });
-        assert_eq!(faults(&[3, 4, 4, 5, 6]), Faults { repeated: 1, ..none });
-        assert_eq!(faults(&[3, 4, 5, 6, 3]), Faults { repeated: 1, ..none });
-        assert_eq!(faults(&[3, 5, 4, 6]), Faults { disordered: 1, ..none });
+        assert_eq!(faults(&[4, 5, 6]), WatchViolations { missing: 1, ..none });
+        assert_eq!(faults(&[3, 4]), WatchViolations { missing: 2, ..none });
+        assert_eq!(faults(&[3, 4, 4, 5, 6]), WatchViolations { repeated: 1, ..none });
+        assert_eq!(faults(&[3, 4, 5, 6, 3]), WatchViolations { repeated: 1, ..none });
+        assert_eq!(faults(&[3, 5, 4, 6]), WatchViolations { disordered: 1, ..none });
     }
 
     #[test]
     fn deletes_begin_anew() {
-        let mut order = Order::new(Arc::default());
+        let mut order = EventOrderChecker::new(Arc::default());
         for (version, revision) in [(1, 2), (2, 3), (0, 4), (1, 5), (2, 6), (1, 8)] {
             order.event(0, version, revision);
         }
-        assert_eq!(order.faults, Faults { missing: 1, ..Faults::default() }, "the delete at revision 7");
+        assert_eq!(order.faults, WatchViolations { missing: 1, ..WatchViolations::default() }, "the delete at revision 7");
     }
 }

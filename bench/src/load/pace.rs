@@ -8,18 +8,18 @@ use etchd_stdx::prng::Prng;
 pub type Nanos = u64;
 
 /// The times at which the requests of one load are due on one thread.
-pub struct Pace {
-    how: How,
+pub struct RequestSchedule {
+    how: ScheduleKind,
     /// Nothing is due at or after this time. It is 0 before the start.
     end: Nanos,
     /// Requests that may still begin.
     left: u64,
     /// The rate limit of a closed loop.
-    limit: Option<Limit>,
+    limit: Option<RateLimit>,
 }
 
 /// A rate limit that allows a burst after a pause.
-struct Limit {
+struct RateLimit {
     interval: Nanos,
     /// How far ahead of the steady rate a request may start.
     burst: Nanos,
@@ -27,13 +27,13 @@ struct Limit {
     next: Nanos,
 }
 
-impl Limit {
+impl RateLimit {
     fn allowed(&self) -> Nanos {
         self.next.saturating_sub(self.burst)
     }
 }
 
-enum How {
+enum ScheduleKind {
     /// Request `number` is due at `begin + offset + number * interval`, all in nanoseconds.
     Open { begin: Nanos, offset: f64, interval: f64, number: u64 },
     /// The next request is due at `due`. The gaps are exponential, with a mean of `interval` nanoseconds.
@@ -42,17 +42,17 @@ enum How {
     Closed { free: VecDeque<Nanos>, concurrency: usize },
 }
 
-impl Pace {
+impl RequestSchedule {
     /// An open loop. The first request is due `offset` nanoseconds after the beginning, and another one every
     /// `interval`.
-    pub fn open(offset: f64, interval: f64) -> Pace {
-        Pace { how: How::Open { begin: 0, offset, interval, number: 0 }, end: 0, left: u64::MAX, limit: None }
+    pub fn open(offset: f64, interval: f64) -> RequestSchedule {
+        RequestSchedule { how: ScheduleKind::Open { begin: 0, offset, interval, number: 0 }, end: 0, left: u64::MAX, limit: None }
     }
 
     /// An open loop whose requests are due at random moments, `interval` nanoseconds apart on average.
-    pub fn random(interval: f64, seed: u64) -> Pace {
-        Pace {
-            how: How::Random { due: 0, interval, prng: Prng::new(seed) },
+    pub fn random(interval: f64, seed: u64) -> RequestSchedule {
+        RequestSchedule {
+            how: ScheduleKind::Random { due: 0, interval, prng: Prng::new(seed) },
             end: 0,
             left: u64::MAX,
             limit: None,
@@ -60,10 +60,10 @@ impl Pace {
     }
 
     /// A closed loop with `concurrency` requests in flight.
-    pub fn closed(concurrency: u32) -> Pace {
+    pub fn closed(concurrency: u32) -> RequestSchedule {
         let free = (0..concurrency).map(|_| 0).collect();
-        Pace {
-            how: How::Closed { free, concurrency: concurrency as usize },
+        RequestSchedule {
+            how: ScheduleKind::Closed { free, concurrency: concurrency as usize },
             end: 0,
             left: u64::MAX,
             limit: None,
@@ -71,27 +71,27 @@ impl Pace {
     }
 
     /// Limits the total number of requests.
-    pub fn at_most(self, requests: u64) -> Pace {
-        Pace { left: requests, ..self }
+    pub fn at_most(self, requests: u64) -> RequestSchedule {
+        RequestSchedule { left: requests, ..self }
     }
 
     /// Limits a closed loop to one request per `interval` nanoseconds, with bursts of up to `burst` after a pause.
-    pub fn limited(self, interval: f64, burst: u32) -> Pace {
+    pub fn limited(self, interval: f64, burst: u32) -> RequestSchedule {
         let burst = (interval * f64::from(burst.max(1) - 1)) as Nanos;
-        Pace { limit: Some(Limit { interval: interval as Nanos, burst, next: 0 }), ..self }
+        RequestSchedule { limit: Some(RateLimit { interval: interval as Nanos, burst, next: 0 }), ..self }
     }
 
     /// The earliest time at which the rate limit, if any, allows another request.
     pub fn allowed(&self) -> Option<Nanos> {
-        if self.left > 0 { self.limit.as_ref().map(Limit::allowed) } else { None }
+        if self.left > 0 { self.limit.as_ref().map(RateLimit::allowed) } else { None }
     }
 
     /// Sets the start and end times.
     pub fn start(&mut self, begin: Nanos, end: Nanos) {
         self.end = end;
         match &mut self.how {
-            How::Open { begin: at, .. } | How::Random { due: at, .. } => *at = begin,
-            How::Closed { free, .. } => free.iter_mut().for_each(|at| *at = begin),
+            ScheduleKind::Open { begin: at, .. } | ScheduleKind::Random { due: at, .. } => *at = begin,
+            ScheduleKind::Closed { free, .. } => free.iter_mut().for_each(|at| *at = begin),
         }
     }
 
@@ -103,11 +103,11 @@ impl Pace {
     /// When the next request is due; `None` if that depends on a response, or if there is none.
     pub fn due(&self) -> Option<Nanos> {
         let due = match &self.how {
-            How::Open { begin, offset, interval, number } => {
+            ScheduleKind::Open { begin, offset, interval, number } => {
                 begin.saturating_add((offset + *number as f64 * interval) as u64)
             }
-            How::Random { due, .. } => *due,
-            How::Closed { free, .. } => (*free.front()?).max(self.limit.as_ref().map_or(0, Limit::allowed)),
+            ScheduleKind::Random { due, .. } => *due,
+            ScheduleKind::Closed { free, .. } => (*free.front()?).max(self.limit.as_ref().map_or(0, RateLimit::allowed)),
         };
         (due < self.end && self.left > 0).then_some(due)
     }
@@ -120,12 +120,12 @@ impl Pace {
         }
         self.left -= 1;
         match &mut self.how {
-            How::Open { number, .. } => *number += 1,
-            How::Random { due, interval, prng } => {
+            ScheduleKind::Open { number, .. } => *number += 1,
+            ScheduleKind::Random { due, interval, prng } => {
                 let uniform = (prng.next_u64() as f64 + 1.0) / u64::MAX as f64;
                 *due += (-uniform.ln() * *interval) as Nanos;
             }
-            How::Closed { free, .. } => {
+            ScheduleKind::Closed { free, .. } => {
                 free.pop_front();
             }
         }
@@ -133,19 +133,19 @@ impl Pace {
 
     /// Records that a request has completed.
     pub fn finish(&mut self, now: Nanos) {
-        if let How::Closed { free, .. } = &mut self.how {
+        if let ScheduleKind::Closed { free, .. } = &mut self.how {
             free.push_back(now);
         }
     }
 
     /// The concurrency of a closed loop; 0 for an open one.
     pub fn concurrency(&self) -> usize {
-        if let How::Closed { concurrency, .. } = self.how { concurrency } else { 0 }
+        if let ScheduleKind::Closed { concurrency, .. } = self.how { concurrency } else { 0 }
     }
 
     /// True for a closed loop.
     pub fn is_closed(&self) -> bool {
-        matches!(self.how, How::Closed { .. })
+        matches!(self.how, ScheduleKind::Closed { .. })
     }
 }
 
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn random_moments_keep_the_rate_and_have_exponential_gaps() {
-        let (mut pace, mut begun) = (Pace::random(1e3, 1), Vec::new());
+        let (mut pace, mut begun) = (RequestSchedule::random(1e3, 1), Vec::new());
         pace.start(10_000_000, 20_000_000);
         while let Some(due) = pace.due() {
             begun.push(due);
@@ -169,7 +169,7 @@ mod tests {
     /// Two requests may start at once, and then one every 10 ns unless both clients are busy.
     #[test]
     fn a_closed_loop_with_a_highest_rate() {
-        let mut pace = Pace::closed(2).limited(10.0, 2).at_most(5);
+        let mut pace = RequestSchedule::closed(2).limited(10.0, 2).at_most(5);
         pace.start(100, Nanos::MAX);
         let mut begun = Vec::new();
         for responded in [101, 102, 150] {

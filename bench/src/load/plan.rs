@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::keys::Picker;
-use super::kinds::{Churn, Compact, Fill, Get, Kind, Lease, Lock, Put, Range, Reads, Txn, Update};
-use super::order::Baseline;
-use super::{Pace, Role, Source, Values, Watchers, Worker};
-use crate::checks::Log;
-use crate::scenario::{self, Common, Keys, Pick, Scenario};
-use crate::wire::{Headers, Protocol};
+use super::keys::KeyPicker;
+use super::kinds::{ChurnLoad, CompactLoad, FillLoad, GetLoad, RequestKind, LeaseLoad, LockLoad, PutLoad, RangeLoad, RangeShape, TxnLoad, UpdateLoad};
+use super::order::WatchBaseline;
+use super::{RequestSchedule, ConnectionUse, RequestSource, ValueGenerator, ThreadWatchers, LoadWorker};
+use crate::checks::ObservationLog;
+use crate::scenario::{self, CommonLoadFields, KeySet, KeyChoice, Scenario};
+use crate::wire::{HeaderEncoder, WireProtocol};
 
 /// The most puts in a fill transaction. etcd allows 128.
 const FILL_PUTS_MAX: usize = 100;
@@ -24,7 +24,7 @@ const FRESH_LINKS: usize = 64;
 
 /// One thread's share of the work.
 #[derive(Clone, Copy, Debug)]
-pub struct Share {
+pub struct ThreadShare {
     /// The number of the thread, from 0.
     pub thread: u32,
     /// The number of threads.
@@ -33,41 +33,41 @@ pub struct Share {
     pub run: u64,
 }
 
-impl Share {
+impl ThreadShare {
     /// This thread's share of `count` items.
     pub fn of(self, count: u32) -> u32 {
         count / self.threads + u32::from(self.thread < count % self.threads)
     }
 
-    fn picker(self, keys: &Keys, pick: Pick, load: usize) -> Picker {
+    fn picker(self, keys: &KeySet, pick: KeyChoice, load: usize) -> KeyPicker {
         let seed = self.run ^ u64::from(self.thread) << 32 ^ (load as u64) << 48;
-        Picker::new(keys, pick, self.thread.into(), self.threads.into(), seed)
+        KeyPicker::new(keys, pick, self.thread.into(), self.threads.into(), seed)
     }
 }
 
 /// Builds a load's request generator for one thread.
-type Make<'a> = Box<dyn Fn(Share, Picker, Log) -> Box<dyn Kind> + 'a>;
+type GeneratorFactory<'a> = Box<dyn Fn(ThreadShare, KeyPicker, ObservationLog) -> Box<dyn RequestKind> + 'a>;
 
 /// One load of a scenario.
-pub struct Load<'a> {
+pub struct PlannedLoad<'a> {
     /// The name in the result.
     pub name: String,
     /// The kind of the request, as in the scenario.
     pub request: &'static str,
     /// When requests are due.
-    pub pace: scenario::Pace,
+    pub pace: scenario::LoadPace,
     /// True if each request gets a new connection.
     pub is_fresh: bool,
-    keys: &'a Keys,
-    pick: Pick,
-    make: Make<'a>,
+    keys: &'a KeySet,
+    pick: KeyChoice,
+    make: GeneratorFactory<'a>,
 }
 
 /// The loads of a scenario, in the order of the result.
-pub fn loads(scenario: &Scenario) -> Vec<Load<'_>> {
-    let mut loads: Vec<Load<'_>> = Vec::new();
-    let mut add = |request: &'static str, common: &Common<'_>, make: Make<'static>| {
-        loads.push(Load {
+pub fn loads(scenario: &Scenario) -> Vec<PlannedLoad<'_>> {
+    let mut loads: Vec<PlannedLoad<'_>> = Vec::new();
+    let mut add = |request: &'static str, common: &CommonLoadFields<'_>, make: GeneratorFactory<'static>| {
+        loads.push(PlannedLoad {
             name: common.name.unwrap_or(request).to_owned(),
             request,
             pace: common.pace.expect("the scenario was checked"),
@@ -96,40 +96,40 @@ pub fn loads(scenario: &Scenario) -> Vec<Load<'_>> {
     for range in &scenario.range {
         let (limit, is_serializable) = (range.limit, range.serializable);
         let reads = match (range.pages, range.stream) {
-            (true, _) => Reads::Pages,
-            (_, true) => Reads::Stream,
-            _ => Reads::Some,
+            (true, _) => RangeShape::Pages,
+            (_, true) => RangeShape::Stream,
+            _ => RangeShape::Some,
         };
-        let make: Make<'static> =
-            Box::new(move |_, picker, _| Box::new(Range::new(picker, limit, reads, is_serializable)));
+        let make: GeneratorFactory<'static> =
+            Box::new(move |_, picker, _| Box::new(RangeLoad::new(picker, limit, reads, is_serializable)));
         add("range", &range.common(), make);
     }
     for txn in &scenario.txn {
         let (keys, gets, puts) = (scenario.keys[&txn.keys].clone(), txn.gets, txn.puts);
-        let make: Make<'static> = Box::new(move |share, picker, log| {
-            Box::new(Txn::new(self::puts(&keys, picker, share, log), gets, puts))
+        let make: GeneratorFactory<'static> = Box::new(move |share, picker, log| {
+            Box::new(TxnLoad::new(self::puts(&keys, picker, share, log), gets, puts))
         });
         add("txn", &txn.common(), make);
     }
     for update in &scenario.update {
         let keys = scenario.keys[&update.keys].clone();
-        let make: Make<'static> = Box::new(move |share, picker, log| {
-            Box::new(Update::new(puts(&keys, picker, share, log), share.run))
+        let make: GeneratorFactory<'static> = Box::new(move |share, picker, log| {
+            Box::new(UpdateLoad::new(puts(&keys, picker, share, log), share.run))
         });
         add("update", &update.common(), make);
     }
     for lease in &scenario.lease {
         let (keys, ttl) = (scenario.keys[&lease.keys].clone(), lease.ttl.0.as_secs());
         let (is_kept, keys_per_lease) = (lease.keep_alive, lease.keys_per_lease);
-        let make: Make<'static> = Box::new(move |share, picker, log| {
-            Box::new(Lease::new(puts(&keys, picker, share, log), ttl, is_kept, keys_per_lease))
+        let make: GeneratorFactory<'static> = Box::new(move |share, picker, log| {
+            Box::new(LeaseLoad::new(puts(&keys, picker, share, log), ttl, is_kept, keys_per_lease))
         });
         add("lease", &lease.common(), make);
     }
     for lock in &scenario.lock {
         let (keys, ttl) = (scenario.keys[&lock.keys].clone(), lock.ttl.0.as_secs());
-        let make: Make<'static> =
-            Box::new(move |share, picker, log| Box::new(Lock::new(puts(&keys, picker, share, log), ttl)));
+        let make: GeneratorFactory<'static> =
+            Box::new(move |share, picker, log| Box::new(LockLoad::new(puts(&keys, picker, share, log), ttl)));
         add("lock", &lock.common(), make);
     }
     for connect in &scenario.connect {
@@ -141,42 +141,42 @@ pub fn loads(scenario: &Scenario) -> Vec<Load<'_>> {
     }
     for churn in &scenario.churn {
         let keys = scenario.keys[&churn.keys].clone();
-        let make: Make<'static> =
-            Box::new(move |share, picker, log| Box::new(Churn(puts(&keys, picker, share, log))));
+        let make: GeneratorFactory<'static> =
+            Box::new(move |share, picker, log| Box::new(ChurnLoad(puts(&keys, picker, share, log))));
         add("churn", &churn.common(), make);
     }
     for compact in &scenario.compact {
-        add("compact", &compact.common(), Box::new(|_, picker, _| Box::new(Compact::new(picker))));
+        add("compact", &compact.common(), Box::new(|_, picker, _| Box::new(CompactLoad::new(picker))));
     }
     loads.iter_mut().for_each(|load| load.is_fresh = load.request == "connect");
     loads
 }
 
-fn puts(keys: &Keys, picker: Picker, share: Share, log: Log) -> Put {
+fn puts(keys: &KeySet, picker: KeyPicker, share: ThreadShare, log: ObservationLog) -> PutLoad {
     let value_bytes = keys.value_size.0;
-    Put { picker, values: Values::new(share.run, value_bytes), value_bytes, log }
+    PutLoad { picker, values: ValueGenerator::new(share.run, value_bytes), value_bytes, log }
 }
 
-fn gets(picker: Picker, share: Share, log: Log, is_serializable: bool) -> Box<dyn Kind> {
-    Box::new(Get { picker, run: share.run, is_serializable, log })
+fn gets(picker: KeyPicker, share: ThreadShare, log: ObservationLog, is_serializable: bool) -> Box<dyn RequestKind> {
+    Box::new(GetLoad { picker, run: share.run, is_serializable, log })
 }
 
 /// The roles of a thread's connections, with the shared ones first.
-pub fn roles(scenario: &Scenario, share: Share) -> Vec<Role> {
-    let mut roles = vec![Role::Shared; share.of(scenario.connections) as usize];
+pub fn roles(scenario: &Scenario, share: ThreadShare) -> Vec<ConnectionUse> {
+    let mut roles = vec![ConnectionUse::Shared; share.of(scenario.connections) as usize];
     for watch in &scenario.watch {
         let slow = watch.slow.map(|bytes| u32::try_from(bytes.0).unwrap_or(u32::MAX));
         if scenario.gateway {
             let count = share.of(watch.watchers);
             roles.extend(
-                (0..count).map(|_| slow.map_or(Role::Watcher, |bytes| Role::Slow(bytes.div_ceil(count)))),
+                (0..count).map(|_| slow.map_or(ConnectionUse::Watcher, |bytes| ConnectionUse::Slow(bytes.div_ceil(count)))),
             );
         } else {
-            roles.extend(slow.map(Role::Slow));
+            roles.extend(slow.map(ConnectionUse::Slow));
         }
     }
     if !scenario.connect.is_empty() {
-        roles.extend([Role::Fresh; FRESH_LINKS]);
+        roles.extend([ConnectionUse::Fresh; FRESH_LINKS]);
     }
     roles
 }
@@ -185,31 +185,31 @@ pub fn roles(scenario: &Scenario, share: Share) -> Vec<Role> {
 /// watched keys, by prefix.
 pub fn worker(
     scenario: &Scenario,
-    share: Share,
-    links: Vec<(impl Into<Protocol>, Role)>,
-    baselines: &BTreeMap<Arc<str>, Arc<Baseline>>,
-) -> Worker {
+    share: ThreadShare,
+    links: Vec<(impl Into<WireProtocol>, ConnectionUse)>,
+    baselines: &BTreeMap<Arc<str>, Arc<WatchBaseline>>,
+) -> LoadWorker {
     let all = loads(scenario);
     let count = all.len() as f64;
     let loads = all.iter().enumerate().map(|(at, load)| {
         let pace = match load.pace {
-            scenario::Pace::Closed(concurrency) => Pace::closed(share.of(concurrency)),
-            scenario::Pace::Open(rate) => {
+            scenario::LoadPace::Closed(concurrency) => RequestSchedule::closed(share.of(concurrency)),
+            scenario::LoadPace::Open(rate) => {
                 // Stagger the threads and the loads, so that loads with the same rate are not due at the same
                 // moment.
                 let interval = 1e9 / rate;
                 let turn = f64::from(share.thread) + at as f64 / count;
-                Pace::open(turn * interval, f64::from(share.threads) * interval)
+                RequestSchedule::open(turn * interval, f64::from(share.threads) * interval)
             }
         };
         let mut slow = scenario.watch.iter().filter(|watch| watch.slow.is_some());
         let is_read_slowly = slow.any(|watch| scenario.keys[&watch.keys].prefix == load.keys.prefix);
-        let log = Log::new(load.keys).keeping_events(is_read_slowly);
+        let log = ObservationLog::new(load.keys).keeping_events(is_read_slowly);
         let kind = (load.make)(share, share.picker(load.keys, load.pick, at), log);
-        Source { kind, pace, is_fresh: load.is_fresh }
+        RequestSource { kind, pace, is_fresh: load.is_fresh }
     });
-    let mut watchers = Watchers::new(share.run, scenario.watch.len());
-    let shared = links.iter().filter(|(_, role)| *role == Role::Shared).count();
+    let mut watchers = ThreadWatchers::new(share.run, scenario.watch.len());
+    let shared = links.iter().filter(|(_, role)| *role == ConnectionUse::Shared).count();
     let mut slow = shared;
     for (group, watch) in scenario.watch.iter().enumerate() {
         let keys = &scenario.keys[&watch.keys];
@@ -226,25 +226,25 @@ pub fn worker(
         }
         slow += usize::from(watch.slow.is_some());
     }
-    Worker::new(links, loads.collect(), watchers)
+    LoadWorker::new(links, loads.collect(), watchers)
 }
 
 /// Builds a thread's worker for the fill, which puts each key once.
-pub fn filler(keys: &Keys, share: Share, links: Vec<(Headers, Role)>) -> Worker {
+pub fn filler(keys: &KeySet, share: ThreadShare, links: Vec<(HeaderEncoder, ConnectionUse)>) -> LoadWorker {
     let own = keys.count / u64::from(share.threads)
         + u64::from(u64::from(share.thread) < keys.count % u64::from(share.threads));
     let each = keys.value_size.0 + keys.prefix.len() + 32;
     let puts_max = (FILL_BYTES_MAX / each).clamp(1, FILL_PUTS_MAX) as u64;
     // Full transactions for most keys, and one smaller transaction for the rest.
     let fill = |first: u64, puts: u64, transactions: u64| {
-        let mut picker = share.picker(keys, Pick::Sequential, 0);
+        let mut picker = share.picker(keys, KeyChoice::Sequential, 0);
         for _ in 0..first {
             picker.pick();
         }
-        let fill = Fill { put: self::puts(keys, picker, share, Log::new(keys)), puts: puts as usize };
+        let fill = FillLoad { put: self::puts(keys, picker, share, ObservationLog::new(keys)), puts: puts as usize };
         let concurrency = FILL_CONCURRENCY;
-        let pace = Pace::closed(concurrency).at_most(transactions);
-        Source { kind: Box::new(fill), pace, is_fresh: false }
+        let pace = RequestSchedule::closed(concurrency).at_most(transactions);
+        RequestSource { kind: Box::new(fill), pace, is_fresh: false }
     };
     let transactions = own / puts_max;
     let rest = own % puts_max;
@@ -252,5 +252,5 @@ pub fn filler(keys: &Keys, share: Share, links: Vec<(Headers, Role)>) -> Worker 
     if rest > 0 {
         loads.push(fill(own - rest, rest, 1));
     }
-    Worker::new(links, loads, Watchers::new(share.run, 0))
+    LoadWorker::new(links, loads, ThreadWatchers::new(share.run, 0))
 }

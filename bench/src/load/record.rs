@@ -13,18 +13,18 @@ const ERROR_TEXTS_MAX: usize = 50;
 
 /// The measured part of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Window {
+pub struct MeasuredWindow {
     /// Requests that were due before this do not count.
     pub begin: Nanos,
     /// No request is due at or after this time.
     pub end: Nanos,
-    /// The length of one interval in [`Record::series`].
+    /// The length of one interval in [`LoadStats::series`].
     pub interval: Nanos,
 }
 
 /// The statistics of one load or one group of watchers, for one thread or merged across threads.
 #[derive(Clone, Debug)]
-pub struct Record {
+pub struct LoadStats {
     /// The time from when a request was due to the end of its response.
     pub latency: Histogram<u64>,
     /// The time from when a request was due until it was sent.
@@ -46,10 +46,10 @@ pub struct Record {
     pub unanswered: u64,
 }
 
-impl Default for Record {
-    fn default() -> Record {
+impl Default for LoadStats {
+    fn default() -> LoadStats {
         let times = || Histogram::new_with_max(TIME_MAX, 3).expect("the bounds are valid");
-        Record {
+        LoadStats {
             latency: times(),
             departure: times(),
             own_delay: times(),
@@ -63,9 +63,9 @@ impl Default for Record {
     }
 }
 
-impl Record {
+impl LoadStats {
     /// Records a response. Its latency counts only if the request was due within the window.
-    pub fn note_response(&mut self, window: &Window, due: Nanos, now: Nanos) {
+    pub fn note_response(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos) {
         self.add_times(window, due, now, 1);
         if let Some(since) = now.checked_sub(window.begin) {
             add_at(&mut self.arrivals, (since / window.interval) as usize, 1);
@@ -73,7 +73,7 @@ impl Record {
     }
 
     #[inline]
-    fn add_times(&mut self, window: &Window, due: Nanos, now: Nanos, count: u32) {
+    fn add_times(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos, count: u32) {
         let Some(since) = due.checked_sub(window.begin) else { return };
         let latency = now.saturating_sub(due);
         self.latency.saturating_record_n(latency, count.into());
@@ -89,21 +89,21 @@ impl Record {
 
     /// Records that the tool built a request, if it is within the window. `possible` is the earliest time it could
     /// have.
-    pub fn made(&mut self, window: &Window, possible: Nanos, now: Nanos) {
+    pub fn made(&mut self, window: &MeasuredWindow, possible: Nanos, now: Nanos) {
         if possible >= window.begin {
             self.own_delay.saturating_record(now.saturating_sub(possible));
         }
     }
 
     /// Records that a request was sent, if it was due within the window.
-    pub fn left(&mut self, window: &Window, due: Nanos, now: Nanos) {
+    pub fn left(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos) {
         if due >= window.begin {
             self.departure.saturating_record(now.saturating_sub(due));
         }
     }
 
     /// Records a failed request, if it was due within the window.
-    pub fn failed(&mut self, window: &Window, due: Nanos, text: String) {
+    pub fn failed(&mut self, window: &MeasuredWindow, due: Nanos, text: String) {
         let Some(since) = due.checked_sub(window.begin) else { return };
         add_at(&mut self.failures, (since / window.interval) as usize, 1);
         let is_known = self.errors.len() < ERROR_TEXTS_MAX || self.errors.contains_key(&text);
@@ -111,7 +111,7 @@ impl Record {
     }
 
     /// Records `count` requests without a response, or unread events, if they were due within the window.
-    pub fn never_responded(&mut self, window: &Window, due: Nanos, now: Nanos, count: u32) {
+    pub fn never_responded(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos, count: u32) {
         if due >= window.begin && count > 0 {
             self.unanswered += u64::from(count);
             self.add_times(window, due, now, count);
@@ -119,7 +119,7 @@ impl Record {
     }
 
     /// Adds the record of another thread.
-    pub fn add(&mut self, other: &Record) {
+    pub fn add(&mut self, other: &LoadStats) {
         let same = "histograms of records have the same bounds, or grow";
         self.latency.add(&other.latency).expect(same);
         self.departure.add(&other.departure).expect(same);
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn an_outage_leaves_a_gap_among_the_arrivals() {
-        let (window, mut record) = (Window { begin: 10, end: 50, interval: 10 }, Record::default());
+        let (window, mut record) = (MeasuredWindow { begin: 10, end: 50, interval: 10 }, LoadStats::default());
         for due in [10, 20, 30, 40] {
             record.note_response(&window, due, if due == 10 { 11 } else { 45 });
         }

@@ -11,18 +11,18 @@ const PLACES: usize = 4_096;
 const PLACE_SHIFT: u32 = u64::BITS - PLACES.ilog2();
 
 /// Generates incompressible values.
-pub struct Values {
+pub struct ValueGenerator {
     run: u64,
     random: Vec<u8>,
 }
 
-impl Values {
+impl ValueGenerator {
     /// Creates a generator of values of up to `bytes_max` bytes for run number `run`.
-    pub fn new(run: u64, bytes_max: usize) -> Values {
+    pub fn new(run: u64, bytes_max: usize) -> ValueGenerator {
         let mut numbers = Prng::new(run);
         let words = (bytes_max + PLACES).div_ceil(8);
         let random = (0..words).flat_map(|_| numbers.next_u64().to_le_bytes()).collect();
-        Values { run, random }
+        ValueGenerator { run, random }
     }
 
     /// Appends a value of length `bytes`, determined by `due`. A value too short for the stamp has none.

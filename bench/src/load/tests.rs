@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::order::{Baseline, Faults, Versions};
-use super::plan::{Share, roles, worker};
-use super::{Nanos, Outcome, Role, Values, Window};
-use crate::checks::{Verdict, merge};
+use super::order::{WatchBaseline, WatchViolations, KeyVersions};
+use super::plan::{ThreadShare, roles, worker};
+use super::{Nanos, WorkerOutcome, ConnectionUse, ValueGenerator, MeasuredWindow};
+use crate::checks::{ConsistencyVerdict, merge};
 use crate::scenario::Scenario;
-use crate::stub::{Stub, Wrong};
-use crate::wire::Headers;
+use crate::stub::{StubServer, StubBug};
+use crate::wire::HeaderEncoder;
 
 const MS: Nanos = 1_000_000;
 const SECOND: Nanos = 1_000 * MS;
@@ -19,24 +19,24 @@ const SLOW_READ: Nanos = 500 * MS;
 const KEYS: &str = "[keys.a]\nprefix = '/a/'\ncount = 3\nvalue_size = 20\n";
 
 /// Runs a scenario for `duration`, and waits up to 10 more seconds for responses.
-fn simulate(text: &str, duration: Nanos, stub: Stub) -> Outcome {
+fn simulate(text: &str, duration: Nanos, stub: StubServer) -> WorkerOutcome {
     simulate_in_steps(text, duration, stub, 1).0
 }
 
 /// The verdict after one second of these loads.
-fn verdict(text: &str, wrong: Option<Wrong>) -> Verdict {
-    simulate_in_steps(text, SECOND, Stub::new(2 * MS, &[], wrong), 1).1
+fn verdict(text: &str, wrong: Option<StubBug>) -> ConsistencyVerdict {
+    simulate_in_steps(text, SECOND, StubServer::new(2 * MS, &[], wrong), 1).1
 }
 
 /// Like `simulate`, on a machine whose timers have a granularity of `step`.
-fn simulate_in_steps(text: &str, duration: Nanos, mut stub: Stub, step: Nanos) -> (Outcome, Verdict) {
+fn simulate_in_steps(text: &str, duration: Nanos, mut stub: StubServer, step: Nanos) -> (WorkerOutcome, ConsistencyVerdict) {
     let scenario =
         Scenario::parse(&format!("duration = '1h'\nconnections = 3\n{text}\n{KEYS}")).expect("it is right");
-    let share = Share { thread: 0, threads: 1, run: 7 };
+    let share = ThreadShare { thread: 0, threads: 1, run: 7 };
     let roles = roles(&scenario, share);
-    let headers = roles.iter().map(|role| (Headers::new("stub:2379", false, None), *role)).collect();
+    let headers = roles.iter().map(|role| (HeaderEncoder::new("stub:2379", false, None), *role)).collect();
     let prefix: Arc<str> = "/a/".into();
-    let baseline = Baseline { revision: 1, versions: Versions::default() };
+    let baseline = WatchBaseline { revision: 1, versions: KeyVersions::default() };
     let mut worker =
         worker(&scenario, share, headers, &BTreeMap::from([(prefix.clone(), Arc::new(baseline))]));
     roles.iter().for_each(|_| stub.accept());
@@ -46,7 +46,7 @@ fn simulate_in_steps(text: &str, duration: Nanos, mut stub: Stub, step: Nanos) -
         if begin.is_none() && worker.is_ready() {
             begin = Some(now);
             let warmup = scenario.warmup.0.as_nanos() as Nanos;
-            worker.start(now, Window { begin: now + warmup, end: now + duration, interval: SECOND });
+            worker.start(now, MeasuredWindow { begin: now + warmup, end: now + duration, interval: SECOND });
         }
         let due = worker.turn(now);
         stub.turn(now);
@@ -60,7 +60,7 @@ fn simulate_in_steps(text: &str, duration: Nanos, mut stub: Stub, step: Nanos) -
                 are_moved = true;
             }
             for (link, role) in roles.iter().enumerate() {
-                if matches!(role, Role::Slow(_)) && now >= SLOW_READ {
+                if matches!(role, ConnectionUse::Slow(_)) && now >= SLOW_READ {
                     continue;
                 }
                 let output = stub.output(link);
@@ -79,18 +79,18 @@ fn simulate_in_steps(text: &str, duration: Nanos, mut stub: Stub, step: Nanos) -
             Some(next) if next <= end => next.next_multiple_of(step),
             next => {
                 let (last, versions) = (next.map_or(now, |_| end), stub.versions("/a/"));
-                let mut verdict = Verdict::default();
+                let mut verdict = ConsistencyVerdict::default();
                 let logs = merge(worker.take_logs());
                 worker.count_unread(last, &logs);
                 for mut log in logs.into_values() {
                     log.evaluate(&mut verdict);
-                    let values = Values::new(share.run, 256);
+                    let values = ValueGenerator::new(share.run, 256);
                     stub.for_each_key(&log.prefix.clone(), |found| {
-                        log.find(found, &Versions::default(), &values, &mut verdict);
+                        log.find(found, &KeyVersions::default(), &values, &mut verdict);
                     });
                     log.finish(&mut verdict);
                 }
-                let after = Arc::new(Baseline { revision: 0, versions });
+                let after = Arc::new(WatchBaseline { revision: 0, versions });
                 return (worker.finish(last, &BTreeMap::from([(prefix, after)])), verdict);
             }
         };
@@ -98,7 +98,7 @@ fn simulate_in_steps(text: &str, duration: Nanos, mut stub: Stub, step: Nanos) -
 }
 
 /// Asserts the latency at a quantile, to three significant digits.
-fn assert_latency(outcome: &Outcome, quantile: f64, expected: Nanos) {
+fn assert_latency(outcome: &WorkerOutcome, quantile: f64, expected: Nanos) {
     let times = &outcome.loads[0].latency;
     let found = times.value_at_quantile(quantile);
     assert!(times.equivalent(found, expected), "{quantile}: {found} instead of {expected}");
@@ -109,7 +109,7 @@ fn assert_latency(outcome: &Outcome, quantile: f64, expected: Nanos) {
 fn a_known_delay_and_a_known_pause() {
     let pause = (4 * SECOND, 4 * SECOND + 500 * MS);
     let outcome =
-        simulate("[[put]]\nkeys = 'a'\nrate = 1000\n", 10 * SECOND, Stub::new(5 * MS, &[pause], None));
+        simulate("[[put]]\nkeys = 'a'\nrate = 1000\n", 10 * SECOND, StubServer::new(5 * MS, &[pause], None));
     let times = &outcome.loads[0].latency;
     assert_eq!((times.len(), outcome.loads[0].unanswered), (10_000, 0));
     assert_latency(&outcome, 0.0, 5 * MS);
@@ -129,7 +129,7 @@ fn a_known_delay_and_a_known_pause() {
 fn a_closed_loop_hides_the_pause() {
     let pause = (4 * SECOND, 4 * SECOND + 500 * MS);
     let text = "[[get]]\nkeys = 'a'\nconcurrency = 5\n";
-    let outcome = simulate(text, 10 * SECOND, Stub::new(5 * MS, &[pause], None));
+    let outcome = simulate(text, 10 * SECOND, StubServer::new(5 * MS, &[pause], None));
     assert_eq!(outcome.loads[0].latency.len(), 9_500);
     assert_latency(&outcome, 0.999, 5 * MS);
     assert_latency(&outcome, 1.0, 505 * MS);
@@ -139,7 +139,7 @@ fn a_closed_loop_hides_the_pause() {
 #[test]
 fn a_tool_that_is_late() {
     let text = "[[put]]\nkeys = 'a'\nrate = 1000\n";
-    let (outcome, _) = simulate_in_steps(text, 10 * SECOND, Stub::new(20 * MS, &[], None), 10 * MS);
+    let (outcome, _) = simulate_in_steps(text, 10 * SECOND, StubServer::new(20 * MS, &[], None), 10 * MS);
     let departure = &outcome.loads[0].departure;
     assert!(departure.equivalent(departure.max(), 9 * MS));
     assert_latency(&outcome, 0.0, 20 * MS);
@@ -150,7 +150,7 @@ fn a_tool_that_is_late() {
 #[test]
 fn a_server_that_stops_responding() {
     let text = "[[put]]\nkeys = 'a'\nrate = 100\n";
-    let outcome = simulate(text, 2 * SECOND, Stub::new(5 * MS, &[(SECOND, 60 * SECOND)], None));
+    let outcome = simulate(text, 2 * SECOND, StubServer::new(5 * MS, &[(SECOND, 60 * SECOND)], None));
     let record = &outcome.loads[0];
     assert_eq!((record.latency.len(), record.unanswered), (200, 100));
     assert!(record.latency.max() >= 10 * SECOND, "what is never answered counts up to the end");
@@ -159,7 +159,7 @@ fn a_server_that_stops_responding() {
 #[test]
 fn a_closed_loop_that_hangs_since_the_warm_up() {
     let text = "warmup = '2s'\n[[put]]\nkeys = 'a'\nconcurrency = 5\n";
-    let outcome = simulate(text, 3 * SECOND, Stub::new(5 * MS, &[(SECOND, 60 * SECOND)], None));
+    let outcome = simulate(text, 3 * SECOND, StubServer::new(5 * MS, &[(SECOND, 60 * SECOND)], None));
     assert_eq!((outcome.loads[0].latency.len(), outcome.loads[0].unanswered), (5, 5));
     assert_latency(&outcome, 1.0, 11 * SECOND);
 }
@@ -167,7 +167,7 @@ fn a_closed_loop_that_hangs_since_the_warm_up() {
 #[test]
 fn a_freeze_from_the_warm_up_into_the_measured_time() {
     let text = "warmup = '2s'\n[[put]]\nkeys = 'a'\nconcurrency = 5\n";
-    let outcome = simulate(text, 6 * SECOND, Stub::new(5 * MS, &[(SECOND, 4 * SECOND)], None));
+    let outcome = simulate(text, 6 * SECOND, StubServer::new(5 * MS, &[(SECOND, 4 * SECOND)], None));
     assert_eq!(outcome.loads[0].unanswered, 0);
     assert_latency(&outcome, 1.0, 2 * SECOND);
 }
@@ -177,12 +177,12 @@ fn requests_of_many_calls_and_watchers() {
     let text = "[[put]]\nkeys = 'a'\nrate = 100\npick = 'sequential'\n[[range]]\nkeys = 'a'\nrate = 10\npages = true\n\
                 limit = 1\n[[watch]]\nkeys = 'a'\nwatchers = 4\n[[watch]]\nkeys = 'a'\nwatchers = 3\none_key = true\n\
                 name = 'one'\n";
-    let outcome = simulate(text, 3 * SECOND, Stub::new(2 * MS, &[], None));
+    let outcome = simulate(text, 3 * SECOND, StubServer::new(2 * MS, &[], None));
     // Three keys are three pages.
     assert!(outcome.loads[1].latency.equivalent(outcome.loads[1].latency.value_at_quantile(0.9), 6 * MS));
     let [all, one] = &outcome.watches[..] else { panic!("there are two groups") };
     assert_eq!((all.0.latency.len(), one.0.latency.len()), (4 * 300, 300));
-    assert_eq!((all.1, one.1), (Faults::default(), Faults::default()));
+    assert_eq!((all.1, one.1), (WatchViolations::default(), WatchViolations::default()));
     assert!(
         all.0.latency.equivalent(all.0.latency.min(), 2 * MS)
             && all.0.latency.equivalent(all.0.latency.max(), 2 * MS)
@@ -197,7 +197,7 @@ fn events_that_slow_watchers_leave_unread_count_up_to_the_end() {
             "[[{load}]]\nkeys = 'a'\nrate = 100\npick = 'sequential'\n[[watch]]\nkeys = 'a'\nwatchers = 2\nslow = 1\n\
              [[watch]]\nname = 'one'\nkeys = 'a'\nwatchers = 1\none_key = true\nslow = 1\n"
         );
-        let outcome = simulate(&text, SECOND, Stub::new(2 * MS, &[], None));
+        let outcome = simulate(&text, SECOND, StubServer::new(2 * MS, &[], None));
         let counts = outcome.watches.iter().map(|(record, _)| (record.latency.len(), record.unanswered));
         assert_eq!(counts.collect::<Vec<_>>(), [(200, 100), (34, 17)], "{load}");
         let delays = &outcome.watches[0].0.latency;
@@ -207,16 +207,16 @@ fn events_that_slow_watchers_leave_unread_count_up_to_the_end() {
 
 #[test]
 fn a_server_that_sends_watchers_wrong_events() {
-    let none = Faults::default();
+    let none = WatchViolations::default();
     for (wrong, expected) in [
-        (Wrong::Dropped(50), Faults { missing: 1, ..none }),
+        (StubBug::Dropped(50), WatchViolations { missing: 1, ..none }),
         // The last event, so no later one reveals the gap.
-        (Wrong::Dropped(100), Faults { missing: 1, ..none }),
-        (Wrong::Repeated(50), Faults { repeated: 1, ..none }),
-        (Wrong::Late(50), Faults { disordered: 1, ..none }),
+        (StubBug::Dropped(100), WatchViolations { missing: 1, ..none }),
+        (StubBug::Repeated(50), WatchViolations { repeated: 1, ..none }),
+        (StubBug::Late(50), WatchViolations { disordered: 1, ..none }),
     ] {
         let text = "[[put]]\nkeys = 'a'\nrate = 100\n[[watch]]\nkeys = 'a'\nwatchers = 1\n";
-        let outcome = simulate(text, SECOND, Stub::new(2 * MS, &[], Some(wrong)));
+        let outcome = simulate(text, SECOND, StubServer::new(2 * MS, &[], Some(wrong)));
         assert_eq!(outcome.watches[0].1, expected, "{wrong:?}");
     }
 }
@@ -225,7 +225,7 @@ fn a_server_that_sends_watchers_wrong_events() {
 #[test]
 fn waiting_for_a_stream_counts_as_leaving_late() {
     let text = "[[get]]\nkeys = 'a'\nrate = 1000\n";
-    let stub = Stub::new(5 * MS, &[], None).with_streams(1);
+    let stub = StubServer::new(5 * MS, &[], None).with_streams(1);
     let outcome = simulate(text, 100 * MS, stub);
     // Three connections take 600 requests a second, so the last of 100 waits for about 65 ms.
     let departure = outcome.loads[0].departure.max();
@@ -252,10 +252,10 @@ fn a_server_that_loses_a_write_or_serves_stale_data() {
         (verdict.lost, verdict.altered, verdict.contradictions > 0)
     };
     // Reads after a lost write see the one before it.
-    assert_eq!(found(Wrong::Lost(50)), (1, 0, true));
-    assert_eq!(found(Wrong::Lost(200)).0, 1, "the last one, after which nothing is put");
-    assert_eq!(found(Wrong::Altered(200)), (0, 1, false));
-    assert_eq!(found(Wrong::Stale(100)), (0, 0, true));
+    assert_eq!(found(StubBug::Lost(50)), (1, 0, true));
+    assert_eq!(found(StubBug::Lost(200)).0, 1, "the last one, after which nothing is put");
+    assert_eq!(found(StubBug::Altered(200)), (0, 1, false));
+    assert_eq!(found(StubBug::Stale(100)), (0, 0, true));
 }
 
 #[test]
@@ -264,7 +264,7 @@ fn leases_streams_and_locks() {
                 stream = true\n";
     let locks = "[keys.b]\nprefix = '/b/'\ncount = 3\n[[lock]]\nkeys = 'b'\nconcurrency = 9\n";
     let text = &format!("{text}{locks}");
-    let (outcome, verdict) = simulate_in_steps(text, SECOND, Stub::new(2 * MS, &[], None), 1);
+    let (outcome, verdict) = simulate_in_steps(text, SECOND, StubServer::new(2 * MS, &[], None), 1);
     assert!(outcome.loads.iter().all(|load| load.errors.is_empty() && load.unanswered == 0));
     // Three keys are registered with two calls each. After that, one call keeps a lease alive.
     let leases = &outcome.loads[1].latency;
@@ -276,5 +276,5 @@ fn leases_streams_and_locks() {
         (500..=750).contains(&held) && verdict.is_clean() && verdict.writes == held,
         "{held} {verdict:?}"
     );
-    assert!(self::verdict(locks, Some(Wrong::Shared)).shared_locks > 0);
+    assert!(self::verdict(locks, Some(StubBug::Shared)).shared_locks > 0);
 }

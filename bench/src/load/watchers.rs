@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field};
+use etchd_protocol::wire::protobuf::{FieldValue, put_bytes_field, put_int_field};
 
 use super::keys::{key_number, range_end, write_key};
 use super::kinds::for_each_field;
-use super::order::{Baseline, Faults, Order};
-use super::record::{Record, Window};
+use super::order::{WatchBaseline, WatchViolations, EventOrderChecker};
+use super::record::{LoadStats, MeasuredWindow};
 use super::stamp::due_of;
-use super::{Nanos, Rejection, UNAVAILABLE};
-use crate::checks::Log;
+use super::{Nanos, GrpcError, UNAVAILABLE};
+use crate::checks::ObservationLog;
 
 /// The delay before a watcher retries.
 const RETRY: Nanos = 50_000_000;
 
-pub struct Watcher {
+pub struct LoadWatcher {
     /// The index of its group in `records`.
     group: usize,
     /// The number of its connection.
@@ -26,27 +26,27 @@ pub struct Watcher {
     prefix: Arc<str>,
     /// The number of its only key; `None` if it watches all keys.
     key: Option<u64>,
-    order: Order,
+    order: EventOrderChecker,
     is_ready: bool,
 }
 
 /// The watchers of a thread.
-pub struct Watchers {
+pub struct ThreadWatchers {
     run: u64,
-    watchers: Vec<Watcher>,
+    watchers: Vec<LoadWatcher>,
     /// The records of the groups.
-    pub records: Vec<Record>,
+    pub records: Vec<LoadStats>,
     /// Watchers that lost their stream, and when they try again.
     pub retries: Vec<(Nanos, usize)>,
     /// The time of the last event. Slow watchers are excluded, because the run does not wait for them.
     pub last_event: Nanos,
 }
 
-impl Watchers {
+impl ThreadWatchers {
     /// An empty set of watchers with `groups` groups, for run number `run`.
-    pub fn new(run: u64, groups: usize) -> Watchers {
-        let records = vec![Record::default(); groups];
-        Watchers { run, watchers: Vec::new(), records, retries: Vec::new(), last_event: 0 }
+    pub fn new(run: u64, groups: usize) -> ThreadWatchers {
+        let records = vec![LoadStats::default(); groups];
+        ThreadWatchers { run, watchers: Vec::new(), records, retries: Vec::new(), last_event: 0 }
     }
 
     /// Adds a watcher of one key, or of all keys with this prefix. `place` has the group, the connection, and
@@ -56,10 +56,10 @@ impl Watchers {
         place: (usize, usize, bool),
         prefix: Arc<str>,
         key: Option<u64>,
-        baseline: Arc<Baseline>,
+        baseline: Arc<WatchBaseline>,
     ) {
-        let ((group, link, is_slow), order) = (place, Order::new(baseline));
-        self.watchers.push(Watcher { group, link, is_slow, prefix, key, order, is_ready: false });
+        let ((group, link, is_slow), order) = (place, EventOrderChecker::new(baseline));
+        self.watchers.push(LoadWatcher { group, link, is_slow, prefix, key, order, is_ready: false });
     }
 
     /// The connection of a watcher.
@@ -84,7 +84,7 @@ impl Watchers {
 
     /// Builds a watcher's create request, starting at the next revision that it needs.
     pub fn request(&self, watcher: usize) -> Vec<u8> {
-        let Watcher { prefix, key, order, .. } = &self.watchers[watcher];
+        let LoadWatcher { prefix, key, order, .. } = &self.watchers[watcher];
         let (mut first, mut create) = (Vec::new(), Vec::new());
         match key {
             Some(number) => write_key(prefix, *number, &mut first),
@@ -101,19 +101,19 @@ impl Watchers {
     }
 
     /// Handles a response on a watcher's stream.
-    pub fn handle(&mut self, watcher: usize, message: &[u8], window: &Window, now: Nanos) {
-        let Watcher { group, prefix, order, is_ready, is_slow, .. } = &mut self.watchers[watcher];
+    pub fn handle(&mut self, watcher: usize, message: &[u8], window: &MeasuredWindow, now: Nanos) {
+        let LoadWatcher { group, prefix, order, is_ready, is_slow, .. } = &mut self.watchers[watcher];
         let record = &mut self.records[*group];
         let (mut is_canceled, mut reason) = (false, String::new());
         for_each_field(message, |number, value| match (number, value) {
-            (3, Value::Varint(created)) => *is_ready |= created != 0,
-            (4, Value::Varint(canceled)) => is_canceled = canceled != 0,
-            (6, Value::Bytes(text)) => reason = String::from_utf8_lossy(text).into_owned(),
-            (11, Value::Bytes(event)) => {
+            (3, FieldValue::Varint(created)) => *is_ready |= created != 0,
+            (4, FieldValue::Varint(canceled)) => is_canceled = canceled != 0,
+            (6, FieldValue::Bytes(text)) => reason = String::from_utf8_lossy(text).into_owned(),
+            (11, FieldValue::Bytes(event)) => {
                 if !*is_slow {
                     self.last_event = now;
                 }
-                let event = Event::read(event);
+                let event = WatchEventFields::read(event);
                 if let Some(key) = key_number(prefix, event.key) {
                     order.event(key, event.version, event.revision);
                 }
@@ -129,10 +129,10 @@ impl Watchers {
     }
 
     /// Handles the end of a watcher's stream.
-    pub fn ended(&mut self, watcher: usize, result: Result<(), Rejection>, window: &Window, now: Nanos) {
+    pub fn ended(&mut self, watcher: usize, result: Result<(), GrpcError>, window: &MeasuredWindow, now: Nanos) {
         let rejection = result
             .err()
-            .unwrap_or(Rejection { code: UNAVAILABLE, text: "the server ended the watch".into() });
+            .unwrap_or(GrpcError { code: UNAVAILABLE, text: "the server ended the watch".into() });
         if rejection.code == UNAVAILABLE {
             self.retries.push((now + RETRY, watcher));
         }
@@ -141,7 +141,7 @@ impl Watchers {
 
     /// Counts the events that slow watchers have not read, with their delay until `now`. Otherwise the result
     /// would omit the longest delays.
-    pub fn count_unread(&mut self, window: &Window, now: Nanos, logs: &BTreeMap<String, Log>) {
+    pub fn count_unread(&mut self, window: &MeasuredWindow, now: Nanos, logs: &BTreeMap<String, ObservationLog>) {
         for (group, record) in self.records.iter_mut().enumerate() {
             let slow = || self.watchers.iter().filter(|watcher| watcher.is_slow && watcher.group == group);
             let Some(log) = slow().next().and_then(|watcher| logs.get(&*watcher.prefix)) else { continue };
@@ -160,8 +160,8 @@ impl Watchers {
     }
 
     /// Compares what the watchers saw with the final versions in `ends`, by prefix. Returns each group's faults.
-    pub fn finish(&mut self, ends: &BTreeMap<Arc<str>, Arc<Baseline>>) -> Vec<Faults> {
-        let mut faults = vec![Faults::default(); self.records.len()];
+    pub fn finish(&mut self, ends: &BTreeMap<Arc<str>, Arc<WatchBaseline>>) -> Vec<WatchViolations> {
+        let mut faults = vec![WatchViolations::default(); self.records.len()];
         for watcher in &mut self.watchers {
             if watcher.is_slow {
                 faults[watcher.group].add(watcher.order.faults);
@@ -179,23 +179,23 @@ impl Watchers {
 
 /// The fields of an event that are needed.
 #[derive(Default)]
-struct Event<'a> {
+struct WatchEventFields<'a> {
     key: &'a [u8],
     value: &'a [u8],
     version: i64,
     revision: i64,
 }
 
-impl Event<'_> {
-    fn read(message: &[u8]) -> Event<'_> {
-        let mut event = Event::default();
+impl WatchEventFields<'_> {
+    fn read(message: &[u8]) -> WatchEventFields<'_> {
+        let mut event = WatchEventFields::default();
         for_each_field(message, |number, value| {
-            let (2, Value::Bytes(kv)) = (number, value) else { return };
+            let (2, FieldValue::Bytes(kv)) = (number, value) else { return };
             for_each_field(kv, |number, value| match (number, value) {
-                (1, Value::Bytes(key)) => event.key = key,
-                (3, Value::Varint(revision)) => event.revision = revision.cast_signed(),
-                (4, Value::Varint(version)) => event.version = version.cast_signed(),
-                (5, Value::Bytes(value)) => event.value = value,
+                (1, FieldValue::Bytes(key)) => event.key = key,
+                (3, FieldValue::Varint(revision)) => event.revision = revision.cast_signed(),
+                (4, FieldValue::Varint(version)) => event.version = version.cast_signed(),
+                (5, FieldValue::Bytes(value)) => event.value = value,
                 _ => {}
             });
         });

@@ -14,16 +14,16 @@ const BOTTOM: f64 = 24.0;
 pub const COLORS: usize = 6;
 
 /// One axis of a chart.
-pub struct Axis {
+pub struct ChartAxis {
     from: f64,
     to: f64,
     is_log: bool,
     ticks: Vec<(f64, String)>,
 }
 
-impl Axis {
+impl ChartAxis {
     /// A logarithmic axis of times in microseconds that covers all `values`.
-    pub fn times(values: impl Iterator<Item = f64>) -> Axis {
+    pub fn times(values: impl Iterator<Item = f64>) -> ChartAxis {
         let positive = values.filter(|value| *value > 0.0);
         let (mut from, mut to) =
             positive.fold((f64::MAX, 0.0_f64), |(from, to), value| (from.min(value), to.max(value)));
@@ -40,7 +40,7 @@ impl Axis {
             let ticks = ticks.filter(|tick| (from..=to).contains(tick));
             let ticks: Vec<_> = ticks.map(|tick| (tick, round_time(tick))).collect();
             if ticks.len() >= 2 {
-                return Axis { from, to, is_log: true, ticks };
+                return ChartAxis { from, to, is_log: true, ticks };
             }
             from /= 1.3;
             to *= 1.3;
@@ -48,7 +48,7 @@ impl Axis {
     }
 
     /// A linear axis from 0 to slightly past `to`.
-    pub fn numbers(to: f64, unit: &str) -> Axis {
+    pub fn numbers(to: f64, unit: &str) -> ChartAxis {
         let rough = (to / 4.0).max(1e-3);
         let decade = 10_f64.powf(rough.log10().floor());
         let step = [1.0, 2.0, 5.0, 10.0].map(|step| step * decade).into_iter().find(|step| *step >= rough);
@@ -58,18 +58,18 @@ impl Axis {
             let value = f64::from(tick) * step;
             (value, format!("{}{unit}", super::table::number(value)))
         });
-        Axis { from: 0.0, to: to.max(1e-3) * 1.04, is_log: false, ticks: ticks.collect() }
+        ChartAxis { from: 0.0, to: to.max(1e-3) * 1.04, is_log: false, ticks: ticks.collect() }
     }
 
     /// A quantile axis that extends to the slowest of `count` requests. Positions come from [`quantile_place`].
-    pub fn quantiles(count: u64) -> Axis {
+    pub fn quantiles(count: u64) -> ChartAxis {
         let to = (count.max(10) as f64).log10();
         let names = ["50 %", "90 %", "99 %", "99.9 %", "99.99 %", "99.999 %", "99.9999 %"];
         let places = [quantile_place(0.5), 1.0, 2.0, 3.0, 4.0, 5.0, 6.0];
         let all = places.into_iter().zip(names.map(str::to_owned));
         // The last label needs space on its right.
         let ticks = all.filter(|(place, _)| *place <= to * 0.97).collect();
-        Axis { from: 0.0, to, is_log: false, ticks }
+        ChartAxis { from: 0.0, to, is_log: false, ticks }
     }
 
     /// The relative position of a value on the axis, from 0 to 1.
@@ -83,7 +83,7 @@ impl Axis {
     }
 }
 
-/// The position of a quantile (0 to 1) on an [`Axis::quantiles`] axis.
+/// The position of a quantile (0 to 1) on an [`ChartAxis::quantiles`] axis.
 pub fn quantile_place(quantile: f64) -> f64 {
     -(1.0 - quantile).log10()
 }
@@ -99,13 +99,13 @@ fn round_time(microseconds: f64) -> String {
 }
 
 /// One line of a chart. Where a point is missing, the line has a gap.
-pub type Line = Vec<Option<(f64, f64)>>;
+pub type ChartLine = Vec<Option<(f64, f64)>>;
 
 /// A range of the x axis, and the tooltip that it shows on hover.
-pub type Hint = (f64, f64, String);
+pub type ChartTooltip = (f64, f64, String);
 
 /// Draws a chart. `label` describes it for screen readers. `marks` are x positions that get a vertical line.
-pub fn draw(label: &str, x: &Axis, y: &Axis, lines: &[Line], hints: &[Hint], marks: &[f64]) -> String {
+pub fn draw(label: &str, x: &ChartAxis, y: &ChartAxis, lines: &[ChartLine], hints: &[ChartTooltip], marks: &[f64]) -> String {
     let across = |value| LEFT + x.place(value) * (WIDTH - LEFT - RIGHT);
     let down = |value| HEIGHT - BOTTOM - y.place(value) * (HEIGHT - TOP - BOTTOM);
     let mut svg =
@@ -180,25 +180,25 @@ mod tests {
 
     #[test]
     fn every_axis_has_marks() {
-        let names = |axis: Axis| axis.ticks.into_iter().map(|(_, name)| name).collect::<Vec<_>>();
+        let names = |axis: ChartAxis| axis.ticks.into_iter().map(|(_, name)| name).collect::<Vec<_>>();
         assert_eq!(
-            names(Axis::times([90.0, 3_000.0].into_iter())),
+            names(ChartAxis::times([90.0, 3_000.0].into_iter())),
             ["100 us", "200 us", "500 us", "1 ms", "2 ms"]
         );
-        assert!(names(Axis::times([6_400.0, 6_500.0].into_iter())).len() >= 2);
-        assert!(names(Axis::times([0.0].into_iter())).len() >= 2);
-        assert_eq!(names(Axis::numbers(1_000.0, "")), ["0", "500", "1,000"]);
-        assert_eq!(names(Axis::numbers(10.0, " s")), ["0 s", "5 s", "10 s"]);
-        assert_eq!(names(Axis::numbers(0.0, "")), ["0"]);
-        assert_eq!(names(Axis::quantiles(2_000)), ["50 %", "90 %", "99 %", "99.9 %"]);
+        assert!(names(ChartAxis::times([6_400.0, 6_500.0].into_iter())).len() >= 2);
+        assert!(names(ChartAxis::times([0.0].into_iter())).len() >= 2);
+        assert_eq!(names(ChartAxis::numbers(1_000.0, "")), ["0", "500", "1,000"]);
+        assert_eq!(names(ChartAxis::numbers(10.0, " s")), ["0 s", "5 s", "10 s"]);
+        assert_eq!(names(ChartAxis::numbers(0.0, "")), ["0"]);
+        assert_eq!(names(ChartAxis::quantiles(2_000)), ["50 %", "90 %", "99 %", "99.9 %"]);
     }
 
     #[test]
     fn lines_have_gaps_and_texts_stay_texts() {
         let points = [0.0, 1.0, 3.0, 4.0].map(|at| Some((at, 10.0)));
         let line = vec![points[0], points[1], None, points[2], points[3]];
-        let x = Axis::numbers(4.0, "");
-        let y = Axis::times([1.0, 100.0].into_iter());
+        let x = ChartAxis::numbers(4.0, "");
+        let y = ChartAxis::times([1.0, 100.0].into_iter());
         let svg = draw("a<b", &x, &y, &[line], &[(0.0, 1.0, "<script>".to_owned())], &[2.0]);
         assert_eq!(svg.matches("class=\"mark\"").count(), 1);
         let path = svg.split("class=\"line c0\" d=\"").nth(1).and_then(|rest| rest.split('"').next());

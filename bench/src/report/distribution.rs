@@ -11,19 +11,19 @@ const DIGITS: u8 = 3;
 
 /// Times in nanoseconds. The JSON form has a few percentiles for human readers, and the full `histogram`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(try_from = "Written", into = "Written")]
-pub struct Distribution(Histogram<u64>);
+#[serde(try_from = "DistributionJson", into = "DistributionJson")]
+pub struct LatencyDistribution(Histogram<u64>);
 
-impl Default for Distribution {
-    fn default() -> Distribution {
-        Distribution::sum::<u32>(&[])
+impl Default for LatencyDistribution {
+    fn default() -> LatencyDistribution {
+        LatencyDistribution::sum::<u32>(&[])
     }
 }
 
 /// A distribution in JSON.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct DistributionJson {
     count: u64,
     mean_us: f64,
     p50_us: f64,
@@ -35,14 +35,14 @@ struct Written {
     histogram: String,
 }
 
-impl Distribution {
+impl LatencyDistribution {
     /// Merges histograms.
-    pub fn sum<C: Counter>(parts: &[Histogram<C>]) -> Distribution {
+    pub fn sum<C: Counter>(parts: &[Histogram<C>]) -> LatencyDistribution {
         let mut all = Histogram::new(DIGITS).expect("the digits are valid");
         for one in parts.iter().flat_map(|part| part.iter_recorded()) {
             all.record_n(one.value_iterated_to(), one.count_at_value().as_u64()).expect("it grows");
         }
-        Distribution(all)
+        LatencyDistribution(all)
     }
 
     /// The number of samples.
@@ -73,19 +73,19 @@ impl Distribution {
     }
 }
 
-impl<C: Counter> From<&Histogram<C>> for Distribution {
-    fn from(times: &Histogram<C>) -> Distribution {
+impl<C: Counter> From<&Histogram<C>> for LatencyDistribution {
+    fn from(times: &Histogram<C>) -> LatencyDistribution {
         let mut wide = Histogram::new(times.sigfig()).expect("it was valid");
         for one in times.iter_recorded() {
             wide.record_n(one.value_iterated_to(), one.count_at_value().as_u64()).expect("it grows");
         }
-        Distribution(wide)
+        LatencyDistribution(wide)
     }
 }
 
-impl From<Distribution> for Written {
-    fn from(times: Distribution) -> Written {
-        Written {
+impl From<LatencyDistribution> for DistributionJson {
+    fn from(times: LatencyDistribution) -> DistributionJson {
+        DistributionJson {
             count: times.count(),
             mean_us: times.mean(),
             p50_us: times.at(0.5),
@@ -98,13 +98,13 @@ impl From<Distribution> for Written {
     }
 }
 
-impl TryFrom<Written> for Distribution {
+impl TryFrom<DistributionJson> for LatencyDistribution {
     type Error = String;
 
-    fn try_from(written: Written) -> Result<Distribution, String> {
+    fn try_from(written: DistributionJson) -> Result<LatencyDistribution, String> {
         let bytes =
             STANDARD.decode(written.histogram).map_err(|error| format!("invalid histogram: {error}"))?;
         let times = Deserializer::new().deserialize(&mut &bytes[..]);
-        times.map(Distribution).map_err(|error| format!("invalid histogram: {error}"))
+        times.map(LatencyDistribution).map_err(|error| format!("invalid histogram: {error}"))
     }
 }

@@ -2,10 +2,10 @@
 
 use serde_derive::{Deserialize, Serialize};
 
-use super::{Distribution, rounded};
-use crate::load::{Nanos, Record, Window};
-use crate::scenario::Fault;
-use crate::timeline::Ran;
+use super::{LatencyDistribution, rounded};
+use crate::load::{Nanos, LoadStats, MeasuredWindow};
+use crate::scenario::FaultCommand;
+use crate::timeline::CommandRun;
 
 /// A command that ran while requests were sent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -23,52 +23,52 @@ pub struct Disturbance {
     /// extend from there to the effects of the neighbouring commands.
     pub during: [f64; 2],
     /// The impact on each load, in the order of the loads.
-    pub felt: Vec<Felt>,
+    pub felt: Vec<DisturbanceImpact>,
 }
 
 /// A command's impact on one load.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Felt {
+pub struct DisturbanceImpact {
     /// The name of the load.
     pub name: String,
     /// Requests that were due before.
-    pub before: Phase,
+    pub before: PhaseLatencies,
     /// Requests that were due during the command and its effects.
-    pub during: Phase,
+    pub during: PhaseLatencies,
     /// Requests that were due after these.
-    pub after: Phase,
+    pub after: PhaseLatencies,
 }
 
 /// The requests that were due in some intervals.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Phase {
+pub struct PhaseLatencies {
     /// The latencies.
-    pub latency: Distribution,
+    pub latency: LatencyDistribution,
     /// Requests that ended with an error, which do not count in `latency`.
     pub failures: u64,
 }
 
-impl Phase {
-    fn of(record: &Record, from: usize, to: usize) -> Phase {
+impl PhaseLatencies {
+    fn of(record: &LoadStats, from: usize, to: usize) -> PhaseLatencies {
         let to_of = |length: usize| to.min(length);
         let times = record.series.get(from..to_of(record.series.len())).unwrap_or_default();
         let failures = record.failures.get(from..to_of(record.failures.len())).unwrap_or_default();
-        Phase { latency: Distribution::sum(times), failures: failures.iter().sum() }
+        PhaseLatencies { latency: LatencyDistribution::sum(times), failures: failures.iter().sum() }
     }
 }
 
 /// Builds a run's disturbances. `records` holds the name and the record of each load.
 pub fn disturbances(
-    faults: &[Fault],
-    ran: &[Ran],
-    window: &Window,
-    records: &[(&str, &Record)],
+    faults: &[FaultCommand],
+    ran: &[CommandRun],
+    window: &MeasuredWindow,
+    records: &[(&str, &LoadStats)],
 ) -> Vec<Disturbance> {
     let interval = |time: Nanos| time.saturating_sub(window.begin) / window.interval;
     let seconds = |time: Nanos| time.saturating_sub(window.begin) as f64 / 1e9;
-    let during = |(fault, ran): (&Fault, &Ran)| {
+    let during = |(fault, ran): (&FaultCommand, &CommandRun)| {
         let over = ran.ended.max(ran.began + fault.lasts.0.as_nanos() as Nanos);
         [interval(ran.began) as usize, interval(over.saturating_sub(1)) as usize + 1]
     };
@@ -77,11 +77,11 @@ pub fn disturbances(
         let earliest = spans.iter().map(|span| span[1]).filter(|end| *end <= from).max().unwrap_or(0);
         let latest =
             spans.iter().map(|span| span[0]).filter(|begin| *begin >= to).min().unwrap_or(usize::MAX);
-        let felt = records.iter().map(|(name, record)| Felt {
+        let felt = records.iter().map(|(name, record)| DisturbanceImpact {
             name: (*name).to_owned(),
-            before: Phase::of(record, earliest, from),
-            during: Phase::of(record, from, to),
-            after: Phase::of(record, to, latest),
+            before: PhaseLatencies::of(record, earliest, from),
+            during: PhaseLatencies::of(record, from, to),
+            after: PhaseLatencies::of(record, to, latest),
         });
         let time_of = |at: usize| at as f64 * window.interval as f64 / 1e9;
         Disturbance {
@@ -101,20 +101,20 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::scenario::Span;
+    use crate::scenario::TimeSpan;
 
     #[test]
     fn each_request_belongs_to_one_phase() {
         const SECOND: Nanos = 1_000_000_000;
-        let window = Window { begin: 5 * SECOND, end: 15 * SECOND, interval: SECOND };
-        let mut record = Record::default();
+        let window = MeasuredWindow { begin: 5 * SECOND, end: 15 * SECOND, interval: SECOND };
+        let mut record = LoadStats::default();
         for second in 5..15 {
             record.note_response(&window, second * SECOND, second * SECOND + 1_000 * (second + 1));
             record.failed(&window, second * SECOND, "no".into());
         }
         let fault =
-            |lasts| Fault { at: Span::default(), run: "x".into(), lasts: Span(Duration::from_millis(lasts)) };
-        let ran = |began, ended| Ran { began, ended, result: "exit status: 0".into() };
+            |lasts| FaultCommand { at: TimeSpan::default(), run: "x".into(), lasts: TimeSpan(Duration::from_millis(lasts)) };
+        let ran = |began, ended| CommandRun { began, ended, result: "exit status: 0".into() };
         // The first fault outlasts its command, and the second lasts only as long as its command.
         let all = disturbances(
             &[fault(2_000), fault(0)],
@@ -123,7 +123,7 @@ mod tests {
             &[("put", &record)],
         );
         let counts = |one: &Disturbance| {
-            let Felt { before, during, after, .. } = &one.felt[0];
+            let DisturbanceImpact { before, during, after, .. } = &one.felt[0];
             [before, during, after].map(|phase| (phase.latency.count(), phase.failures))
         };
         assert_eq!([all[0].during, all[1].during], [[2.0, 4.0], [6.0, 8.0]]);

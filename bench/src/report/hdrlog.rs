@@ -5,13 +5,13 @@ use std::time::{Duration, SystemTime};
 use hdrhistogram::serialization::V2DeflateSerializer;
 use hdrhistogram::serialization::interval_log::{IntervalLogWriterBuilder, Tag};
 
-use super::{Distribution, Report};
+use super::{LatencyDistribution, ScenarioReport};
 
 /// Values are nanoseconds, and the readers show milliseconds.
 const NANOS_PER_MILLI: f64 = 1e6;
 
 /// Renders a log with one histogram per interval for each load and each watcher group, tagged with its name.
-pub fn log(report: &Report) -> String {
+pub fn log(report: &ScenarioReport) -> String {
     let mut text = Vec::new();
     let mut serializer = V2DeflateSerializer::new();
     let begin = SystemTime::UNIX_EPOCH + Duration::from_secs(report.environment.began);
@@ -23,7 +23,7 @@ pub fn log(report: &Report) -> String {
         .begin_log_with(&mut text, &mut serializer)
         .expect("memory takes all bytes");
     let requests = report.requests.iter().map(|load| (&load.name, &load.series));
-    let parts: Vec<(String, &Vec<Distribution>)> = requests
+    let parts: Vec<(String, &Vec<LatencyDistribution>)> = requests
         .chain(report.watches.iter().map(|watch| (&watch.name, &watch.series)))
         .map(|(name, series)| (tag(name), series))
         .collect();

@@ -4,11 +4,11 @@ use std::fmt::Write;
 
 use etchd_stdx::time::timestamp;
 
-use super::chart::{Axis, Line, draw, key};
+use super::chart::{ChartAxis, ChartLine, draw, key};
 use super::escape::escape;
 use super::table::{number, time};
-use super::{Distribution, Faults, Loop, Phase, Report, Requests, Watches};
-use crate::compare::{self, Runs};
+use super::{LatencyDistribution, WatchViolations, LoadPacing, PhaseLatencies, ScenarioReport, RequestReport, WatchReport};
+use crate::compare::{self, ServerReports};
 
 const STYLE: &str = include_str!("page.css");
 const QUANTILES: [(&str, f64); 5] =
@@ -17,40 +17,40 @@ const QUANTILES: [(&str, f64); 5] =
 const POINTS_PER_DECADE: f64 = 40.0;
 
 /// The measurements of one load or one group of watchers.
-struct Part<'a> {
+struct ReportSection<'a> {
     name: &'a str,
     how: String,
     per_second: f64,
-    times: &'a Distribution,
-    series: &'a [Distribution],
+    times: &'a LatencyDistribution,
+    series: &'a [LatencyDistribution],
     arrivals: &'a [u64],
 }
 
-impl<'a> From<&'a Requests> for Part<'a> {
-    fn from(load: &'a Requests) -> Part<'a> {
+impl<'a> From<&'a RequestReport> for ReportSection<'a> {
+    fn from(load: &'a RequestReport) -> ReportSection<'a> {
         let how = match load.r#loop {
-            Loop::Open(rate) => format!("open loop, {} per second", number(rate)),
-            Loop::Closed(count) => format!("closed loop, {count} in flight"),
+            LoadPacing::Open(rate) => format!("open loop, {} per second", number(rate)),
+            LoadPacing::Closed(count) => format!("closed loop, {count} in flight"),
         };
         let (per_second, times, series) = (load.per_second, &load.latency, &load.series);
-        Part { name: &load.name, how, per_second, times, series, arrivals: &load.arrivals }
+        ReportSection { name: &load.name, how, per_second, times, series, arrivals: &load.arrivals }
     }
 }
 
-impl<'a> From<&'a Watches> for Part<'a> {
-    fn from(watch: &'a Watches) -> Part<'a> {
+impl<'a> From<&'a WatchReport> for ReportSection<'a> {
+    fn from(watch: &'a WatchReport) -> ReportSection<'a> {
         let how = format!("event delay, {} watchers", number(watch.watchers.into()));
         let (per_second, times, series) = (watch.per_second, &watch.delay, &watch.series);
-        Part { name: &watch.name, how, per_second, times, series, arrivals: &watch.arrivals }
+        ReportSection { name: &watch.name, how, per_second, times, series, arrivals: &watch.arrivals }
     }
 }
 
-fn parts(report: &Report) -> Vec<Part<'_>> {
-    report.requests.iter().map(Part::from).chain(report.watches.iter().map(Part::from)).collect()
+fn parts(report: &ScenarioReport) -> Vec<ReportSection<'_>> {
+    report.requests.iter().map(ReportSection::from).chain(report.watches.iter().map(ReportSection::from)).collect()
 }
 
 /// Renders the report as an HTML page.
-pub fn html(report: &Report) -> String {
+pub fn html(report: &ScenarioReport) -> String {
     let title = if report.name.is_empty() { "Benchmark result" } else { &report.name };
     let parts = parts(report);
     let sections = [
@@ -74,8 +74,8 @@ pub fn html(report: &Report) -> String {
 }
 
 /// Renders a comparison as an HTML page. The first of `measured` is the baseline.
-pub fn comparison(title: &str, measured: &[Runs], lines: &[compare::Line]) -> String {
-    let mut notes: Vec<String> = measured.iter().flat_map(Runs::failures).collect();
+pub fn comparison(title: &str, measured: &[ServerReports], lines: &[compare::ComparisonLine]) -> String {
+    let mut notes: Vec<String> = measured.iter().flat_map(ServerReports::failures).collect();
     notes.extend(lines.iter().any(|line| line.interrupted).then(|| "The run was interrupted.".to_owned()));
     for runs in measured {
         for (round, report) in (1..).zip(&runs.reports) {
@@ -84,7 +84,7 @@ pub fn comparison(title: &str, measured: &[Runs], lines: &[compare::Line]) -> St
     }
     let mut sections = vec![warnings(&notes)];
     let first = escape(&measured[0].name);
-    for Runs { name, .. } in &measured[1..] {
+    for ServerReports { name, .. } in &measured[1..] {
         let rows = lines.iter().filter(|line| line.server == *name).map(|line| {
             vec![escape(&line.quantity), number(line.first), number(line.own), line.bounds(), line.verdict()]
         });
@@ -97,11 +97,11 @@ pub fn comparison(title: &str, measured: &[Runs], lines: &[compare::Line]) -> St
     }
     let report = &measured[0].reports[0];
     let charts = parts(report).into_iter().enumerate().map(|(at, part)| {
-        let of_all_rounds = |runs: &Runs| {
+        let of_all_rounds = |runs: &ServerReports| {
             let rounds = runs.reports.iter().map(|report| parts(report)[at].times.histogram().clone());
-            Distribution::sum(&rounds.collect::<Vec<_>>())
+            LatencyDistribution::sum(&rounds.collect::<Vec<_>>())
         };
-        let times: Vec<Distribution> = measured.iter().map(of_all_rounds).collect();
+        let times: Vec<LatencyDistribution> = measured.iter().map(of_all_rounds).collect();
         let chart = by_percentile(measured.iter().map(|runs| runs.name.as_str()).zip(&times));
         format!(
             "<figure><figcaption>{} <small>{}</small></figcaption>{chart}</figure>",
@@ -114,7 +114,7 @@ pub fn comparison(title: &str, measured: &[Runs], lines: &[compare::Line]) -> St
          all rounds, and exclude failed requests.</p></section>",
         charts.collect::<String>()
     ));
-    let setup = |runs: &Runs| what_was_run(&format!("{}, first round", runs.name), &runs.reports[0]);
+    let setup = |runs: &ServerReports| what_was_run(&format!("{}, first round", runs.name), &runs.reports[0]);
     sections.extend(measured.iter().map(setup));
     let (rounds, seconds) = (measured[0].reports.len(), number(report.seconds));
     let about = format!("{rounds} rounds of {seconds} s per server, on {}", date(report.environment.began));
@@ -167,11 +167,11 @@ fn table(names: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     html + "</tbody></table></div>"
 }
 
-fn times(times: &Distribution) -> impl Iterator<Item = String> {
+fn times(times: &LatencyDistribution) -> impl Iterator<Item = String> {
     QUANTILES.map(|(_, at)| if times.count() == 0 { "–".to_owned() } else { time(times.at(at)) }).into_iter()
 }
 
-fn summary(parts: &[Part<'_>]) -> String {
+fn summary(parts: &[ReportSection<'_>]) -> String {
     let rows = parts.iter().map(|part| {
         let name = format!("{} <small>{}</small>", escape(part.name), part.how);
         [name, number(part.per_second)].into_iter().chain(times(part.times)).collect()
@@ -187,35 +187,35 @@ fn summary(parts: &[Part<'_>]) -> String {
 }
 
 /// A chart with a line for each named distribution, and its legend.
-fn by_percentile<'a>(named: impl Iterator<Item = (&'a str, &'a Distribution)>) -> String {
-    let (names, all): (Vec<&str>, Vec<&Distribution>) = named.filter(|(_, times)| times.count() > 0).unzip();
-    let x = Axis::quantiles(all.iter().map(|times| times.count()).max().unwrap_or(0));
-    let y = Axis::times(all.iter().flat_map(|times| [times.at(0.0), times.at(1.0)]));
+fn by_percentile<'a>(named: impl Iterator<Item = (&'a str, &'a LatencyDistribution)>) -> String {
+    let (names, all): (Vec<&str>, Vec<&LatencyDistribution>) = named.filter(|(_, times)| times.count() > 0).unzip();
+    let x = ChartAxis::quantiles(all.iter().map(|times| times.count()).max().unwrap_or(0));
+    let y = ChartAxis::times(all.iter().flat_map(|times| [times.at(0.0), times.at(1.0)]));
     let lines = all.iter().map(|times| {
         let last = (times.count() as f64).log10();
         let places = (0..(last * POINTS_PER_DECADE) as u32).map(|at| f64::from(at) / POINTS_PER_DECADE);
-        let mut line: Line = places.map(|place| Some((place, times.at(1.0 - 10_f64.powf(-place))))).collect();
+        let mut line: ChartLine = places.map(|place| Some((place, times.at(1.0 - 10_f64.powf(-place))))).collect();
         line.push(Some((last, times.at(1.0))));
         line
     });
     key(&names) + &draw("Latency by percentile", &x, &y, &lines.collect::<Vec<_>>(), &[], &[])
 }
 
-fn over_time(report: &Report, parts: &[Part<'_>]) -> String {
+fn over_time(report: &ScenarioReport, parts: &[ReportSection<'_>]) -> String {
     let mut html = "<div class=\"charts\">".to_owned();
     let intervals = (report.seconds / report.interval_seconds).ceil() as usize;
     let begin = |at: usize| at as f64 * report.interval_seconds;
     let end = |at: usize| begin(at + 1).min(report.seconds);
-    let x = Axis::numbers(report.seconds, " s");
+    let x = ChartAxis::numbers(report.seconds, " s");
     let marks: Vec<f64> = report.disturbances.iter().map(|one| one.began).collect();
     for part in parts {
         let found = |at: usize| part.series.get(at).filter(|times| times.count() > 0);
-        let y = Axis::times(
+        let y = ChartAxis::times(
             (0..intervals).filter_map(found).flat_map(|times| [times.at(0.5), times.at(0.99), times.at(1.0)]),
         );
         let lines = [0.5, 0.99, 1.0].map(|quantile| {
             let point = |at| found(at).map(|times| ((begin(at) + end(at)) / 2.0, times.at(quantile)));
-            (0..intervals).map(point).collect::<Line>()
+            (0..intervals).map(point).collect::<ChartLine>()
         });
         let rate = |at| part.arrivals.get(at).copied().unwrap_or(0) as f64 / (end(at) - begin(at)).max(1e-9);
         let hints: Vec<_> = (0..intervals)
@@ -237,8 +237,8 @@ fn over_time(report: &Report, parts: &[Part<'_>]) -> String {
                 (begin(at), end(at), span + &more.unwrap_or_default())
             })
             .collect();
-        let rates: Line = (0..intervals).map(|at| Some(((begin(at) + end(at)) / 2.0, rate(at)))).collect();
-        let rate_axis = Axis::numbers((0..intervals).map(rate).fold(0.0, f64::max), "");
+        let rates: ChartLine = (0..intervals).map(|at| Some(((begin(at) + end(at)) / 2.0, rate(at)))).collect();
+        let rate_axis = ChartAxis::numbers((0..intervals).map(rate).fold(0.0, f64::max), "");
         let name = escape(part.name);
         write!(
             html,
@@ -253,7 +253,7 @@ fn over_time(report: &Report, parts: &[Part<'_>]) -> String {
     }
     if !report.memory.is_empty() {
         let mebibytes = report.memory.iter().map(|bytes| *bytes as f64 / 1_048_576.0);
-        let y = Axis::numbers(mebibytes.clone().fold(0.0, f64::max), "");
+        let y = ChartAxis::numbers(mebibytes.clone().fold(0.0, f64::max), "");
         let line = mebibytes.enumerate().map(|(at, value)| Some((end(at), value))).collect();
         let chart = draw("Server memory over time", &x, &y, &[line], &[], &marks);
         html += &format!("<figure><figcaption>Server memory <small>MiB</small></figcaption>{chart}</figure>");
@@ -264,11 +264,11 @@ fn over_time(report: &Report, parts: &[Part<'_>]) -> String {
 }
 
 /// The impact on clients before, during and after each command on the timeline.
-fn disturbances(report: &Report) -> String {
+fn disturbances(report: &ScenarioReport) -> String {
     let mut html = String::new();
     for one in &report.disturbances {
         let rows = one.felt.iter().flat_map(|felt| {
-            let row = |when: &str, phase: &Phase| {
+            let row = |when: &str, phase: &PhaseLatencies| {
                 let name = format!("{} <small>{when}</small>", escape(&felt.name));
                 let counts = [phase.latency.count(), phase.failures].map(|count| number(count as f64));
                 [name].into_iter().chain(counts).chain(times(&phase.latency)).collect()
@@ -293,7 +293,7 @@ fn disturbances(report: &Report) -> String {
 }
 
 /// The results of the correctness checks.
-fn checks(report: &Report) -> String {
+fn checks(report: &ScenarioReport) -> String {
     let verdict = &report.verdict;
     let locks = match verdict.shared_locks {
         0 => String::new(),
@@ -313,7 +313,7 @@ fn checks(report: &Report) -> String {
 }
 
 /// Errors, missing responses and watch violations.
-fn faults(report: &Report) -> String {
+fn faults(report: &ScenarioReport) -> String {
     let mut rows = Vec::new();
     let mut add = |name: &str, count: u64, what: String| {
         if count > 0 {
@@ -325,7 +325,7 @@ fn faults(report: &Report) -> String {
         load.errors.iter().for_each(|(text, count)| add(&load.name, *count, escape(text)));
     }
     for watch in &report.watches {
-        let Faults { missing, repeated, disordered } = watch.faults;
+        let WatchViolations { missing, repeated, disordered } = watch.faults;
         add(
             &watch.name,
             watch.unread,
@@ -346,9 +346,9 @@ fn faults(report: &Report) -> String {
     format!("<section><h2>Errors</h2>{found}</section>")
 }
 
-fn lateness(report: &Report) -> String {
+fn lateness(report: &ScenarioReport) -> String {
     let rows = report.requests.iter().flat_map(|load| {
-        let row = |what: &str, of: &Distribution| {
+        let row = |what: &str, of: &LatencyDistribution| {
             [format!("{} <small>{what}</small>", escape(&load.name))].into_iter().chain(times(of)).collect()
         };
         [
@@ -368,7 +368,7 @@ fn lateness(report: &Report) -> String {
     )
 }
 
-fn what_was_run(heading: &str, report: &Report) -> String {
+fn what_was_run(heading: &str, report: &ScenarioReport) -> String {
     let environment = &report.environment;
     let mut rows = vec![
         ("Tool", escape(&environment.tool)),

@@ -1,6 +1,6 @@
 //! The result of a run.
 //!
-//! Owns: [`Report`], from which every output format is rendered, such as the table and JSON.
+//! Owns: [`ScenarioReport`], from which every output format is rendered, such as the table and JSON.
 //! Always true: a report round-trips through JSON without loss.
 //! Not here: how it is measured (`run`).
 
@@ -19,10 +19,10 @@ use std::collections::BTreeMap;
 
 use serde_derive::{Deserialize, Serialize};
 
-pub use crate::checks::Verdict;
-pub use crate::load::order::Faults;
-pub use distribution::Distribution;
-pub use disturbances::{Disturbance, Felt, Phase, disturbances};
+pub use crate::checks::ConsistencyVerdict;
+pub use crate::load::order::WatchViolations;
+pub use distribution::LatencyDistribution;
+pub use disturbances::{Disturbance, DisturbanceImpact, PhaseLatencies, disturbances};
 
 /// The format version. A reader rejects later ones.
 pub const FORMAT: u32 = 1;
@@ -30,7 +30,7 @@ pub const FORMAT: u32 = 1;
 /// The full results of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Report {
+pub struct ScenarioReport {
     /// The version of this format.
     pub format: u32,
     /// The name of the scenario.
@@ -38,9 +38,9 @@ pub struct Report {
     /// The text of the scenario, with which the run can be repeated.
     pub scenario: String,
     /// The servers that were measured.
-    pub servers: Vec<Server>,
+    pub servers: Vec<EndpointReport>,
     /// The load generator's machine and settings.
-    pub environment: Environment,
+    pub environment: RunEnvironment,
     /// Seconds for which requests were due, without the warm-up.
     pub seconds: f64,
     /// True if the user interrupted the run. `seconds` is then less than the scenario specifies.
@@ -49,13 +49,13 @@ pub struct Report {
     /// The interval length of each `series`, in seconds.
     pub interval_seconds: f64,
     /// The loads of requests, in the order of the scenario's kinds.
-    pub requests: Vec<Requests>,
+    pub requests: Vec<RequestReport>,
     /// The groups of watchers.
-    pub watches: Vec<Watches>,
+    pub watches: Vec<WatchReport>,
     /// The results of the correctness checks.
-    pub verdict: Verdict,
+    pub verdict: ConsistencyVerdict,
     /// The servers' resource usage, if they run on the tool's machine.
-    pub cost: Option<Cost>,
+    pub cost: Option<ResourceUsage>,
     /// The resident bytes of these servers at the end of each interval.
     #[serde(default)]
     pub memory: Vec<u64>,
@@ -63,7 +63,7 @@ pub struct Report {
     pub disturbances: Vec<Disturbance>,
     /// The raw disk latency, if it was measured.
     #[serde(default)]
-    pub disk: Option<Disk>,
+    pub disk: Option<DiskLatencies>,
     /// Caveats about the figures.
     pub warnings: Vec<String>,
 }
@@ -71,7 +71,7 @@ pub struct Report {
 /// One endpoint.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Server {
+pub struct EndpointReport {
     /// Host and port.
     pub endpoint: String,
     /// The version that the server reports. Empty if it rejects the status call.
@@ -81,7 +81,7 @@ pub struct Server {
     pub product: String,
 }
 
-impl Server {
+impl EndpointReport {
     /// The product and the version, as far as they are known.
     pub fn title(&self) -> String {
         match (self.product.as_str(), self.version.as_str()) {
@@ -96,7 +96,7 @@ impl Server {
 /// The machine and the settings of the tool.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Environment {
+pub struct RunEnvironment {
     /// The version of the tool.
     pub tool: String,
     /// The run's start, as a Unix time in seconds.
@@ -119,7 +119,7 @@ pub struct Environment {
 /// The resource usage of all members' processes. A process that exited during the run is omitted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Cost {
+pub struct ResourceUsage {
     /// The number of processes.
     pub processes: usize,
     /// Microseconds of CPU time per successful request, including the work for watchers, ticks and compactions.
@@ -137,18 +137,18 @@ pub struct Cost {
 /// Raw disk latencies, measured right before and right after the load.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Disk {
+pub struct DiskLatencies {
     /// The directory of the test file.
     #[serde(rename = "folder")]
     pub directory: String,
     /// The latency of a 4 KiB write and its sync.
-    pub syncs: Distribution,
+    pub syncs: LatencyDistribution,
 }
 
 /// How a load's requests were paced.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Loop {
+pub enum LoadPacing {
     /// An open loop with this many requests per second, regardless of responses.
     Open(f64),
     /// A closed loop with this many requests in flight.
@@ -158,13 +158,13 @@ pub enum Loop {
 /// One load of requests.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Requests {
+pub struct RequestReport {
     /// The name in the scenario.
     pub name: String,
     /// The kind of the request, such as `put`.
     pub request: String,
     /// How the requests were paced.
-    pub r#loop: Loop,
+    pub r#loop: LoadPacing,
     /// Responses per second.
     pub per_second: f64,
     /// Requests without a response at the end. They count in `latency`, with their time until the end.
@@ -172,16 +172,16 @@ pub struct Requests {
     /// How many requests ended with each error. They do not count in `latency`.
     pub errors: BTreeMap<String, u64>,
     /// The time from when a request was due to the end of its response.
-    pub latency: Distribution,
+    pub latency: LatencyDistribution,
     /// The time from when a request was due until it was sent.
-    pub departure: Distribution,
+    pub departure: LatencyDistribution,
     /// The part of `departure` before the tool built the request. The rest may be backpressure from the server.
     #[serde(default)]
-    pub own_delay: Distribution,
+    pub own_delay: LatencyDistribution,
     /// How long a sample of responses waited in the tool's socket buffers before being read.
-    pub unread: Distribution,
+    pub unread: LatencyDistribution,
     /// The latencies by the interval in which the request was due.
-    pub series: Vec<Distribution>,
+    pub series: Vec<LatencyDistribution>,
     /// The number of responses, by the interval in which they arrived.
     #[serde(default)]
     pub arrivals: Vec<u64>,
@@ -190,7 +190,7 @@ pub struct Requests {
 /// One group of watchers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Watches {
+pub struct WatchReport {
     /// The name in the scenario.
     pub name: String,
     /// The number of watchers.
@@ -201,14 +201,14 @@ pub struct Watches {
     #[serde(default)]
     pub unread: u64,
     /// From the time at which a write was due to the arrival of its event at a watcher.
-    pub delay: Distribution,
+    pub delay: LatencyDistribution,
     /// The delays by the interval in which the write was due.
-    pub series: Vec<Distribution>,
+    pub series: Vec<LatencyDistribution>,
     /// The number of events, by the interval in which they arrived.
     #[serde(default)]
     pub arrivals: Vec<u64>,
     /// Missing, duplicate and out-of-order events.
-    pub faults: Faults,
+    pub faults: WatchViolations,
     /// How many watches ended with each error.
     pub errors: BTreeMap<String, u64>,
 }
@@ -218,15 +218,15 @@ pub fn rounded(value: f64) -> f64 {
     (value * 1e3).round() / 1e3
 }
 
-impl Report {
+impl ScenarioReport {
     /// False if any check of writes, reads, locks or events failed.
     pub fn is_correct(&self) -> bool {
-        self.verdict.is_clean() && self.watches.iter().all(|watch| watch.faults == Faults::default())
+        self.verdict.is_clean() && self.watches.iter().all(|watch| watch.faults == WatchViolations::default())
     }
 
     /// Describes, for each load, any requests that failed or got no response. These come first among the warnings.
     pub fn failures(&self) -> Vec<String> {
-        let failures = |load: &Requests| {
+        let failures = |load: &RequestReport| {
             let failed: u64 = load.errors.values().sum();
             let kinds =
                 [(failed, "failed (excluded from latencies)"), (load.unanswered, "were never answered")];
@@ -254,8 +254,8 @@ impl Report {
     ///
     /// # Errors
     /// The text is not a report, or has a later format version.
-    pub fn from_json(text: &str) -> Result<Report, String> {
-        let report: Report = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    pub fn from_json(text: &str) -> Result<ScenarioReport, String> {
+        let report: ScenarioReport = serde_json::from_str(text).map_err(|error| error.to_string())?;
         if report.format > FORMAT {
             return Err(format!(
                 "the report has format {}, but this version supports format {FORMAT}",

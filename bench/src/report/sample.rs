@@ -3,31 +3,31 @@
 use hdrhistogram::Histogram;
 
 use super::{
-    Disk, Distribution, Environment, FORMAT, Faults, Loop, Report, Requests, Server, Verdict, Watches,
+    DiskLatencies, LatencyDistribution, RunEnvironment, FORMAT, WatchViolations, LoadPacing, ScenarioReport, RequestReport, EndpointReport, ConsistencyVerdict, WatchReport,
 };
 
 /// An XSS payload.
 pub const EVIL: &str = "</pre><script>alert(1)</script>\" onload=\"x";
 
-fn times(count: u64) -> Distribution {
+fn times(count: u64) -> LatencyDistribution {
     let mut times = Histogram::<u64>::new(3).expect("three digits are valid");
     (1..=count).for_each(|number| times.record(number * 1_000_000).expect("it grows"));
-    Distribution::from(&times)
+    LatencyDistribution::from(&times)
 }
 
 /// A report with two intervals. The second is half as long, and has no responses.
-pub fn report() -> Report {
+pub fn report() -> ScenarioReport {
     let errors = || [(EVIL.to_owned(), 3)].into();
-    Report {
+    ScenarioReport {
         format: FORMAT,
         name: EVIL.to_owned(),
         scenario: EVIL.to_owned(),
-        servers: vec![Server {
+        servers: vec![EndpointReport {
             endpoint: EVIL.to_owned(),
             version: EVIL.to_owned(),
             product: "etchd".to_owned(),
         }],
-        environment: Environment {
+        environment: RunEnvironment {
             tool: "etchd-bench".to_owned(),
             began: 1_700_000_000,
             kernel: "6.1".to_owned(),
@@ -40,10 +40,10 @@ pub fn report() -> Report {
         seconds: 1.5,
         interrupted: false,
         interval_seconds: 1.0,
-        requests: vec![Requests {
+        requests: vec![RequestReport {
             name: EVIL.to_owned(),
             request: "put".to_owned(),
-            r#loop: Loop::Open(100.0),
+            r#loop: LoadPacing::Open(100.0),
             per_second: 66.0,
             unanswered: 1,
             errors: errors(),
@@ -54,7 +54,7 @@ pub fn report() -> Report {
             arrivals: vec![100],
             series: vec![times(100)],
         }],
-        watches: vec![Watches {
+        watches: vec![WatchReport {
             name: "all events, late".to_owned(),
             watchers: 2,
             per_second: 10.0,
@@ -62,11 +62,11 @@ pub fn report() -> Report {
             delay: times(10),
             arrivals: vec![10],
             series: vec![times(10), times(0)],
-            faults: Faults { missing: 7, ..Faults::default() },
+            faults: WatchViolations { missing: 7, ..WatchViolations::default() },
             errors: errors(),
         }],
-        disk: Some(Disk { directory: EVIL.to_owned(), syncs: times(5) }),
-        verdict: Verdict { examples: vec![EVIL.to_owned()], ..Verdict::default() },
+        disk: Some(DiskLatencies { directory: EVIL.to_owned(), syncs: times(5) }),
+        verdict: ConsistencyVerdict { examples: vec![EVIL.to_owned()], ..ConsistencyVerdict::default() },
         cost: None,
         memory: vec![1 << 20, 2 << 20],
         disturbances: Vec::new(),

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::escape::printable;
-use super::{Cost, Distribution, Disturbance, Faults, Loop, Report};
+use super::{ResourceUsage, LatencyDistribution, Disturbance, WatchViolations, LoadPacing, ScenarioReport};
 
 const QUANTILES: [(&str, f64); 5] =
     [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999), ("max", 1.0)];
 
 /// Renders the table.
-pub fn table(report: &Report) -> String {
+pub fn table(report: &ScenarioReport) -> String {
     let failures = report.failures();
     let mut lines: Vec<String> = failures.iter().map(|failure| format!("warning: {failure}")).collect();
     lines.push(row("", "a second", QUANTILES.map(|(name, _)| name.to_owned())));
     for load in &report.requests {
         let how = match load.r#loop {
-            Loop::Open(rate) => format!("open loop, {} /s", number(rate)),
-            Loop::Closed(concurrency) => format!("closed loop, {concurrency} at once"),
+            LoadPacing::Open(rate) => format!("open loop, {} /s", number(rate)),
+            LoadPacing::Closed(concurrency) => format!("closed loop, {concurrency} at once"),
         };
         lines.push(row(&format!("{} ({how})", load.name), &number(load.per_second), times(&load.latency)));
         lines.push(row("  made late by", "", times(&load.own_delay)));
@@ -35,8 +35,8 @@ pub fn table(report: &Report) -> String {
             let unread = number(watch.unread as f64);
             lines.push(format!("  {unread} events were not read by the end, and are timed up to then"));
         }
-        let Faults { missing, repeated, disordered } = watch.faults;
-        if watch.faults != Faults::default() {
+        let WatchViolations { missing, repeated, disordered } = watch.faults;
+        if watch.faults != WatchViolations::default() {
             lines.push(format!(
                 "  events: {missing} missing, {repeated} repeated, {disordered} in the wrong order"
             ));
@@ -75,7 +75,7 @@ pub fn table(report: &Report) -> String {
     lines.join("\n") + "\n"
 }
 
-fn cost(cost: &Cost) -> String {
+fn cost(cost: &ResourceUsage) -> String {
     let mut text = format!(
         "servers ({} processes): {} CPU a request, {} MiB of memory",
         cost.processes,
@@ -128,7 +128,7 @@ fn row(name: &str, rate: &str, cells: [String; 5]) -> String {
     line
 }
 
-fn times(times: &Distribution) -> [String; 5] {
+fn times(times: &LatencyDistribution) -> [String; 5] {
     QUANTILES.map(|(_, quantile)| if times.count() == 0 { "-".to_owned() } else { time(times.at(quantile)) })
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde_derive::Deserialize;
 
-pub use values::{Size, Span};
+pub use values::{ByteSize, TimeSpan};
 
 /// etcd's default limit of operations per transaction.
 const TXN_OPERATIONS_MAX: u32 = 128;
@@ -28,10 +28,10 @@ pub struct Scenario {
     #[serde(default)]
     pub name: String,
     /// The duration of the load, including the warm-up.
-    pub duration: Span,
+    pub duration: TimeSpan,
     /// The initial period that is not measured.
     #[serde(default)]
-    pub warmup: Span,
+    pub warmup: TimeSpan,
     /// The total number of connections.
     #[serde(default = "connections")]
     pub connections: u32,
@@ -44,7 +44,7 @@ pub struct Scenario {
     #[serde(default)]
     pub unit: String,
     /// The key sets, by name.
-    pub keys: BTreeMap<String, Keys>,
+    pub keys: BTreeMap<String, KeySet>,
     /// Loads of puts.
     #[serde(default)]
     pub put: Vec<Put>,
@@ -77,10 +77,10 @@ pub struct Scenario {
     pub compact: Vec<Compact>,
     /// Groups of watchers.
     #[serde(default)]
-    pub watch: Vec<Watch>,
+    pub watch: Vec<WatchGroup>,
     /// Fault injection commands.
     #[serde(default)]
-    pub fault: Vec<Fault>,
+    pub fault: Vec<FaultCommand>,
 }
 
 fn connections() -> u32 {
@@ -90,21 +90,21 @@ fn connections() -> u32 {
 /// Keys with a common prefix, which are numbered from 0.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Keys {
+pub struct KeySet {
     /// The key prefix. A number of at least eight digits follows it.
     pub prefix: String,
     /// The number of keys.
     pub count: u64,
     /// The value size.
     #[serde(default = "value_size")]
-    pub value_size: Size,
+    pub value_size: ByteSize,
     /// True if each key is put once before the run.
     #[serde(default = "yes")]
     pub fill: bool,
 }
 
-fn value_size() -> Size {
-    Size(256)
+fn value_size() -> ByteSize {
+    ByteSize(256)
 }
 
 fn yes() -> bool {
@@ -114,7 +114,7 @@ fn yes() -> bool {
 /// How the next request's key is chosen.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
-pub enum Pick {
+pub enum KeyChoice {
     /// Each key is as likely as the others.
     #[default]
     Uniform,
@@ -126,7 +126,7 @@ pub enum Pick {
 
 /// How requests are paced.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Pace {
+pub enum LoadPace {
     /// An open loop with this many requests per second, regardless of responses.
     Open(f64),
     /// A closed loop with this many requests in flight.
@@ -134,15 +134,15 @@ pub enum Pace {
 }
 
 /// The fields common to all loads.
-pub struct Common<'a> {
+pub struct CommonLoadFields<'a> {
     /// The name in the result.
     pub name: Option<&'a str>,
     /// The name of the key set.
     pub keys: &'a str,
     /// How requests are paced; `None` if `rate` and `concurrency` are invalid.
-    pub pace: Option<Pace>,
+    pub pace: Option<LoadPace>,
     /// How keys are chosen.
-    pub pick: Pick,
+    pub pick: KeyChoice,
 }
 
 /// Declares load structs with the common fields inlined, because serde rejects unknown fields only without
@@ -163,19 +163,19 @@ macro_rules! loads {
             pub concurrency: Option<u32>,
             /// How keys are chosen.
             #[serde(default)]
-            pub pick: Pick,
+            pub pick: KeyChoice,
             $($(#[$more])* pub $field: $type,)*
         }
 
         impl $kind {
             /// The fields common to all loads.
-            pub fn common(&self) -> Common<'_> {
+            pub fn common(&self) -> CommonLoadFields<'_> {
                 let pace = match (self.rate, self.concurrency) {
-                    (Some(rate), None) if RATES.contains(&rate) => Some(Pace::Open(rate)),
-                    (None, Some(count @ 1..)) => Some(Pace::Closed(count)),
+                    (Some(rate), None) if RATES.contains(&rate) => Some(LoadPace::Open(rate)),
+                    (None, Some(count @ 1..)) => Some(LoadPace::Closed(count)),
                     _ => None,
                 };
-                Common { name: self.name.as_deref(), keys: &self.keys, pace, pick: self.pick }
+                CommonLoadFields { name: self.name.as_deref(), keys: &self.keys, pace, pick: self.pick }
             }
         }
     )*};
@@ -220,7 +220,7 @@ loads! {
     Lease {
         /// The lease TTL.
         #[serde(default = "ttl")]
-        ttl: Span,
+        ttl: TimeSpan,
         /// Whether later requests for the same key renew its lease instead of granting a new one.
         #[serde(default)]
         keep_alive: bool,
@@ -232,7 +232,7 @@ loads! {
     Lock {
         /// The lease TTL, after which a dead client's lock is released.
         #[serde(default = "ttl")]
-        ttl: Span,
+        ttl: TimeSpan,
     }
     /// New connections, each for a read of one key.
     Connect {}
@@ -246,31 +246,31 @@ fn one() -> u32 {
     1
 }
 
-fn ttl() -> Span {
-    Span(Duration::from_secs(60))
+fn ttl() -> TimeSpan {
+    TimeSpan(Duration::from_secs(60))
 }
 
 /// A command that runs while requests are sent.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Fault {
+pub struct FaultCommand {
     /// When it starts, counted from the same moment as `duration`.
-    pub at: Span,
+    pub at: TimeSpan,
     /// The command, passed to the shell verbatim.
     pub run: String,
     /// How long its effects are expected to last, unless the command itself takes longer.
     #[serde(default = "lasts")]
-    pub lasts: Span,
+    pub lasts: TimeSpan,
 }
 
-fn lasts() -> Span {
-    Span(Duration::from_secs(5))
+fn lasts() -> TimeSpan {
+    TimeSpan(Duration::from_secs(5))
 }
 
 /// Watchers of the same keys.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Watch {
+pub struct WatchGroup {
     /// The name in the result. Defaults to `watch`.
     pub name: Option<String>,
     /// The name of the key set.
@@ -281,7 +281,7 @@ pub struct Watch {
     #[serde(default)]
     pub one_key: bool,
     /// Limits how many bytes per second these watchers read, in total per thread. The default is no limit.
-    pub slow: Option<Size>,
+    pub slow: Option<ByteSize>,
 }
 
 impl Scenario {
@@ -468,7 +468,7 @@ impl Scenario {
                 return Err(format!("the key set `{own}` of [[{kind}]] is also written by another load"));
             }
         }
-        if self.watch.iter().any(|watch| watch.slow == Some(Size(0))) {
+        if self.watch.iter().any(|watch| watch.slow == Some(ByteSize(0))) {
             return Err("`slow` in [[watch]] must be at least 1 byte per second".into());
         }
         Ok(())
@@ -485,7 +485,7 @@ impl Scenario {
         Ok(())
     }
 
-    fn keys_of(&self, kind: &str, name: &str) -> Result<&Keys, String> {
+    fn keys_of(&self, kind: &str, name: &str) -> Result<&KeySet, String> {
         self.keys.get(name).ok_or_else(|| {
             let known: Vec<String> = self.keys.keys().map(|name| format!("`{name}`")).collect();
             format!(
@@ -514,9 +514,9 @@ mod tests {
              [[range]]\nkeys = 'a'\nrate = 0.5\nlimit = 5\npages = true\n[[watch]]\nkeys = 'a'\nwatchers = 3\n"
         );
         let scenario = Scenario::parse(&text).expect("it is right");
-        assert_eq!(scenario.keys["a"].value_size, Size(4096));
-        assert_eq!(scenario.put[0].common().pace, Some(Pace::Open(10.0)));
-        assert_eq!(scenario.get[0].common().pace, Some(Pace::Closed(2)));
+        assert_eq!(scenario.keys["a"].value_size, ByteSize(4096));
+        assert_eq!(scenario.put[0].common().pace, Some(LoadPace::Open(10.0)));
+        assert_eq!(scenario.get[0].common().pace, Some(LoadPace::Closed(2)));
         assert!(scenario.range[0].pages && !scenario.range[0].serializable);
     }
 

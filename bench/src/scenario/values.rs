@@ -7,11 +7,11 @@ use serde::de::{self, Deserialize, Deserializer, Visitor};
 
 /// A time, such as `500ms`, `10s`, `1h` or `1m30s`. A number without a unit means seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Span(pub Duration);
+pub struct TimeSpan(pub Duration);
 
 /// A number of bytes, such as `256`, `4KiB` or `1MB`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Size(pub usize);
+pub struct ByteSize(pub usize);
 
 const TIMES: [(&str, f64); 6] =
     [("us", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3_600.0), ("", 1.0)];
@@ -50,22 +50,22 @@ fn read_seconds(text: &str) -> Option<f64> {
     Some(read(first, &TIMES)? + read_seconds(rest)?)
 }
 
-impl std::str::FromStr for Span {
+impl std::str::FromStr for TimeSpan {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Span, String> {
-        read_seconds(text).and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).map(Span).ok_or_else(
+    fn from_str(text: &str) -> Result<TimeSpan, String> {
+        read_seconds(text).and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).map(TimeSpan).ok_or_else(
             || format!("invalid duration `{text}`: expected a value such as `500ms`, `10s` or `2m`"),
         )
     }
 }
 
-impl std::str::FromStr for Size {
+impl std::str::FromStr for ByteSize {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Size, String> {
+    fn from_str(text: &str) -> Result<ByteSize, String> {
         match read(text, &SIZES) {
-            Some(bytes @ ..=SIZE_MAX) => Ok(Size(bytes as usize)),
+            Some(bytes @ ..=SIZE_MAX) => Ok(ByteSize(bytes as usize)),
             Some(_) => Err(format!("`{text}` is too large: the maximum size is 1GiB")),
             None => Err(format!("invalid size `{text}`: expected a value such as `256` or `4KiB`")),
         }
@@ -73,9 +73,9 @@ impl std::str::FromStr for Size {
 }
 
 /// Deserializes a string or a number through the type's [`std::str::FromStr`].
-struct Text<T>(std::marker::PhantomData<T>);
+struct FromStrVisitor<T>(std::marker::PhantomData<T>);
 
-impl<T: std::str::FromStr<Err = String>> Visitor<'_> for Text<T> {
+impl<T: std::str::FromStr<Err = String>> Visitor<'_> for FromStrVisitor<T> {
     type Value = T;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -99,15 +99,15 @@ impl<T: std::str::FromStr<Err = String>> Visitor<'_> for Text<T> {
     }
 }
 
-impl<'de> Deserialize<'de> for Span {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Span, D::Error> {
-        from.deserialize_any(Text(std::marker::PhantomData))
+impl<'de> Deserialize<'de> for TimeSpan {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<TimeSpan, D::Error> {
+        from.deserialize_any(FromStrVisitor(std::marker::PhantomData))
     }
 }
 
-impl<'de> Deserialize<'de> for Size {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Size, D::Error> {
-        from.deserialize_any(Text(std::marker::PhantomData))
+impl<'de> Deserialize<'de> for ByteSize {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<ByteSize, D::Error> {
+        from.deserialize_any(FromStrVisitor(std::marker::PhantomData))
     }
 }
 
@@ -126,18 +126,18 @@ mod tests {
             ("1m30s", 90_000),
             ("1h 2m3.5s", 3_723_500),
         ] {
-            assert_eq!(text.parse(), Ok(Span(Duration::from_millis(milliseconds))));
+            assert_eq!(text.parse(), Ok(TimeSpan(Duration::from_millis(milliseconds))));
         }
         for (text, bytes) in [("4KiB", 4_096), ("1MB", 1_000_000), ("256", 256), ("2k", 2_048)] {
-            assert_eq!(text.parse(), Ok(Size(bytes)));
+            assert_eq!(text.parse(), Ok(ByteSize(bytes)));
         }
-        assert_eq!("1GiB".parse(), Ok(Size(1 << 30)));
+        assert_eq!("1GiB".parse(), Ok(ByteSize(1 << 30)));
         for (text, why) in [("100GiB", "is too large"), ("2000MB", "is too large"), ("1 ton", "invalid size")]
         {
-            assert!(text.parse::<Size>().is_err_and(|said| said.contains(why)), "{text}");
+            assert!(text.parse::<ByteSize>().is_err_and(|said| said.contains(why)), "{text}");
         }
         for text in ["", "s", "5 days", "-1s", "1.2.3s", "1m30", "1e3s"] {
-            assert!(text.parse::<Span>().is_err(), "{text}");
+            assert!(text.parse::<TimeSpan>().is_err(), "{text}");
         }
     }
 }

@@ -8,22 +8,22 @@ mod sockets;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use etchd_protocol::session::{Code, Config, RpcKind, Session, SessionEvent, StreamId, Transmit};
-use etchd_protocol::wire::grpc::head::Resolved;
-use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
+use etchd_protocol::session::{Code, SessionConfig, RpcKind, Session, SessionEvent, StreamId, Transmit};
+use etchd_protocol::wire::grpc::head::ResolvedPath;
+use etchd_protocol::wire::protobuf::{FieldValue, put_bytes_field, put_int_field, put_uint_field};
 use etchd_stdx::time::Monotonic;
 
-use crate::checks::Found;
+use crate::checks::FinalKeyState;
 use crate::load::Nanos;
 use crate::load::keys::key_number;
 use crate::load::kinds::{for_each_field, int_field};
-use crate::load::order::Versions;
+use crate::load::order::KeyVersions;
 
-pub use sockets::{Listening, listen, listen_secure};
+pub use sockets::{StubListener, listen, listen_secure};
 
 /// An injected bug. Numbers count from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wrong {
+pub enum StubBug {
     /// The event with this number, counted across all watchers, is never sent.
     Dropped(u64),
     /// This event is sent twice.
@@ -40,7 +40,7 @@ pub enum Wrong {
     Shared,
 }
 
-struct Entry {
+struct StubEntry {
     created: i64,
     modified: i64,
     version: i64,
@@ -50,7 +50,7 @@ struct Entry {
 }
 
 /// A request whose response is delayed until `at`.
-struct Waiting {
+struct DelayedRequest {
     at: Nanos,
     link: usize,
     stream: StreamId,
@@ -58,7 +58,7 @@ struct Waiting {
     message: Vec<u8>,
 }
 
-struct Watcher {
+struct StubWatcher {
     link: usize,
     stream: StreamId,
     first: Vec<u8>,
@@ -66,21 +66,21 @@ struct Watcher {
 }
 
 /// The server.
-pub struct Stub {
+pub struct StubServer {
     delay: Nanos,
     /// The periods in which it sends no responses.
     pauses: Vec<(Nanos, Nanos)>,
-    wrong: Option<Wrong>,
+    wrong: Option<StubBug>,
     sessions: Vec<Session>,
-    waiting: VecDeque<Waiting>,
-    keys: BTreeMap<Vec<u8>, Entry>,
+    waiting: VecDeque<DelayedRequest>,
+    keys: BTreeMap<Vec<u8>, StubEntry>,
     revision: i64,
     puts: u64,
     leases: i64,
     streams_max: u32,
     /// For each lock, by name: the client that holds it, and the clients that wait.
     locks: BTreeMap<Vec<u8>, VecDeque<(usize, StreamId)>>,
-    watchers: Vec<Watcher>,
+    watchers: Vec<StubWatcher>,
     events: u64,
     late: Option<Vec<u8>>,
 }
@@ -97,8 +97,8 @@ const LOCK: u16 = 9;
 const UNLOCK: u16 = 10;
 const AUTHENTICATE: u16 = 11;
 
-fn resolve(path: &[u8]) -> Resolved {
-    let rpc = |route, kind| Resolved::Rpc { route, kind };
+fn resolve(path: &[u8]) -> ResolvedPath {
+    let rpc = |route, kind| ResolvedPath::Rpc { route, kind };
     match path {
         b"/etcdserverpb.KV/Put" => rpc(PUT, RpcKind::Unary),
         b"/etcdserverpb.KV/Range" => rpc(RANGE, RpcKind::Unary),
@@ -112,7 +112,7 @@ fn resolve(path: &[u8]) -> Resolved {
         b"/etcdserverpb.Auth/Authenticate" => rpc(AUTHENTICATE, RpcKind::Unary),
         b"/etcdserverpb.Watch/Watch" => rpc(WATCH, RpcKind::ClientStream),
         b"/etcdserverpb.Maintenance/Status" => rpc(STATUS, RpcKind::Unary),
-        _ => Resolved::UnknownService,
+        _ => ResolvedPath::UnknownService,
     }
 }
 
@@ -120,10 +120,10 @@ fn bytes_field(message: &[u8], wanted: u32) -> Vec<u8> {
     crate::load::kinds::bytes_field(message, wanted).to_vec()
 }
 
-impl Stub {
+impl StubServer {
     /// A server that responds to each request after `delay`, or at the end of a pause.
-    pub fn new(delay: Nanos, pauses: &[(Nanos, Nanos)], wrong: Option<Wrong>) -> Stub {
-        Stub {
+    pub fn new(delay: Nanos, pauses: &[(Nanos, Nanos)], wrong: Option<StubBug>) -> StubServer {
+        StubServer {
             delay,
             pauses: pauses.to_vec(),
             wrong,
@@ -142,13 +142,13 @@ impl Stub {
     }
 
     /// Limits the concurrent streams per connection.
-    pub fn with_streams(self, streams_max: u32) -> Stub {
-        Stub { streams_max, ..self }
+    pub fn with_streams(self, streams_max: u32) -> StubServer {
+        StubServer { streams_max, ..self }
     }
 
     /// Accepts a connection. Connections are numbered consecutively.
     pub fn accept(&mut self) {
-        let mut config = Config::new(resolve);
+        let mut config = SessionConfig::new(resolve);
         config.h2.concurrent_streams_max = self.streams_max;
         self.sessions.push(Session::new(config, Monotonic(0)));
     }
@@ -173,7 +173,7 @@ impl Stub {
                 SessionEvent::Message { stream, message } => (stream, WATCH, message),
                 _ => continue,
             };
-            self.waiting.push_back(Waiting { at, link, stream, route, message: message.to_vec() });
+            self.waiting.push_back(DelayedRequest { at, link, stream, route, message: message.to_vec() });
         }
     }
 
@@ -197,23 +197,23 @@ impl Stub {
     }
 
     /// The version of each key, by its number.
-    pub fn versions(&self, prefix: &str) -> Versions {
+    pub fn versions(&self, prefix: &str) -> KeyVersions {
         let keys = self.keys.iter();
         keys.filter_map(|(key, entry)| Some((key_number(prefix, key)?, entry.version))).collect()
     }
 
     /// Calls `look` for each numbered key under `prefix`.
-    pub fn for_each_key(&self, prefix: &str, mut look: impl FnMut(Found<'_>)) {
+    pub fn for_each_key(&self, prefix: &str, mut look: impl FnMut(FinalKeyState<'_>)) {
         for (name, entry) in &self.keys {
             if let Some(key) = key_number(prefix, name) {
-                let Entry { modified, version, value, .. } = entry;
-                look(Found { key, revision: *modified, version: *version, value });
+                let StubEntry { modified, version, value, .. } = entry;
+                look(FinalKeyState { key, revision: *modified, version: *version, value });
             }
         }
     }
 
-    fn respond(&mut self, request: Waiting) {
-        let Waiting { link, stream, route, message, .. } = request;
+    fn respond(&mut self, request: DelayedRequest) {
+        let DelayedRequest { link, stream, route, message, .. } = request;
         let response = match route {
             PUT => {
                 self.revision += 1;
@@ -243,7 +243,7 @@ impl Stub {
                 let name = bytes_field(&message, 1);
                 let waiting = self.locks.entry(name.clone()).or_default();
                 waiting.push_back((link, stream));
-                if waiting.len() == 1 || self.wrong == Some(Wrong::Shared) {
+                if waiting.len() == 1 || self.wrong == Some(StubBug::Shared) {
                     self.give_lock(&name, link, stream);
                 }
                 return;
@@ -267,7 +267,7 @@ impl Stub {
             WATCH => {
                 let create = bytes_field(&message, 1);
                 let (first, end) = (bytes_field(&create, 1), bytes_field(&create, 2));
-                self.watchers.push(Watcher { link, stream, first, end });
+                self.watchers.push(StubWatcher { link, stream, first, end });
                 let mut created = self.header();
                 put_uint_field(&mut created, 3, 1);
                 return self.sessions[link].send_message(stream, &created);
@@ -297,11 +297,11 @@ impl Stub {
     fn transact(&mut self, message: &[u8]) -> Vec<u8> {
         let (mut holds, mut operations) = (true, Vec::new());
         for_each_field(message, |number, value| match (number, value) {
-            (1, Value::Bytes(compare)) => {
+            (1, FieldValue::Bytes(compare)) => {
                 let modified = self.keys.get(&bytes_field(compare, 3)).map_or(0, |entry| entry.modified);
                 holds &= modified == int_field(compare, 6);
             }
-            (2, Value::Bytes(operation)) => operations.push(bytes_field(operation, 2)),
+            (2, FieldValue::Bytes(operation)) => operations.push(bytes_field(operation, 2)),
             _ => {}
         });
         operations.retain(|put| holds && !put.is_empty());
@@ -333,11 +333,11 @@ impl Stub {
     /// Puts a key at the current revision.
     fn put(&mut self, message: &[u8]) {
         self.puts += 1;
-        if self.wrong == Some(Wrong::Lost(self.puts)) {
+        if self.wrong == Some(StubBug::Lost(self.puts)) {
             return;
         }
         let (key, modified) = (bytes_field(message, 1), self.revision);
-        let entry = self.keys.entry(key.clone()).or_insert(Entry {
+        let entry = self.keys.entry(key.clone()).or_insert(StubEntry {
             created: modified,
             modified,
             version: 0,
@@ -348,7 +348,7 @@ impl Stub {
         entry.modified = modified;
         entry.version += 1;
         entry.value = bytes_field(message, 2);
-        if self.wrong == Some(Wrong::Altered(self.puts)) {
+        if self.wrong == Some(StubBug::Altered(self.puts)) {
             *entry.value.last_mut().expect("values are not empty") ^= 1;
         }
         if self.watchers.is_empty() {
@@ -365,9 +365,9 @@ impl Stub {
             self.events += 1;
             let mut send = |message: &[u8]| self.sessions[watcher.link].send_message(watcher.stream, message);
             match self.wrong {
-                Some(Wrong::Dropped(number)) if number == self.events => continue,
-                Some(Wrong::Repeated(number)) if number == self.events => send(&response),
-                Some(Wrong::Late(number)) if number == self.events => {
+                Some(StubBug::Dropped(number)) if number == self.events => continue,
+                Some(StubBug::Repeated(number)) if number == self.events => send(&response),
+                Some(StubBug::Late(number)) if number == self.events => {
                     self.late = Some(response.clone());
                     continue;
                 }
@@ -383,7 +383,7 @@ impl Stub {
     fn range(&self, message: &[u8]) -> Vec<u8> {
         let (first, end, limit) = (bytes_field(message, 1), bytes_field(message, 2), int_field(message, 3));
         let mut response = self.header();
-        if let (true, Some(Wrong::Stale(since)), Some(entry)) =
+        if let (true, Some(StubBug::Stale(since)), Some(entry)) =
             (end.is_empty(), self.wrong, self.keys.get(&first))
             && self.puts >= since
         {

@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use super::Stub;
+use super::StubServer;
 use crate::system;
-use crate::threads::Clock;
+use crate::threads::RunClock;
 
 /// How often the stub checks for shutdown and retries sends to slow clients.
 const LOOK: Duration = Duration::from_millis(5);
 
 /// A stub that listens on a port of this machine until it is dropped.
-pub struct Listening {
+pub struct StubListener {
     /// Host and port.
     pub endpoint: String,
     ends: Arc<AtomicBool>,
@@ -28,7 +28,7 @@ trait ReadWrite: Read + Write + Send {}
 
 impl<S: Read + Write + Send> ReadWrite for S {}
 
-struct Client {
+struct StubClient {
     /// Its number in the stub.
     link: usize,
     fd: RawFd,
@@ -38,26 +38,26 @@ struct Client {
 }
 
 /// Serves a stub over sockets.
-pub fn listen(stub: Stub) -> Listening {
+pub fn listen(stub: StubServer) -> StubListener {
     listen_with(stub, |socket| Box::new(socket))
 }
 
 /// Serves a stub over encrypted sockets.
-pub fn listen_secure(stub: Stub, config: Arc<ServerConfig>) -> Listening {
+pub fn listen_secure(stub: StubServer, config: Arc<ServerConfig>) -> StubListener {
     listen_with(stub, move |socket| {
         let session = ServerConnection::new(Arc::clone(&config)).expect("the configuration is whole");
         Box::new(StreamOwned::new(session, socket))
     })
 }
 
-fn listen_with(mut stub: Stub, open: impl Fn(TcpStream) -> Box<dyn ReadWrite> + Send + 'static) -> Listening {
+fn listen_with(mut stub: StubServer, open: impl Fn(TcpStream) -> Box<dyn ReadWrite> + Send + 'static) -> StubListener {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     listener.set_nonblocking(true).expect("sets it");
     let endpoint = listener.local_addr().expect("it has one").to_string();
     let ends = Arc::new(AtomicBool::new(false));
     let is_over = ends.clone();
     let thread = std::thread::spawn(move || {
-        let (clock, mut clients, mut buffer) = (Clock::new(), Vec::<Client>::new(), vec![0; 64 << 10]);
+        let (clock, mut clients, mut buffer) = (RunClock::new(), Vec::<StubClient>::new(), vec![0; 64 << 10]);
         while !is_over.load(Ordering::Relaxed) {
             let due = stub.due().map_or(LOOK, |due| Duration::from_nanos(due.saturating_sub(clock.now())));
             let fds = [listener.as_raw_fd()].into_iter().chain(clients.iter().map(|client| client.fd));
@@ -78,7 +78,7 @@ fn listen_with(mut stub: Stub, open: impl Fn(TcpStream) -> Box<dyn ReadWrite> + 
             {
                 if socket.set_nonblocking(true).and_then(|()| socket.set_nodelay(true)).is_ok() {
                     let (link, fd) = (stub.sessions.len(), socket.as_raw_fd());
-                    clients.push(Client {
+                    clients.push(StubClient {
                         link,
                         fd,
                         stream: open(socket),
@@ -90,11 +90,11 @@ fn listen_with(mut stub: Stub, open: impl Fn(TcpStream) -> Box<dyn ReadWrite> + 
             }
         }
     });
-    Listening { endpoint, ends, thread: Some(thread) }
+    StubListener { endpoint, ends, thread: Some(thread) }
 }
 
-impl Client {
-    fn receive(&mut self, stub: &mut Stub, buffer: &mut [u8], clock: Clock) {
+impl StubClient {
+    fn receive(&mut self, stub: &mut StubServer, buffer: &mut [u8], clock: RunClock) {
         loop {
             match self.stream.read(buffer) {
                 Ok(count @ 1..) => stub.receive(self.link, &buffer[..count], clock.now()),
@@ -106,7 +106,7 @@ impl Client {
         }
     }
 
-    fn send(&mut self, stub: &mut Stub) {
+    fn send(&mut self, stub: &mut StubServer) {
         self.unsent.extend(stub.output(self.link));
         // Never block on a slow client, and ignore errors from a disconnected one.
         while !self.unsent.is_empty()
@@ -118,7 +118,7 @@ impl Client {
     }
 }
 
-impl Drop for Listening {
+impl Drop for StubListener {
     fn drop(&mut self) {
         self.ends.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {

@@ -2,18 +2,18 @@
 
 use serde_derive::Serialize;
 
-use super::Settings;
-use super::certificates::Keys;
-use super::measure::{Subject, Values, beside, clients, cold, fan_out, greedy, loads, rates, repair, store};
-use super::servers::{Layout, Security};
-use crate::compare::Measure;
+use super::SuiteSettings;
+use super::certificates::KeyAlgorithm;
+use super::measure::{ServerUnderTest, RowValues, beside, clients, cold, fan_out, greedy, loads, rates, repair, store};
+use super::servers::{ClusterLayout, TransportSecurity};
+use crate::compare::QuantityKind;
 use crate::report::escape::printable;
-use crate::run::Target;
+use crate::run::RunTarget;
 
 /// The unit of a row's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Unit {
+pub enum RowUnit {
     /// A time, or CPU time.
     Microseconds,
     /// A size.
@@ -28,24 +28,24 @@ pub enum Unit {
     Count,
 }
 
-impl Unit {
+impl RowUnit {
     /// What values in this unit measure.
-    pub fn measure(self) -> Measure {
+    pub fn measure(self) -> QuantityKind {
         match self {
-            Unit::PerSecond => Measure::Rate,
-            Unit::Bytes | Unit::Count => Measure::Size,
-            Unit::Microseconds | Unit::Multiple | Unit::RoundTrips => Measure::Time,
+            RowUnit::PerSecond => QuantityKind::Rate,
+            RowUnit::Bytes | RowUnit::Count => QuantityKind::Size,
+            RowUnit::Microseconds | RowUnit::Multiple | RowUnit::RoundTrips => QuantityKind::Time,
         }
     }
 }
 
 /// One row of the results.
 #[derive(Debug, Serialize)]
-pub struct Row {
+pub struct SuiteRow {
     /// The name by which it is selected.
     pub name: &'static str,
     /// The unit of its values.
-    pub unit: Unit,
+    pub unit: RowUnit,
     /// Its description. `{keys}` is replaced by the initial number of keys.
     #[serde(skip)]
     pub meaning: &'static str,
@@ -53,7 +53,7 @@ pub struct Row {
 
 /// When a measurement runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum When {
+pub enum MeasurementTier {
     /// In each round.
     EachRound,
     /// Once, because it is slow or would give the same result.
@@ -64,36 +64,36 @@ pub enum When {
     RequestedOnce,
 }
 
-impl When {
+impl MeasurementTier {
     /// True if it runs in one round only.
     pub fn is_once(self) -> bool {
-        matches!(self, When::Once | When::RequestedOnce)
+        matches!(self, MeasurementTier::Once | MeasurementTier::RequestedOnce)
     }
 
     /// True if it is left out by default.
     pub fn is_requested(self) -> bool {
-        matches!(self, When::Requested | When::RequestedOnce)
+        matches!(self, MeasurementTier::Requested | MeasurementTier::RequestedOnce)
     }
 }
 
 /// A benchmark that yields the values of one or more rows.
 pub struct Measurement {
     /// Measures one round on one server.
-    pub take: fn(&mut Subject<'_>) -> Values,
+    pub take: fn(&mut ServerUnderTest<'_>) -> RowValues,
     /// Measures one round on the floor, if the rows have one.
-    pub floor: Option<fn(&Target, &Settings) -> Values>,
+    pub floor: Option<fn(&RunTarget, &SuiteSettings) -> RowValues>,
     /// When it runs.
-    pub when: When,
+    pub when: MeasurementTier,
     /// The rows, in the order of the values.
-    pub rows: &'static [Row],
+    pub rows: &'static [SuiteRow],
 }
 
 /// Measurements that share their servers. Those that only read come first.
-pub struct Group {
+pub struct MeasurementGroup {
     /// The heading in the result.
     pub title: &'static str,
     /// The cluster's layout.
-    pub layout: Layout,
+    pub layout: ClusterLayout,
     /// The initial number of keys, as a function of `--keys`.
     pub keys: fn(u64) -> u64,
     /// Each server's memory limit in bytes, if any, as a function of `--keys`.
@@ -108,8 +108,8 @@ macro_rules! measurements {
         &[$(Measurement {
             take: $take,
             floor: measurements!(@floor $($floor)?),
-            when: When::$when,
-            rows: &[$(Row { name: $name, unit: Unit::$unit, meaning: $meaning },)+],
+            when: MeasurementTier::$when,
+            rows: &[$(SuiteRow { name: $name, unit: RowUnit::$unit, meaning: $meaning },)+],
         },)+]
     };
     (@floor) => { None };
@@ -123,17 +123,17 @@ macro_rules! at_leader {
     };
 }
 
-const ONE_KEY: Group =
-    Group { title: "", layout: Layout::ALONE, keys: |_| 1, memory_bytes: None, measurements: &[] };
-const THREE: Layout = Layout { members: 3, ..Layout::ALONE };
+const ONE_KEY: MeasurementGroup =
+    MeasurementGroup { title: "", layout: ClusterLayout::ALONE, keys: |_| 1, memory_bytes: None, measurements: &[] };
+const THREE: ClusterLayout = ClusterLayout { members: 3, ..ClusterLayout::ALONE };
 
-const fn secure(security: Security) -> Layout {
-    Layout { security, ..Layout::ALONE }
+const fn secure(security: TransportSecurity) -> ClusterLayout {
+    ClusterLayout { security, ..ClusterLayout::ALONE }
 }
 
 /// All of the suite's measurements.
-pub const GROUPS: &[Group] = &[
-    Group {
+pub const GROUPS: &[MeasurementGroup] = &[
+    MeasurementGroup {
         title: "Fixed request rates",
         measurements: measurements! {
             at_leader!(rates::get), EachRound {
@@ -157,7 +157,7 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "Fixed request rates",
         layout: THREE,
         measurements: measurements! {
@@ -181,7 +181,7 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "During compactions",
         measurements: measurements! {
             rates::beside_compactions, Once {
@@ -192,9 +192,9 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "Round trips between members",
-        layout: Layout { is_far: true, ..THREE },
+        layout: ClusterLayout { is_far: true, ..THREE },
         measurements: measurements! {
             rates::round_trips, Once {
                 "trips-put-leader", RoundTrips, "leader put p50, 3 members, 20 ms RTT, 130/s";
@@ -207,7 +207,7 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "One key",
         measurements: measurements! {
             loads::idle, Once { "idle-cpu", Microseconds, "idle CPU time per second"; }
@@ -237,7 +237,7 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "A large store",
         keys: |keys| keys,
         measurements: measurements! {
@@ -269,7 +269,7 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "Transactions",
         measurements: measurements! {
             loads::txn_new, EachRound {
@@ -278,7 +278,7 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "Lists and background load",
         keys: |keys| keys * 3 / 5,
         measurements: measurements! {
@@ -309,7 +309,7 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "Watchers",
         measurements: measurements! {
             loads::watch, EachRound {
@@ -329,7 +329,7 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "Watchers",
         measurements: measurements! {
             fan_out::event, Requested {
@@ -340,7 +340,7 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "Greedy clients",
         measurements: measurements! {
             greedy::writers, Requested {
@@ -356,7 +356,7 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "Three members",
         layout: THREE,
         measurements: measurements! {
@@ -377,7 +377,7 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "A new member",
         measurements: measurements! {
             store::join, Requested {
@@ -387,7 +387,7 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "Corruption",
         layout: THREE,
         measurements: measurements! {
@@ -398,7 +398,7 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "Corruption",
         measurements: measurements! {
             repair::beside_scrubber, Requested {
@@ -407,9 +407,9 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "TLS",
-        layout: secure(Security::Tls),
+        layout: secure(TransportSecurity::Tls),
         measurements: measurements! {
             loads::put_hot, EachRound {
                 "tls-put-cpu", Microseconds, "CPU per put, TLS";
@@ -418,9 +418,9 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "TLS",
-        layout: secure(Security::Token),
+        layout: secure(TransportSecurity::Token),
         measurements: measurements! {
             loads::put_hot, EachRound {
                 "token-put-cpu", Microseconds, "CPU per put, TLS and auth token";
@@ -429,9 +429,9 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "TLS",
-        layout: secure(Security::Mutual(Keys::P256)),
+        layout: secure(TransportSecurity::Mutual(KeyAlgorithm::P256)),
         measurements: measurements! {
             clients::crowd, EachRound {
                 "crowd-p256-cpu", Microseconds, "CPU for 1,000 clients connecting simultaneously, mTLS with P-256";
@@ -441,9 +441,9 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "TLS",
-        layout: secure(Security::Mutual(Keys::Rsa)),
+        layout: secure(TransportSecurity::Mutual(KeyAlgorithm::Rsa)),
         measurements: measurements! {
             clients::crowd, Requested {
                 "crowd-rsa-cpu", Microseconds, "CPU for 1,000 clients connecting simultaneously, mTLS with RSA 2048";
@@ -453,9 +453,9 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "TLS",
-        layout: Layout { security: Security::Mutual(Keys::P256), ..THREE },
+        layout: ClusterLayout { security: TransportSecurity::Mutual(KeyAlgorithm::P256), ..THREE },
         measurements: measurements! {
             rates::huge_put, Requested {
                 "huge-put-cpu", Microseconds, "CPU per 30 KB put, total for 3 members, client and peer mTLS";
@@ -464,7 +464,7 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
-    Group {
+    MeasurementGroup {
         title: "Data larger than memory",
         keys: cold::keys,
         memory_bytes: Some(cold::memory_bytes),
@@ -507,29 +507,29 @@ pub const GROUPS: &[Group] = &[
 ];
 
 /// The rows that the user selected.
-pub struct Selection(Vec<String>);
+pub struct RowSelection(Vec<String>);
 
-impl Selection {
+impl RowSelection {
     /// A word selects the row of that name, and rows whose names continue with a hyphen after it. `all` selects
     /// every row, and an empty list the default rows.
     ///
     /// # Errors
     /// Fails if a word matches no row.
-    pub fn new(words: Vec<String>) -> Result<Selection, String> {
+    pub fn new(words: Vec<String>) -> Result<RowSelection, String> {
         let rows = || GROUPS.iter().flat_map(|group| group.measurements).flat_map(|one| one.rows);
         match words.iter().find(|word| !rows().any(|row| selects(word, row))) {
             Some(word) => Err(format!("no row is called `{}`; --list shows all rows", printable(word))),
-            None => Ok(Selection(words)),
+            None => Ok(RowSelection(words)),
         }
     }
 
     /// True if a row of a measurement is selected.
-    pub fn has(&self, measurement: &Measurement, row: &Row) -> bool {
+    pub fn has(&self, measurement: &Measurement, row: &SuiteRow) -> bool {
         self.0.iter().any(|word| selects(word, row)) || self.0.is_empty() && !measurement.when.is_requested()
     }
 }
 
-fn selects(word: &str, row: &Row) -> bool {
+fn selects(word: &str, row: &SuiteRow) -> bool {
     word == "all" || begins_with_words(row.name, word)
 }
 
@@ -543,7 +543,7 @@ mod tests {
     use super::*;
 
     fn selected(words: &[&str]) -> Result<Vec<&'static str>, String> {
-        let selection = Selection::new(words.iter().map(|word| (*word).to_owned()).collect())?;
+        let selection = RowSelection::new(words.iter().map(|word| (*word).to_owned()).collect())?;
         let all = GROUPS.iter().flat_map(|group| group.measurements);
         let rows = all.flat_map(|one| one.rows.iter().filter(|row| selection.has(one, row)));
         Ok(rows.map(|row| row.name).collect())

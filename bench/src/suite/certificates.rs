@@ -7,11 +7,11 @@ use rcgen::{
     PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256,
 };
 
-use super::directory::Directory;
+use super::directory::TempDirectory;
 
 /// The key type of all certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keys {
+pub enum KeyAlgorithm {
     /// ECDSA on P-256.
     P256,
     /// 2,048-bit RSA, as kubeadm generates.
@@ -19,15 +19,15 @@ pub enum Keys {
 }
 
 /// Certificates in a temporary directory, which is removed on drop.
-pub struct Certificates(Directory);
+pub struct TestCertificates(TempDirectory);
 
-impl Certificates {
+impl TestCertificates {
     /// Creates a CA, and certificates for a server at 127.0.0.1 and for the client `root`.
     ///
     /// # Errors
     /// Fails if a file can't be written.
-    pub fn new(parent: &Path, keys: Keys) -> Result<Certificates, String> {
-        let certificates = Certificates(Directory::new(parent)?);
+    pub fn new(parent: &Path, keys: KeyAlgorithm) -> Result<TestCertificates, String> {
+        let certificates = TestCertificates(TempDirectory::new(parent)?);
         for (name, text) in files(keys).map_err(|error| format!("cannot create a certificate: {error}"))? {
             let file = certificates.file(&name);
             std::fs::write(&file, text).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -42,9 +42,9 @@ impl Certificates {
 }
 
 /// The name and contents of each file.
-fn files(keys: Keys) -> Result<Vec<(String, String)>, rcgen::Error> {
+fn files(keys: KeyAlgorithm) -> Result<Vec<(String, String)>, rcgen::Error> {
     let key =
-        || KeyPair::generate_for(if keys == Keys::Rsa { &PKCS_RSA_SHA256 } else { &PKCS_ECDSA_P256_SHA256 });
+        || KeyPair::generate_for(if keys == KeyAlgorithm::Rsa { &PKCS_RSA_SHA256 } else { &PKCS_ECDSA_P256_SHA256 });
     let mut params = CertificateParams::new([])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = CertifiedIssuer::self_signed(params, key()?)?;
@@ -63,7 +63,7 @@ fn files(keys: Keys) -> Result<Vec<(String, String)>, rcgen::Error> {
 }
 
 #[cfg(test)]
-impl Certificates {
+impl TestCertificates {
     /// A server configuration that presents the server certificate, and requests no client certificate.
     pub fn server_config(&self) -> std::sync::Arc<rustls::ServerConfig> {
         use rustls::pki_types::pem::PemObject;

@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A temporary directory, removed recursively on drop.
-pub struct Directory(PathBuf);
+pub struct TempDirectory(PathBuf);
 
-impl Directory {
+impl TempDirectory {
     /// Creates one in `parent`, accessible only to this user.
     ///
     /// # Errors
     /// Fails if it can't be created.
-    pub fn new(parent: &Path) -> Result<Directory, String> {
+    pub fn new(parent: &Path) -> Result<TempDirectory, String> {
         static MADE: AtomicU32 = AtomicU32::new(0);
         let name = format!("etchd-bench-{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
         let made = std::path::absolute(parent.join(name))
-            .and_then(|path| DirBuilder::new().mode(0o700).create(&path).map(|()| Directory(path)));
+            .and_then(|path| DirBuilder::new().mode(0o700).create(&path).map(|()| TempDirectory(path)));
         made.map_err(|error| format!("cannot create a directory in {}: {error}", parent.display()))
     }
 
@@ -42,7 +42,7 @@ impl Directory {
     }
 }
 
-impl Drop for Directory {
+impl Drop for TempDirectory {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
             eprintln!("etchd-bench: cannot remove {}: {error}", self.0.display());

@@ -9,17 +9,17 @@ use std::sync::mpsc::channel;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use super::requests::Requests;
-use crate::control::Control;
-use crate::cost::{Difference, Sample};
-use crate::load::kinds::{Call, Kind, Times};
-use crate::load::plan::Share;
-use crate::load::{Nanos, Pace, Record, Role, Source, Watchers, Worker};
-use crate::report::Distribution;
+use super::requests::RequestSeries;
+use crate::control::ControlConnection;
+use crate::cost::{UsageDelta, UsageSample};
+use crate::load::kinds::{PendingCall, RequestKind, CallTimes};
+use crate::load::plan::ThreadShare;
+use crate::load::{Nanos, RequestSchedule, LoadStats, ConnectionUse, RequestSource, ThreadWatchers, LoadWorker};
+use crate::report::LatencyDistribution;
 use crate::report::escape::printable;
-use crate::run::Target;
-use crate::threads::{self, Clock, Orders};
-use crate::wire::Headers;
+use crate::run::RunTarget;
+use crate::threads::{self, RunClock, ThreadSettings};
+use crate::wire::HeaderEncoder;
 
 /// Longer than any load.
 const LONG: Duration = Duration::from_secs(3_600);
@@ -39,7 +39,7 @@ const TIMED_OUT: &str = "etcdserver: request timed out";
 
 /// The concurrency of a load.
 #[derive(Clone, Copy)]
-pub struct Shape {
+pub struct LoadConcurrency {
     /// The number of connections.
     pub connections: u32,
     /// Requests in flight on each connection.
@@ -48,7 +48,7 @@ pub struct Shape {
 
 /// When a load ends.
 #[derive(Clone, Copy)]
-pub enum Until {
+pub enum LoadEnd {
     /// After this many requests.
     Count(u64),
     /// After this time.
@@ -56,16 +56,16 @@ pub enum Until {
 }
 
 /// The time and resources that a load used.
-pub struct Spent {
+pub struct LoadCost {
     /// The number of requests.
     pub requests: f64,
     /// Seconds from the first request to the last response.
     pub seconds: f64,
     /// The servers' usage from the first request until they were idle again.
-    pub used: Difference,
+    pub used: UsageDelta,
 }
 
-impl Spent {
+impl LoadCost {
     /// Microseconds of CPU time for each request.
     pub fn cpu_us(&self) -> f64 {
         self.used.cpu_seconds * 1e6 / self.requests
@@ -78,32 +78,32 @@ impl Spent {
 }
 
 /// What the threads of a load share.
-struct Common {
-    requests: Requests,
+struct SharedLoadState {
+    requests: RequestSeries,
     pids: Vec<u32>,
     /// Sampled right before the first request, so that connection setup does not count.
-    before: OnceLock<Sample>,
+    before: OnceLock<UsageSample>,
     wrong: AtomicU64,
 }
 
 /// The requests of one thread.
-struct Numbered {
-    common: Arc<Common>,
+struct NumberedRequests {
+    common: Arc<SharedLoadState>,
     next: u64,
     step: u64,
 }
 
-impl Kind for Numbered {
-    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> Call {
-        let Common { requests, pids, before, .. } = &*self.common;
-        before.get_or_init(|| Sample::of(pids));
+impl RequestKind for NumberedRequests {
+    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
+        let SharedLoadState { requests, pids, before, .. } = &*self.common;
+        before.get_or_init(|| UsageSample::of(pids));
         let note = self.next;
         self.next += self.step;
         (requests.write)(note, message);
-        Call { path: requests.path, note }
+        PendingCall { path: requests.path, note }
     }
 
-    fn on_response(&mut self, _times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, _times: CallTimes, note: u64, message: &[u8]) {
         if !(self.common.requests.is_right)(note, message) {
             self.common.wrong.fetch_add(1, Ordering::Relaxed);
         }
@@ -112,11 +112,11 @@ impl Kind for Numbered {
 
 /// Waits until the processes have finished deferred work, such as checkpoints and garbage collection, and samples
 /// them.
-pub fn at_rest(pids: &[u32]) -> Sample {
-    let (began, mut last) = (Instant::now(), Sample::of(pids));
+pub fn at_rest(pids: &[u32]) -> UsageSample {
+    let (began, mut last) = (Instant::now(), UsageSample::of(pids));
     loop {
         std::thread::sleep(REST);
-        let now = Sample::of(pids);
+        let now = UsageSample::of(pids);
         let busy = now.since(&last).map_or(0.0, |used| used.cpu_seconds) / REST.as_secs_f64();
         if busy < 0.05 || began.elapsed() > REST_WAIT_MAX {
             return now;
@@ -130,13 +130,13 @@ pub fn at_rest(pids: &[u32]) -> Sample {
 /// # Errors
 /// Fails if a request fails, or a response is incorrect.
 pub fn send(
-    target: &Target,
+    target: &RunTarget,
     pids: &[u32],
-    requests: &Requests,
-    shape: Shape,
-    until: Until,
-) -> Result<Spent, String> {
-    let revision = || Control::open(&target.endpoints[0], &target.access)?.with_long_timeout()?.revision();
+    requests: &RequestSeries,
+    shape: LoadConcurrency,
+    until: LoadEnd,
+) -> Result<LoadCost, String> {
+    let revision = || ControlConnection::open(&target.endpoints[0], &target.access)?.with_long_timeout()?.revision();
     let first = revision()?;
     let (responded, seconds, before) = exchange(target, pids, requests, shape, until)?;
     let used = at_rest(pids).since(&before).ok_or("the server is no longer running")?;
@@ -144,7 +144,7 @@ pub fn send(
     if requests.are_writes && made != responded.cast_signed() {
         return Err(format!("{responded} writes created {made} revisions"));
     }
-    Ok(Spent { requests: responded as f64, seconds, used })
+    Ok(LoadCost { requests: responded as f64, seconds, used })
 }
 
 /// Like [`send`], but returns at the last response. Returns the number of requests, the elapsed seconds, and the
@@ -153,18 +153,18 @@ pub fn send(
 /// # Errors
 /// As [`send`].
 pub fn exchange(
-    target: &Target,
+    target: &RunTarget,
     pids: &[u32],
-    requests: &Requests,
-    shape: Shape,
-    until: Until,
-) -> Result<(u64, f64, Sample), String> {
+    requests: &RequestSeries,
+    shape: LoadConcurrency,
+    until: LoadEnd,
+) -> Result<(u64, f64, UsageSample), String> {
     let (total, duration) = match until {
-        Until::Count(count) => (count, LONG),
-        Until::Time(duration) => (u64::MAX, duration),
+        LoadEnd::Count(count) => (count, LONG),
+        LoadEnd::Time(duration) => (u64::MAX, duration),
     };
-    let pace = |share: Share| Pace::closed(share.of(shape.connections) * shape.streams);
-    let Sent { responded, seconds, before, .. } =
+    let pace = |share: ThreadShare| RequestSchedule::closed(share.of(shape.connections) * shape.streams);
+    let LoadOutcome { responded, seconds, before, .. } =
         run(target, pids, requests, shape.connections, (total, duration), pace)?;
     Ok((responded, seconds, before))
 }
@@ -173,13 +173,13 @@ pub fn exchange(
 ///
 /// # Errors
 /// As [`send`].
-pub fn at_rate(target: &Target, requests: &Requests, rate: f64, count: u64) -> Result<Distribution, String> {
+pub fn at_rate(target: &RunTarget, requests: &RequestSeries, rate: f64, count: u64) -> Result<LatencyDistribution, String> {
     let interval = 1e9 / rate;
     let pace =
-        |share: Share| Pace::open(f64::from(share.thread) * interval, f64::from(share.threads) * interval);
+        |share: ThreadShare| RequestSchedule::open(f64::from(share.thread) * interval, f64::from(share.threads) * interval);
     let duration = Duration::from_secs_f64(count as f64 / rate);
     let sent = run(target, &[], requests, OPEN_CONNECTIONS, (count, duration), pace)?;
-    Ok(Distribution::from(&sent.record.latency))
+    Ok(LatencyDistribution::from(&sent.record.latency))
 }
 
 /// Sends requests with Poisson arrivals for `time`, at a mean of `rate` per second, and returns their latencies.
@@ -187,50 +187,50 @@ pub fn at_rate(target: &Target, requests: &Requests, rate: f64, count: u64) -> R
 /// # Errors
 /// As [`send`].
 pub fn at_random(
-    target: &Target,
-    requests: &Requests,
+    target: &RunTarget,
+    requests: &RequestSeries,
     rate: f64,
     time: Duration,
-) -> Result<Distribution, String> {
-    let pace = |share: Share| Pace::random(f64::from(share.threads) * 1e9 / rate, share.thread.into());
+) -> Result<LatencyDistribution, String> {
+    let pace = |share: ThreadShare| RequestSchedule::random(f64::from(share.threads) * 1e9 / rate, share.thread.into());
     let sent = run(target, &[], requests, OPEN_CONNECTIONS, (u64::MAX, time), pace)?;
-    Ok(Distribution::from(&sent.record.latency))
+    Ok(LatencyDistribution::from(&sent.record.latency))
 }
 
 /// The outcome of a load.
-struct Sent {
+struct LoadOutcome {
     responded: u64,
     seconds: f64,
-    before: Sample,
-    record: Record,
+    before: UsageSample,
+    record: LoadStats,
 }
 
 /// Sends requests at the pace of each thread, until `total` were sent or `duration` is over.
 fn run(
-    target: &Target,
+    target: &RunTarget,
     pids: &[u32],
-    requests: &Requests,
+    requests: &RequestSeries,
     connections: u32,
     (total, duration): (u64, Duration),
-    pace: impl Fn(Share) -> Pace,
-) -> Result<Sent, String> {
+    pace: impl Fn(ThreadShare) -> RequestSchedule,
+) -> Result<LoadOutcome, String> {
     let endpoint = &target.endpoints[0];
-    let token = Control::open(endpoint, &target.access)?.token().map(str::to_owned);
+    let token = ControlConnection::open(endpoint, &target.access)?.token().map(str::to_owned);
     let (before, wrong) = (OnceLock::new(), AtomicU64::new(0));
-    let common = Arc::new(Common { requests: requests.clone(), pids: pids.to_vec(), before, wrong });
+    let common = Arc::new(SharedLoadState { requests: requests.clone(), pids: pids.to_vec(), before, wrong });
     let threads = target.threads.min(connections);
     let workers = (0..threads).map(|thread| {
-        let share = Share { thread, threads, run: 0 };
-        let headers = || Headers::new(&endpoint.authority, endpoint.is_secure, token.as_deref());
-        let links = (0..share.of(connections)).map(|_| (headers(), Role::Shared)).collect();
+        let share = ThreadShare { thread, threads, run: 0 };
+        let headers = || HeaderEncoder::new(&endpoint.authority, endpoint.is_secure, token.as_deref());
+        let links = (0..share.of(connections)).map(|_| (headers(), ConnectionUse::Shared)).collect();
         let (next, step) = (u64::from(thread), u64::from(threads));
         let pace = pace(share).at_most(total.saturating_sub(next).div_ceil(step));
-        let kind = Box::new(Numbered { common: common.clone(), next, step });
-        Worker::new(links, vec![Source { kind, pace, is_fresh: false }], Watchers::new(0, 0))
+        let kind = Box::new(NumberedRequests { common: common.clone(), next, step });
+        LoadWorker::new(links, vec![RequestSource { kind, pace, is_fresh: false }], ThreadWatchers::new(0, 0))
     });
     let (begun, begins) = channel();
     let (endpoints, access) = (vec![endpoint.clone()], target.access.clone());
-    let orders = Orders {
+    let orders = ThreadSettings {
         endpoints,
         access,
         warmup: Duration::ZERO,
@@ -241,10 +241,10 @@ fn run(
         is_interrupted: crate::system::is_interrupted,
         begun,
     };
-    let done = threads::run(workers.collect(), Clock::new(), &orders, &channel().0)?;
+    let done = threads::run(workers.collect(), RunClock::new(), &orders, &channel().0)?;
     let begin = begins.recv().map_err(|_| "the load did not start")?;
     let seconds = (done.iter().map(|done| done.end).max().unwrap_or(begin) - begin) as f64 / 1e9;
-    let (mut responded, mut all) = (0, Record::default());
+    let (mut responded, mut all) = (0, LoadStats::default());
     for mut record in
         done.into_iter().flat_map(|done| done.worker.finish(done.end, &Default::default()).loads)
     {
@@ -264,14 +264,14 @@ fn run(
         return Err(format!("{wrong} of {responded} responses were incorrect"));
     }
     let before = common.before.get().ok_or("the duration was too short for a single request")?;
-    Ok(Sent { responded, seconds, before: before.clone(), record: all })
+    Ok(LoadOutcome { responded, seconds, before: before.clone(), record: all })
 }
 
 /// Sends the request with this number, waits for its response, and returns the latency in microseconds.
 ///
 /// # Errors
 /// The response is incorrect, or the request fails other than by a permitted timeout.
-pub fn call(control: &mut Control, requests: &Requests, number: u64) -> Result<f64, String> {
+pub fn call(control: &mut ControlConnection, requests: &RequestSeries, number: u64) -> Result<f64, String> {
     let mut message = Vec::new();
     (requests.write)(number, &mut message);
     let began = Instant::now();
@@ -288,50 +288,50 @@ pub fn call(control: &mut Control, requests: &Requests, number: u64) -> Result<f
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::Access;
-    use crate::stub::{Stub, listen};
-    use crate::suite::requests::{List, VALUE_BYTES, Which, gets, lists, puts, transactions};
+    use crate::control::ClientCredentials;
+    use crate::stub::{StubServer, listen};
+    use crate::suite::requests::{ListKind, VALUE_BYTES, KeyOrder, gets, lists, puts, transactions};
 
     #[test]
     fn a_load_ends_with_its_server() {
-        let server = listen(Stub::new(0, &[], None));
+        let server = listen(StubServer::new(0, &[], None));
         let endpoints = vec![server.endpoint.parse().expect("an address")];
-        let target = Target { endpoints, access: Access::default(), threads: 1 };
-        let (server, puts) = (std::sync::Mutex::new(Some(server)), puts(Which::Hot, VALUE_BYTES));
+        let target = RunTarget { endpoints, access: ClientCredentials::default(), threads: 1 };
+        let (server, puts) = (std::sync::Mutex::new(Some(server)), puts(KeyOrder::Hot, VALUE_BYTES));
         let inner = puts.write.clone();
         let write = move |number, message: &mut Vec<u8>| {
             drop(server.lock().expect("nobody panics").take_if(|_| number == 3));
             inner(number, message);
         };
         let (requests, shape) =
-            (Requests { write: Arc::new(write), ..puts }, Shape { connections: 1, streams: 1 });
-        let why = exchange(&target, &[], &requests, shape, Until::Count(10)).expect_err("the server is gone");
+            (RequestSeries { write: Arc::new(write), ..puts }, LoadConcurrency { connections: 1, streams: 1 });
+        let why = exchange(&target, &[], &requests, shape, LoadEnd::Count(10)).expect_err("the server is gone");
         assert!(why.contains("requests failed with"), "{why}");
     }
 
     #[test]
     fn only_right_responses_give_a_figure() {
-        let server = listen(Stub::new(0, &[], None));
+        let server = listen(StubServer::new(0, &[], None));
         let endpoints = vec![server.endpoint.parse().expect("an address")];
-        let target = Target { endpoints, access: Access::default(), threads: 2 };
-        let send = |requests: &Requests, count| {
-            let shape = Shape { connections: 3, streams: 2 };
+        let target = RunTarget { endpoints, access: ClientCredentials::default(), threads: 2 };
+        let send = |requests: &RequestSeries, count| {
+            let shape = LoadConcurrency { connections: 3, streams: 2 };
             // Sample the parent process, because this one is never idle while tests run.
             let pid = std::os::unix::process::parent_id();
-            send(&target, &[pid], requests, shape, Until::Count(count)).map(|spent| spent.requests)
+            send(&target, &[pid], requests, shape, LoadEnd::Count(count)).map(|spent| spent.requests)
         };
         let (fill, count) = transactions(0..1_250, VALUE_BYTES);
         assert_eq!(send(&fill, count), Ok(13.0));
-        assert_eq!(send(&puts(Which::From(1_250), VALUE_BYTES), 7), Ok(7.0));
-        assert_eq!(send(&gets(Which::Random { keys: 1_257, seed: 1 }), 101), Ok(101.0));
-        assert_eq!(send(&gets(Which::From(1_255)), 5), Err("3 of 5 responses were incorrect".to_owned()));
-        assert_eq!(send(&lists(List::Page, 1_257, 0), 9), Ok(9.0));
-        assert_eq!(send(&lists(List::Last(1_000), 1_257, 0), 1), Ok(1.0));
+        assert_eq!(send(&puts(KeyOrder::From(1_250), VALUE_BYTES), 7), Ok(7.0));
+        assert_eq!(send(&gets(KeyOrder::Random { keys: 1_257, seed: 1 }), 101), Ok(101.0));
+        assert_eq!(send(&gets(KeyOrder::From(1_255)), 5), Err("3 of 5 responses were incorrect".to_owned()));
+        assert_eq!(send(&lists(ListKind::Page, 1_257, 0), 9), Ok(9.0));
+        assert_eq!(send(&lists(ListKind::Last(1_000), 1_257, 0), 1), Ok(1.0));
         assert_eq!(
-            send(&lists(List::Last(1_000), 1_256, 0), 1),
+            send(&lists(ListKind::Last(1_000), 1_256, 0), 1),
             Err("1 of 1 responses were incorrect".to_owned())
         );
-        let claims_writes = Requests { are_writes: true, ..gets(Which::Hot) };
+        let claims_writes = RequestSeries { are_writes: true, ..gets(KeyOrder::Hot) };
         assert_eq!(send(&claims_writes, 4), Err("4 writes created 0 revisions".to_owned()));
     }
 }

@@ -13,14 +13,14 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use etchd_protocol::session::{Config, RpcKind, Session, SessionEvent, StreamId, Transmit};
-use etchd_protocol::wire::grpc::head::Resolved;
+use etchd_protocol::session::{SessionConfig, RpcKind, Session, SessionEvent, StreamId, Transmit};
+use etchd_protocol::wire::grpc::head::ResolvedPath;
 use etchd_stdx::time::Monotonic;
 
-use crate::control::Access;
+use crate::control::ClientCredentials;
 use crate::disk::DirectFile;
 use crate::load::kinds::path;
-use crate::run::Target;
+use crate::run::RunTarget;
 use crate::system;
 
 /// How often the leader checks for shutdown.
@@ -38,12 +38,12 @@ pub fn with_floor<T>(
     members: usize,
     directory: &Path,
     threads: u32,
-    measure: impl FnOnce(&Target) -> Result<T, String>,
+    measure: impl FnOnce(&RunTarget) -> Result<T, String>,
 ) -> Result<T, String> {
     let failed = |error: io::Error| format!("floor server: {error}");
     let listener = TcpListener::bind("127.0.0.1:0").map_err(failed)?;
     let (address, is_over) = (listener.local_addr().map_err(failed)?, AtomicBool::new(false));
-    let target = Target { endpoints: vec![address.to_string().parse()?], access: Access::default(), threads };
+    let target = RunTarget { endpoints: vec![address.to_string().parse()?], access: ClientCredentials::default(), threads };
     std::thread::scope(|scope| {
         let mut followers = Vec::new();
         for _ in 1..members {
@@ -55,7 +55,7 @@ pub fn with_floor<T>(
         }
         let (file, clients, calls) =
             (DirectFile::new(directory).map_err(failed)?, Vec::new(), VecDeque::new());
-        let leader = Leader { file, followers, clients, calls, batches: 0, confirmed: 0 };
+        let leader = FloorLeader { file, followers, clients, calls, batches: 0, confirmed: 0 };
         let served = scope.spawn(|| leader.serve(&listener, &is_over));
         let measured = measure(&target);
         is_over.store(true, Ordering::Relaxed);
@@ -85,7 +85,7 @@ fn follow(socket: TcpStream, mut file: DirectFile) -> io::Result<()> {
     }
 }
 
-struct Leader {
+struct FloorLeader {
     file: DirectFile,
     followers: Vec<TcpStream>,
     /// A disconnected client's slot becomes `None`.
@@ -97,7 +97,7 @@ struct Leader {
     confirmed: u64,
 }
 
-impl Leader {
+impl FloorLeader {
     fn serve(mut self, listener: &TcpListener, is_over: &AtomicBool) -> io::Result<()> {
         let (mut buffer, mut transmit) = (vec![0; 1 << 20], Transmit::new(1 << 20, 1 << 10));
         while !is_over.load(Ordering::Relaxed) {
@@ -124,12 +124,12 @@ impl Leader {
                 self.respond(&mut transmit);
             }
             if ready[0] {
-                let resolve = |called: &[u8]| Resolved::Rpc {
+                let resolve = |called: &[u8]| ResolvedPath::Rpc {
                     route: if called == path::PUT.as_bytes() { WRITE } else { READ },
                     kind: RpcKind::Unary,
                 };
                 self.clients
-                    .push(Some((accept(listener)?, Session::new(Config::new(resolve), Monotonic(0)))));
+                    .push(Some((accept(listener)?, Session::new(SessionConfig::new(resolve), Monotonic(0)))));
             }
         }
         Ok(())
@@ -185,22 +185,22 @@ impl Leader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cost::Sample;
-    use crate::suite::directory::Directory;
+    use crate::cost::UsageSample;
+    use crate::suite::directory::TempDirectory;
     use crate::suite::drive;
-    use crate::suite::requests::{Which, puts};
+    use crate::suite::requests::{KeyOrder, puts};
 
     #[test]
     fn each_member_writes_what_is_put() {
         // The temp directory may be a tmpfs, where writes are not counted.
         let program = std::env::current_exe().expect("it is known");
-        let directory = Directory::new(program.parent().expect("it has one")).expect("it can be made");
+        let directory = TempDirectory::new(program.parent().expect("it has one")).expect("it can be made");
         let (count, bytes, own) = (20, 100_000, [std::process::id()]);
         for members in [1, 3] {
-            let measure = |target: &Target| {
-                let before = Sample::of(&own);
-                let times = drive::at_rate(target, &puts(Which::Hot, bytes), 100.0, count)?;
-                Ok((times.count(), Sample::of(&own).since(&before).and_then(|used| used.written_bytes)))
+            let measure = |target: &RunTarget| {
+                let before = UsageSample::of(&own);
+                let times = drive::at_rate(target, &puts(KeyOrder::Hot, bytes), 100.0, count)?;
+                Ok((times.count(), UsageSample::of(&own).since(&before).and_then(|used| used.written_bytes)))
             };
             let (responded, written) = with_floor(members, directory.path(), 1, measure).expect("it serves");
             let majority = members as u64 / 2 + 1;

@@ -27,15 +27,15 @@ use std::time::Duration;
 
 use crate::report::table::number;
 use crate::system;
-use catalog::{GROUPS, Group, Measurement, Selection};
-use directory::Directory;
+use catalog::{GROUPS, MeasurementGroup, Measurement, RowSelection};
+use directory::TempDirectory;
 use floor::with_floor;
-use measure::Subject;
-use result::Figure;
-use servers::{Cluster, Program};
+use measure::ServerUnderTest;
+use result::RowResult;
+use servers::{LocalCluster, ServerProgram};
 
 /// The settings from the command line.
-pub struct Settings {
+pub struct SuiteSettings {
     /// The number of rounds per measurement.
     pub rounds: u32,
     /// The number of keys in the large store. Other sizes scale with it.
@@ -55,10 +55,10 @@ pub struct Settings {
 /// # Errors
 /// A server can't be started or filled, or the user has interrupted the run.
 pub fn run(
-    programs: &[Program],
-    selection: &Selection,
-    settings: &Settings,
-    mut look: impl FnMut(Figure),
+    programs: &[ServerProgram],
+    selection: &RowSelection,
+    settings: &SuiteSettings,
+    mut look: impl FnMut(RowResult),
 ) -> Result<(), String> {
     for group in GROUPS {
         let mut subjects = Vec::new();
@@ -80,8 +80,8 @@ pub fn run(
                 measurement.rows.iter().enumerate().filter(|(_, row)| selection.has(measurement, row))
             {
                 let of_row =
-                    |rounds: &Rounds| -> Vec<f64> { rounds.iter().map(|values| values[at]).collect() };
-                let figure = Figure {
+                    |rounds: &RoundValues| -> Vec<f64> { rounds.iter().map(|values| values[at]).collect() };
+                let figure = RowResult {
                     group: group.title,
                     row,
                     meaning: row.meaning.replace("{keys}", &number((group.keys)(settings.keys) as f64)),
@@ -100,32 +100,32 @@ fn check_interrupt() -> Result<(), String> {
     if system::is_interrupted() { Err("interrupted".to_owned()) } else { Ok(()) }
 }
 
-fn start<'a>(program: &Program, group: &Group, settings: &'a Settings) -> Result<Subject<'a>, String> {
+fn start<'a>(program: &ServerProgram, group: &MeasurementGroup, settings: &'a SuiteSettings) -> Result<ServerUnderTest<'a>, String> {
     let memory_bytes = group.memory_bytes.map(|bytes| bytes(settings.keys));
-    let started = Cluster::start(program, group.layout, &settings.directory, memory_bytes)
-        .and_then(|cluster| Subject::new(cluster, settings, (group.keys)(settings.keys)));
+    let started = LocalCluster::start(program, group.layout, &settings.directory, memory_bytes)
+        .and_then(|cluster| ServerUnderTest::new(cluster, settings, (group.keys)(settings.keys)));
     check_interrupt()?;
     started.map_err(|why| format!("{}: {why}", program.name))
 }
 
 /// The values of a measurement's rows in each round.
-type Rounds = Vec<Vec<f64>>;
+type RoundValues = Vec<Vec<f64>>;
 
 /// The results of a measurement.
-struct Taken {
-    servers: Vec<Rounds>,
+struct MeasurementResult {
+    servers: Vec<RoundValues>,
     /// It is empty for a measurement without a floor.
-    floor: Rounds,
+    floor: RoundValues,
 }
 
 fn in_turns(
-    group: &Group,
+    group: &MeasurementGroup,
     measurement: &Measurement,
-    programs: &[Program],
-    subjects: &mut [Subject<'_>],
-    settings: &Settings,
-) -> Result<Taken, String> {
-    let mut taken = Taken { servers: vec![Vec::new(); subjects.len()], floor: Vec::new() };
+    programs: &[ServerProgram],
+    subjects: &mut [ServerUnderTest<'_>],
+    settings: &SuiteSettings,
+) -> Result<MeasurementResult, String> {
+    let mut taken = MeasurementResult { servers: vec![Vec::new(); subjects.len()], floor: Vec::new() };
     for round in 0..if measurement.when.is_once() { 1 } else { settings.rounds as usize } {
         for turn in 0..subjects.len() {
             check_interrupt()?;
@@ -142,7 +142,7 @@ fn in_turns(
             }
         }
         if let Some(load) = measurement.floor {
-            let (members, directory) = (group.layout.members, Directory::new(&settings.directory)?);
+            let (members, directory) = (group.layout.members, TempDirectory::new(&settings.directory)?);
             taken.floor.push(with_floor(members, directory.path(), settings.threads, |floor| {
                 load(floor, settings)
             })?);

@@ -2,7 +2,7 @@
 
 use super::measure::rates::{LONG_TIMES, large_keys};
 use super::published::{Gain, value};
-use super::result::{Figure, Results};
+use super::result::{RowResult, SuiteResults};
 use crate::report::table::{number, time};
 
 /// The candidates for the headline table and the chart.
@@ -20,11 +20,11 @@ const HEADLINES: [&str; 8] = [
 const MARKS: [&str; 2] = ["<!-- etchd-bench: begin -->", "<!-- etchd-bench: end -->"];
 
 /// The headline rows that were run and differ significantly, failures first, and then the suite's worst such row.
-pub fn headlines(results: &Results) -> Vec<&Figure> {
-    let gain = |figure: &Figure| Gain::of(figure, 1);
-    let is_significant = |figure: &&Figure| gain(figure).is_none_or(|gain| !gain.is_noise);
+pub fn headlines(results: &SuiteResults) -> Vec<&RowResult> {
+    let gain = |figure: &RowResult| Gain::of(figure, 1);
+    let is_significant = |figure: &&RowResult| gain(figure).is_none_or(|gain| !gain.is_noise);
     let find = |name: &&str| results.figures.iter().find(|one| one.row.name == *name);
-    let mut figures: Vec<&Figure> = HEADLINES.iter().filter_map(find).filter(is_significant).collect();
+    let mut figures: Vec<&RowResult> = HEADLINES.iter().filter_map(find).filter(is_significant).collect();
     figures.sort_by_key(|figure| figure.error.is_none());
     let gains =
         results.figures.iter().filter(is_significant).filter_map(|one| Some((gain(one)?.quotient, one)));
@@ -50,7 +50,7 @@ fn line(cells: impl IntoIterator<Item = String>) -> String {
 }
 
 /// A table of figures. A full one adds the row names and the gains' confidence intervals.
-fn table(results: &Results, figures: &[&Figure], is_full: bool) -> String {
+fn table(results: &SuiteResults, figures: &[&RowResult], is_full: bool) -> String {
     let (count, names) = (results.servers.len(), results.servers.iter().map(|server| escape(&server.name)));
     let mut heads: Vec<String> = is_full.then(|| "row".to_owned()).into_iter().collect();
     heads.push("measurement".to_owned());
@@ -75,8 +75,8 @@ fn table(results: &Results, figures: &[&Figure], is_full: bool) -> String {
 }
 
 /// Renders the whole page. `picture` is the chart's relative path, if there is one.
-pub fn page(results: &Results, picture: Option<&str>) -> String {
-    let Results { machine, servers, rounds, keys, seconds, threads, figures, .. } = results;
+pub fn page(results: &SuiteResults, picture: Option<&str>) -> String {
+    let SuiteResults { machine, servers, rounds, keys, seconds, threads, figures, .. } = results;
     let first = escape(&servers[0].name);
     let mut text = format!(
         "# Benchmark results\n\n\
@@ -85,7 +85,7 @@ pub fn page(results: &Results, picture: Option<&str>) -> String {
          The floor is a minimal server that only receives a request, writes it durably and responds.\n",
         machine.date
     );
-    let failed: Vec<&Figure> = figures.iter().filter(|figure| figure.error.is_some()).collect();
+    let failed: Vec<&RowResult> = figures.iter().filter(|figure| figure.error.is_some()).collect();
     if !failed.is_empty() {
         text += &format!("\n## Failures\n\n{}", table(results, &failed, true));
     }
@@ -163,7 +163,7 @@ pub fn around_marks(document: &str) -> Result<(&str, &str), String> {
 ///
 /// # Errors
 /// The markers are missing.
-pub fn with_headlines(document: &str, results: &Results) -> Result<String, String> {
+pub fn with_headlines(document: &str, results: &SuiteResults) -> Result<String, String> {
     let (head, tail) = around_marks(document)?;
     Ok(format!("{head}{}\n\n{}\n{}{tail}", MARKS[0], table(results, &headlines(results), false), MARKS[1]))
 }
@@ -171,16 +171,16 @@ pub fn with_headlines(document: &str, results: &Results) -> Result<String, Strin
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::suite::result::Server;
+    use crate::suite::result::MeasuredServer;
     use crate::suite::result::tests::figure;
 
-    pub fn results() -> Results {
-        let server = |name: &str| Server { name: name.into(), command: "x".into(), version: "1".into() };
-        let failed = Figure { error: Some("a|b\n# c".into()), ..figure("put-new-cpu", &[]) };
+    pub fn results() -> SuiteResults {
+        let server = |name: &str| MeasuredServer { name: name.into(), command: "x".into(), version: "1".into() };
+        let failed = RowResult { error: Some("a|b\n# c".into()), ..figure("put-new-cpu", &[]) };
         let figures =
             vec![figure("files", &[&[6.0], &[3.0]]), figure("go-put-cpu", &[&[9.0], &[3.0]]), failed];
         let (machine, servers) = (Default::default(), vec![server("a"), server("<b>|")]);
-        Results {
+        SuiteResults {
             machine,
             servers,
             rounds: 1,
@@ -211,7 +211,7 @@ pub(super) mod tests {
             figure("failover", &[noisy, steady]),
             figure("go-put-cpu", &[&[9.0; 3], steady]),
         ];
-        let results = Results { figures, ..results() };
+        let results = SuiteResults { figures, ..results() };
         let names: Vec<&str> = headlines(&results).iter().map(|figure| figure.row.name).collect();
         assert_eq!(names, ["go-put-cpu", "put-hot-cpu"]);
     }

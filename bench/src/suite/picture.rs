@@ -2,7 +2,7 @@
 
 use super::page::headlines;
 use super::published::Gain;
-use super::result::{Figure, Results};
+use super::result::{RowResult, SuiteResults};
 use crate::report::escape::escape;
 
 const WIDTH: f64 = 640.0;
@@ -17,9 +17,9 @@ const STYLE: &str = "text{font:13px system-ui,sans-serif;fill:#1c2024}.title{fon
     .c1{fill:#6cabff}.c2{fill:#ff9d5c}.c3{fill:#56cf91}}";
 
 /// Draws a bar for each server in each headline row. The first server's bar has length 1.
-pub fn picture(results: &Results) -> String {
+pub fn picture(results: &SuiteResults) -> String {
     let (figures, servers) = (headlines(results), &results.servers);
-    let gains = |figure: &Figure| -> Vec<(usize, Gain)> {
+    let gains = |figure: &RowResult| -> Vec<(usize, Gain)> {
         (0..servers.len()).filter_map(|server| Some((server, Gain::of(figure, server)?))).collect()
     };
     let longest =

@@ -4,9 +4,9 @@
 //! reader can repeat the division. A gain has two digits only if the rounds support them, and rounding never
 //! overstates it by more than 5 %.
 
-use super::catalog::Unit;
-use super::result::Figure;
-use crate::compare::{Measure, Ratio, median};
+use super::catalog::RowUnit;
+use super::result::RowResult;
+use crate::compare::{QuantityKind, MeasuredRatio, median};
 use crate::report::table::number;
 
 /// A gain gets two digits if its confidence interval spans at most this factor.
@@ -23,26 +23,26 @@ fn with_digits(value: f64, digits: i32, round: fn(f64) -> f64) -> f64 {
 }
 
 /// The median of the rounds in its display unit, to two digits, with that unit's size and name.
-fn scaled(unit: Unit, rounds: &[f64]) -> (f64, f64, &'static str) {
+fn scaled(unit: RowUnit, rounds: &[f64]) -> (f64, f64, &'static str) {
     let value = median(rounds);
     let (size, name) = match (unit, value) {
-        (Unit::Microseconds, 0.0..0.995) => (1e-3, "ns"),
-        (Unit::Microseconds, ..995.0) => (1.0, "µs"),
-        (Unit::Microseconds, ..995e3) => (1e3, "ms"),
-        (Unit::Microseconds, _) => (1e6, "s"),
-        (Unit::Bytes, ..10_000.0) => (1.0, "B"),
-        (Unit::Bytes, ..1e8) => (1e3, "kB"),
-        (Unit::Bytes, _) => (f64::from(1 << 30), "GiB"),
-        (Unit::Count, _) => (1.0, "times"),
-        (Unit::PerSecond, _) => (1.0, "/s"),
-        (Unit::Multiple, _) => (1.0, "x"),
-        (Unit::RoundTrips, _) => (1.0, "RTT"),
+        (RowUnit::Microseconds, 0.0..0.995) => (1e-3, "ns"),
+        (RowUnit::Microseconds, ..995.0) => (1.0, "µs"),
+        (RowUnit::Microseconds, ..995e3) => (1e3, "ms"),
+        (RowUnit::Microseconds, _) => (1e6, "s"),
+        (RowUnit::Bytes, ..10_000.0) => (1.0, "B"),
+        (RowUnit::Bytes, ..1e8) => (1e3, "kB"),
+        (RowUnit::Bytes, _) => (f64::from(1 << 30), "GiB"),
+        (RowUnit::Count, _) => (1.0, "times"),
+        (RowUnit::PerSecond, _) => (1.0, "/s"),
+        (RowUnit::Multiple, _) => (1.0, "x"),
+        (RowUnit::RoundTrips, _) => (1.0, "RTT"),
     };
     (with_digits(value / size, 2, f64::round), size, name)
 }
 
 /// The median of the rounds with its unit, or a dash if there is none.
-pub fn value(unit: Unit, rounds: &[f64]) -> String {
+pub fn value(unit: RowUnit, rounds: &[f64]) -> String {
     match scaled(unit, rounds) {
         (value, _, name) if value.is_finite() => format!("{} {name}", number(value)),
         _ => "-".to_owned(),
@@ -57,16 +57,16 @@ pub struct Gain {
     between: Option<[f64; 2]>,
     /// True if the confidence interval includes 1.
     pub is_noise: bool,
-    measure: Measure,
+    measure: QuantityKind,
 }
 
 impl Gain {
     /// The gain of a server; `None` unless all its values and those of the first one are above 0.
-    pub fn of(figure: &Figure, server: usize) -> Option<Gain> {
+    pub fn of(figure: &RowResult, server: usize) -> Option<Gain> {
         let (ratio, unit) = (figure.gain(server, 0)?, figure.row.unit);
         let [first, own] =
             [0, server].map(|at| scaled(unit, &figure.values[at])).map(|(value, size, _)| value * size);
-        let quotient = if unit == Unit::PerSecond { own / first } else { first / own };
+        let quotient = if unit == RowUnit::PerSecond { own / first } else { first / own };
         Some(Gain {
             quotient,
             between: ratio.between,
@@ -80,7 +80,7 @@ impl Gain {
         let two_digits = |value| number(with_digits(value, 2, f64::round));
         // One digit would turn 1.9 into 1, and hide a real difference.
         let is_exact = self.between.is_some_and(|[low, high]| high <= SPREAD_MAX * low);
-        let (shown, words) = Ratio { mean: self.quotient, between: self.between }.worded(self.measure);
+        let (shown, words) = MeasuredRatio { mean: self.quotient, between: self.between }.worded(self.measure);
         let gain = match shown.mean {
             factor if is_exact => two_digits(factor),
             // Rounding down would understate a loss.
@@ -113,6 +113,6 @@ mod tests {
         assert_eq!(shown("put-hot-cpu", &[2.0, 3.0, 9.0], &[2.0; 3]), "3 µs | 2 µs | about 1.5 (noise)");
         assert_eq!(shown("put-hot-cpu", &[2.0; 3], &[6.0; 3]), "2 µs | 6 µs | 3 times slower");
         assert_eq!(shown("files", &[10.0], &[29.0]), "10 B | 29 B | about 2.9 times larger");
-        assert_eq!(value(Unit::Microseconds, &[]), "-");
+        assert_eq!(value(RowUnit::Microseconds, &[]), "-");
     }
 }

@@ -11,20 +11,20 @@ use std::time::{Duration, Instant};
 pub const ROUND_TRIP: Duration = Duration::from_millis(20);
 
 /// Listens on 127.0.0.1 until it is dropped. Existing connections last until their ends close them.
-pub struct Relay {
+pub struct DelayRelay {
     /// The port at which it listens.
     pub port: u16,
     is_over: Arc<AtomicBool>,
 }
 
-impl Relay {
+impl DelayRelay {
     /// Starts a relay to a port of 127.0.0.1.
     ///
     /// # Errors
     /// No port is free.
-    pub fn to(target: u16) -> io::Result<Relay> {
+    pub fn to(target: u16) -> io::Result<DelayRelay> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let relay = Relay { port: listener.local_addr()?.port(), is_over: Arc::default() };
+        let relay = DelayRelay { port: listener.local_addr()?.port(), is_over: Arc::default() };
         let is_over = Arc::clone(&relay.is_over);
         std::thread::spawn(move || {
             for near in listener.incoming().take_while(|_| !is_over.load(Ordering::Relaxed)) {
@@ -40,7 +40,7 @@ impl Relay {
     }
 }
 
-impl Drop for Relay {
+impl Drop for DelayRelay {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
         // This wakes the thread that waits for connections.
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn a_response_takes_a_round_trip_and_the_end_arrives() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
-        let relay = Relay::to(listener.local_addr().expect("it has one").port()).expect("a port is free");
+        let relay = DelayRelay::to(listener.local_addr().expect("it has one").port()).expect("a port is free");
         let mut near = TcpStream::connect((Ipv4Addr::LOCALHOST, relay.port)).expect("it listens");
         let (mut far, began) = (listener.accept().expect("it was dialled").0, Instant::now());
         near.write_all(b"?").and_then(|()| far.read_exact(&mut [0])).expect("it arrives");

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_message_head, put_uint_field};
 
-use crate::control::Control;
-use crate::load::Values;
+use crate::control::ControlConnection;
+use crate::load::ValueGenerator;
 use crate::load::keys::{range_end, write_key};
 use crate::load::kinds::{bytes_field, count_fields, int_field, path, revision, write_operation};
 
@@ -35,17 +35,17 @@ const LEASE_SECONDS: i64 = 3_600;
 const PAGE_KEYS: u64 = 500;
 
 /// Appends the message of the request with this number.
-type Write = dyn Fn(u64, &mut Vec<u8>) + Send + Sync;
+type RequestWriter = dyn Fn(u64, &mut Vec<u8>) + Send + Sync;
 /// Returns true if the response to the request with this number is correct.
 type ResponseCheck = dyn Fn(u64, &[u8]) -> bool + Send + Sync;
 
 /// Requests that are numbered from 0.
 #[derive(Clone)]
-pub struct Requests {
+pub struct RequestSeries {
     /// The path of the method.
     pub path: &'static str,
     /// Builds a request.
-    pub write: Arc<Write>,
+    pub write: Arc<RequestWriter>,
     /// Checks a response.
     pub is_right: Arc<ResponseCheck>,
     /// True if each request creates a revision.
@@ -55,16 +55,16 @@ pub struct Requests {
     pub may_time_out: bool,
 }
 
-impl Requests {
+impl RequestSeries {
     /// Relaxes the check to accept any response that has a revision.
-    pub fn of_any_value(self) -> Requests {
-        Requests { is_right: Arc::new(|_, response| revision(response) > 0), ..self }
+    pub fn of_any_value(self) -> RequestSeries {
+        RequestSeries { is_right: Arc::new(|_, response| revision(response) > 0), ..self }
     }
 }
 
 /// The key of each request.
 #[derive(Clone, Copy)]
-pub enum Which {
+pub enum KeyOrder {
     /// Always the first key.
     Hot,
     /// A random key.
@@ -78,12 +78,12 @@ pub enum Which {
     From(u64),
 }
 
-impl Which {
+impl KeyOrder {
     fn number(self, request: u64) -> u64 {
         match self {
-            Which::Hot => 0,
-            Which::Random { keys, seed } => etchd_stdx::prng::Prng::new(seed << 40 ^ request).below(keys),
-            Which::From(first) => first + request,
+            KeyOrder::Hot => 0,
+            KeyOrder::Random { keys, seed } => etchd_stdx::prng::Prng::new(seed << 40 ^ request).below(keys),
+            KeyOrder::From(first) => first + request,
         }
     }
 }
@@ -105,14 +105,14 @@ fn write_key_field(number: u64, message: &mut Vec<u8>) {
     write_key("/pod-", number % PODS * POD_STEP % PODS, message);
 }
 
-fn write_put(number: u64, values: &Values, value_bytes: usize, message: &mut Vec<u8>) {
+fn write_put(number: u64, values: &ValueGenerator, value_bytes: usize, message: &mut Vec<u8>) {
     write_key_field(number, message);
     put_message_head(message, 2, value_bytes);
     values.write(number, value_bytes, message);
 }
 
-fn writes(path: &'static str, write: Arc<Write>) -> Requests {
-    Requests {
+fn writes(path: &'static str, write: Arc<RequestWriter>) -> RequestSeries {
+    RequestSeries {
         path,
         write,
         is_right: Arc::new(|_, response| revision(response) > 0),
@@ -121,13 +121,13 @@ fn writes(path: &'static str, write: Arc<Write>) -> Requests {
     }
 }
 
-fn reads(write: Arc<Write>, is_right: Arc<ResponseCheck>) -> Requests {
-    Requests { path: path::RANGE, write, is_right, are_writes: false, may_time_out: false }
+fn reads(write: Arc<RequestWriter>, is_right: Arc<ResponseCheck>) -> RequestSeries {
+    RequestSeries { path: path::RANGE, write, is_right, are_writes: false, may_time_out: false }
 }
 
 /// Puts of one key each.
-pub fn puts(which: Which, value_bytes: usize) -> Requests {
-    let values = Values::new(1, value_bytes);
+pub fn puts(which: KeyOrder, value_bytes: usize) -> RequestSeries {
+    let values = ValueGenerator::new(1, value_bytes);
     writes(
         path::PUT,
         Arc::new(move |request, out| write_put(which.number(request), &values, value_bytes, out)),
@@ -135,8 +135,8 @@ pub fn puts(which: Which, value_bytes: usize) -> Requests {
 }
 
 /// Transactions that put these keys, and their count.
-pub fn transactions(keys: Range<u64>, value_bytes: usize) -> (Requests, u64) {
-    let (values, count) = (Values::new(1, value_bytes), (keys.end - keys.start).div_ceil(TXN_PUTS));
+pub fn transactions(keys: Range<u64>, value_bytes: usize) -> (RequestSeries, u64) {
+    let (values, count) = (ValueGenerator::new(1, value_bytes), (keys.end - keys.start).div_ceil(TXN_PUTS));
     let write = move |request: u64, message: &mut Vec<u8>| {
         let (first, mut put) = (keys.start + request * TXN_PUTS, Vec::new());
         for number in first..keys.end.min(first + TXN_PUTS) {
@@ -149,7 +149,7 @@ pub fn transactions(keys: Range<u64>, value_bytes: usize) -> (Requests, u64) {
 }
 
 /// Linearizable reads of one key each. The key must exist and have its own value.
-pub fn gets(which: Which) -> Requests {
+pub fn gets(which: KeyOrder) -> RequestSeries {
     let write = move |request, message: &mut Vec<u8>| write_key_field(which.number(request), message);
     let is_right = move |request, response: &[u8]| {
         crate::load::stamp::due_of(1, bytes_field(bytes_field(response, 2), 5)) == Some(which.number(request))
@@ -161,18 +161,18 @@ pub fn gets(which: Which) -> Requests {
 ///
 /// # Errors
 /// The server rejects the grant.
-pub fn keepalives(control: &mut Control) -> Result<Requests, String> {
+pub fn keepalives(control: &mut ControlConnection) -> Result<RequestSeries, String> {
     let mut grant = Vec::new();
     put_int_field(&mut grant, 1, LEASE_SECONDS);
     let lease = int_field(&control.call(path::GRANT, &grant)?, 2);
     let write = move |_, message: &mut Vec<u8>| put_int_field(message, 1, lease);
     let is_right = |_, response: &[u8]| int_field(response, 3) == LEASE_SECONDS;
-    Ok(Requests { path: path::KEEP_ALIVE, ..reads(Arc::new(write), Arc::new(is_right)) })
+    Ok(RequestSeries { path: path::KEEP_ALIVE, ..reads(Arc::new(write), Arc::new(is_right)) })
 }
 
 /// The kind of range read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum List {
+pub enum ListKind {
     /// The number of all keys.
     Count,
     /// The number of all keys, as a serializable read.
@@ -186,12 +186,12 @@ pub enum List {
 }
 
 /// Range reads at revision `at`, or at the latest if it is 0. Exactly `keys` keys must exist at that revision.
-pub fn lists(list: List, keys: u64, at: i64) -> Requests {
+pub fn lists(list: ListKind, keys: u64, at: i64) -> RequestSeries {
     let first = move |request| match list {
-        List::Count | List::SerializableCount => 0,
-        List::Namespace => request % NAMESPACES,
-        List::Last(namespaces) => NAMESPACES - namespaces,
-        List::Page => namespace(request),
+        ListKind::Count | ListKind::SerializableCount => 0,
+        ListKind::Namespace => request % NAMESPACES,
+        ListKind::Last(namespaces) => NAMESPACES - namespaces,
+        ListKind::Page => namespace(request),
     };
     let write = move |request, message: &mut Vec<u8>| {
         let mut key = Vec::new();
@@ -200,25 +200,25 @@ pub fn lists(list: List, keys: u64, at: i64) -> Requests {
         put_bytes_field(
             message,
             2,
-            &range_end(if list == List::Namespace { &key } else { PREFIX.as_bytes() }),
+            &range_end(if list == ListKind::Namespace { &key } else { PREFIX.as_bytes() }),
         );
-        put_uint_field(message, 3, if list == List::Page { PAGE_KEYS } else { 0 });
+        put_uint_field(message, 3, if list == ListKind::Page { PAGE_KEYS } else { 0 });
         put_int_field(message, 4, at);
-        put_uint_field(message, 7, u64::from(list == List::SerializableCount));
-        put_uint_field(message, 9, u64::from(matches!(list, List::Count | List::SerializableCount)));
+        put_uint_field(message, 7, u64::from(list == ListKind::SerializableCount));
+        put_uint_field(message, 9, u64::from(matches!(list, ListKind::Count | ListKind::SerializableCount)));
     };
     // The number of keys in the interval that begins with each namespace.
     let mut counts = vec![keys / NAMESPACES; NAMESPACES as usize];
     (0..keys % NAMESPACES).for_each(|number| counts[namespace(number) as usize] += 1);
-    if list != List::Namespace {
+    if list != ListKind::Namespace {
         (1..counts.len()).rev().for_each(|at| counts[at - 1] += counts[at]);
     }
     let is_right = move |request, response: &[u8]| {
         let (count, found) = (counts[first(request) as usize], count_fields(response, 2));
         let expected = match list {
-            List::Count | List::SerializableCount => 0,
-            List::Last(_) | List::Namespace => count,
-            List::Page => count.min(PAGE_KEYS),
+            ListKind::Count | ListKind::SerializableCount => 0,
+            ListKind::Last(_) | ListKind::Namespace => count,
+            ListKind::Page => count.min(PAGE_KEYS),
         };
         (found, int_field(response, 4)) == (expected, count.cast_signed())
     };

@@ -2,18 +2,18 @@
 
 use serde_derive::Serialize;
 
-use super::catalog::{Row, Unit};
+use super::catalog::{SuiteRow, RowUnit};
 use super::machine::Machine;
-use crate::compare::{Ratio, median};
+use crate::compare::{MeasuredRatio, median};
 use crate::report::table::{number, time};
 
 /// The full results of a run of the suite.
 #[derive(Serialize)]
-pub struct Results {
+pub struct SuiteResults {
     /// Where it ran.
     pub machine: Machine,
     /// The servers. The first is the baseline.
-    pub servers: Vec<Server>,
+    pub servers: Vec<MeasuredServer>,
     /// The number of rounds per measurement.
     pub rounds: u32,
     /// The number of keys in the large store.
@@ -25,12 +25,12 @@ pub struct Results {
     /// True if the user interrupted the run, so that rows are missing.
     pub interrupted: bool,
     /// The rows.
-    pub figures: Vec<Figure>,
+    pub figures: Vec<RowResult>,
 }
 
 /// A server that was measured.
 #[derive(Serialize)]
-pub struct Server {
+pub struct MeasuredServer {
     /// The name that the user gave it.
     pub name: String,
     /// Its command, without the program's directory.
@@ -41,12 +41,12 @@ pub struct Server {
 
 /// The values of one row.
 #[derive(Serialize)]
-pub struct Figure {
+pub struct RowResult {
     /// The heading of its group.
     pub group: &'static str,
     /// Its name and its unit.
     #[serde(flatten)]
-    pub row: &'static Row,
+    pub row: &'static SuiteRow,
     /// Its description.
     pub meaning: String,
     /// The value of each server in each round. It is empty after an error.
@@ -57,7 +57,7 @@ pub struct Figure {
     pub error: Option<String>,
 }
 
-impl Figure {
+impl RowResult {
     /// The median of a server with its unit, or a dash if it has none.
     pub fn value(&self, server: usize) -> String {
         self.with_unit(self.values.get(server).map_or(f64::NAN, |rounds| median(rounds)))
@@ -71,21 +71,21 @@ impl Figure {
     fn with_unit(&self, value: f64) -> String {
         match self.row.unit {
             _ if !value.is_finite() => "-".to_owned(),
-            Unit::Microseconds if (0.0..1.0).contains(&value) => format!("{:.0} ns", value * 1e3),
-            Unit::Microseconds => time(value),
-            Unit::Bytes if value >= 10_240.0 => format!("{} KiB", number(value / 1_024.0)),
-            Unit::Bytes => format!("{} B", number(value)),
-            Unit::PerSecond => format!("{} /s", number(value)),
-            Unit::Count => number(value),
-            Unit::Multiple => format!("{value:.2} x"),
-            Unit::RoundTrips => format!("{value:.2} trips"),
+            RowUnit::Microseconds if (0.0..1.0).contains(&value) => format!("{:.0} ns", value * 1e3),
+            RowUnit::Microseconds => time(value),
+            RowUnit::Bytes if value >= 10_240.0 => format!("{} KiB", number(value / 1_024.0)),
+            RowUnit::Bytes => format!("{} B", number(value)),
+            RowUnit::PerSecond => format!("{} /s", number(value)),
+            RowUnit::Count => number(value),
+            RowUnit::Multiple => format!("{value:.2} x"),
+            RowUnit::RoundTrips => format!("{value:.2} trips"),
         }
     }
 
     /// How many times better a server is than another one; `None` unless all their values are above 0.
-    pub fn gain(&self, server: usize, other: usize) -> Option<Ratio> {
+    pub fn gain(&self, server: usize, other: usize) -> Option<MeasuredRatio> {
         let (own, other) = (self.values.get(server)?, self.values.get(other)?);
-        if self.row.unit == Unit::PerSecond { Ratio::of(own, other) } else { Ratio::of(other, own) }
+        if self.row.unit == RowUnit::PerSecond { MeasuredRatio::of(own, other) } else { MeasuredRatio::of(other, own) }
     }
 
     /// Formats the gain with its confidence interval and verdict.
@@ -99,11 +99,11 @@ pub(super) mod tests {
     use super::*;
     use crate::suite::catalog::GROUPS;
 
-    pub fn figure(name: &str, values: &[&[f64]]) -> Figure {
+    pub fn figure(name: &str, values: &[&[f64]]) -> RowResult {
         let mut rows = GROUPS.iter().flat_map(|group| group.measurements).flat_map(|one| one.rows);
         let row = rows.find(|row| row.name == name).expect("it is a row");
         let values = values.iter().map(|rounds| rounds.to_vec()).collect();
-        Figure {
+        RowResult {
             group: "Group",
             row,
             meaning: row.meaning.to_owned(),

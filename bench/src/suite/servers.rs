@@ -16,14 +16,14 @@ use std::time::{Duration, Instant};
 use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
 use socket2::{Domain, Socket, Type};
 
-use super::certificates::{Certificates, Keys};
+use super::certificates::{TestCertificates, KeyAlgorithm};
 use super::control_group::ControlGroup;
-use super::directory::Directory;
-use super::relay::Relay;
-use crate::control::{Access, ClientSettings, Control, Endpoint, Login};
+use super::directory::TempDirectory;
+use super::relay::DelayRelay;
+use crate::control::{ClientCredentials, ClientSettings, ControlConnection, ServerEndpoint, LoginCredentials};
 use crate::load::kinds::{bytes_field, int_field, path};
 use crate::report::escape::printable;
-use crate::run::Target;
+use crate::run::RunTarget;
 use crate::system;
 
 /// The timeout for a startup or an election.
@@ -50,14 +50,14 @@ const SHOWN_LINES: usize = 10;
 
 /// A server given by the user.
 #[derive(Clone, Debug)]
-pub struct Program {
+pub struct ServerProgram {
     /// Its name in the results.
     pub name: String,
     /// The program with some of its flags, for the shell.
     pub command: String,
 }
 
-impl Program {
+impl ServerProgram {
     /// The command, to which arguments can be added. The shell `exec`s the server, so that signals reach it.
     fn shell(&self, group: Option<&ControlGroup>) -> Command {
         let mut shell = Command::new("/bin/sh");
@@ -85,7 +85,7 @@ impl Program {
 
 /// How clients reach a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Security {
+pub enum TransportSecurity {
     /// Without TLS.
     Plain,
     /// With TLS.
@@ -93,34 +93,34 @@ pub enum Security {
     /// With TLS, and with the token of a user.
     Token,
     /// With mTLS. In a cluster, peers use mTLS too.
-    Mutual(Keys),
+    Mutual(KeyAlgorithm),
 }
 
 /// The shape of a cluster.
 #[derive(Clone, Copy)]
-pub struct Layout {
+pub struct ClusterLayout {
     /// The number of members.
     pub members: usize,
-    /// True if the members reach each other through a [`Relay`].
+    /// True if the members reach each other through a [`DelayRelay`].
     pub is_far: bool,
     /// How clients reach them.
-    pub security: Security,
+    pub security: TransportSecurity,
 }
 
-impl Layout {
+impl ClusterLayout {
     /// One member without TLS.
-    pub const ALONE: Layout = Layout { members: 1, is_far: false, security: Security::Plain };
+    pub const ALONE: ClusterLayout = ClusterLayout { members: 1, is_far: false, security: TransportSecurity::Plain };
 }
 
-struct Member {
+struct MemberProcess {
     flags: Vec<OsString>,
-    endpoint: Endpoint,
+    endpoint: ServerEndpoint,
     output: PathBuf,
     child: Option<Child>,
     group: Option<ControlGroup>,
 }
 
-impl Member {
+impl MemberProcess {
     fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             system::kill_group(&child);
@@ -142,67 +142,67 @@ impl Member {
     }
 }
 
-impl Drop for Member {
+impl Drop for MemberProcess {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
 /// One member or several of one program.
-pub struct Cluster {
-    program: Program,
+pub struct LocalCluster {
+    program: ServerProgram,
     // Declared before `directory`, so that the members are killed before their files are removed.
-    members: Vec<Member>,
+    members: Vec<MemberProcess>,
     /// Holds the data of all members.
-    pub directory: Directory,
-    _certificates: Option<Certificates>,
+    pub directory: TempDirectory,
+    _certificates: Option<TestCertificates>,
     /// Reserves the members' ports while a member is down.
     _ports: Vec<Socket>,
-    _relays: Vec<Relay>,
+    _relays: Vec<DelayRelay>,
     settings: ClientSettings,
-    login: Option<Login>,
+    login: Option<LoginCredentials>,
     /// Each member's initial memory limit in bytes.
     first_memory_bytes: Option<u64>,
     started: Instant,
 }
 
 /// A running learner. Owns its ports and files.
-pub struct Learner {
+pub struct LearnerProcess {
     /// Its ID in the cluster.
     pub id: i64,
     /// The time from its start until it served.
     took: Duration,
     _ports: [Socket; 2],
-    _dir: Directory,
+    _dir: TempDirectory,
 }
 
-impl Cluster {
+impl LocalCluster {
     /// Starts members with empty data directories in `parent`, and waits until all of them serve. With
     /// `memory_bytes`, each runs in a cgroup with that limit.
     ///
     /// # Errors
     /// Fails if a member does not start or serve.
     pub fn start(
-        program: &Program,
-        layout: Layout,
+        program: &ServerProgram,
+        layout: ClusterLayout,
         parent: &Path,
         memory_bytes: Option<u64>,
-    ) -> Result<Cluster, String> {
-        let Layout { members: count, is_far, security } = layout;
-        let directory = Directory::new(parent)?;
+    ) -> Result<LocalCluster, String> {
+        let ClusterLayout { members: count, is_far, security } = layout;
+        let directory = TempDirectory::new(parent)?;
         let certificates = match security {
-            Security::Plain => None,
-            Security::Tls | Security::Token => Some(Certificates::new(parent, Keys::P256)?),
-            Security::Mutual(keys) => Some(Certificates::new(parent, keys)?),
+            TransportSecurity::Plain => None,
+            TransportSecurity::Tls | TransportSecurity::Token => Some(TestCertificates::new(parent, KeyAlgorithm::P256)?),
+            TransportSecurity::Mutual(keys) => Some(TestCertificates::new(parent, keys)?),
         };
         let (mut settings, mut files) = (ClientSettings::default(), Vec::new());
-        let has_peer_tls = count > 1 && matches!(security, Security::Mutual(_));
+        let has_peer_tls = count > 1 && matches!(security, TransportSecurity::Mutual(_));
         let peer_scheme = if has_peer_tls { "https" } else { "http" };
         if let Some(certificates) = &certificates {
             let file = |name| certificates.file(name);
             settings.authorities = Some(file("ca.pem"));
             files.extend([("--cert-file", file("server.pem")), ("--key-file", file("server.key"))]);
-            if matches!(security, Security::Mutual(_)) {
+            if matches!(security, TransportSecurity::Mutual(_)) {
                 settings.identity = [file("root.pem"), file("root.key")];
                 files.push(("--trusted-ca-file", file("ca.pem")));
             }
@@ -217,7 +217,7 @@ impl Cluster {
         let reserved: Result<(Vec<_>, Vec<_>), _> = (0..2 * count).map(|_| reserve_port()).collect();
         let (holders, ports) = reserved?;
         let relays: Result<Vec<_>, _> =
-            if is_far { ports[count..].iter().copied().map(Relay::to).collect() } else { Ok(Vec::new()) };
+            if is_far { ports[count..].iter().copied().map(DelayRelay::to).collect() } else { Ok(Vec::new()) };
         let relays = relays.map_err(|error| format!("no free port: {error}"))?;
         let peer = |number: usize| {
             format!(
@@ -244,14 +244,14 @@ impl Cluster {
             ]
             .map(OsString::from)
             .to_vec();
-            flags.extend(matches!(security, Security::Mutual(_)).then(|| "--client-cert-auth".into()));
+            flags.extend(matches!(security, TransportSecurity::Mutual(_)).then(|| "--client-cert-auth".into()));
             flags.extend(has_peer_tls.then(|| "--peer-client-cert-auth".into()));
             let data = ("--data-dir", directory.path().join(format!("m{number}")));
             for (flag, file) in files.iter().chain([&data]) {
                 flags.extend([flag.into(), file.into()]);
             }
             let output = directory.path().join(format!("m{number}.output"));
-            members.push(Member {
+            members.push(MemberProcess {
                 flags,
                 endpoint: url.parse()?,
                 output,
@@ -260,7 +260,7 @@ impl Cluster {
             });
         }
         let program = program.clone();
-        let mut cluster = Cluster {
+        let mut cluster = LocalCluster {
             program,
             members,
             directory,
@@ -274,7 +274,7 @@ impl Cluster {
         };
         (0..count).try_for_each(|member| cluster.spawn(member))?;
         (0..count).try_for_each(|member| cluster.wait_for(member))?;
-        if security == Security::Token {
+        if security == TransportSecurity::Token {
             cluster.protect()?;
         }
         Ok(cluster)
@@ -284,8 +284,8 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if it does not start or serve.
-    pub fn another(&self, parent: &Path) -> Result<Cluster, String> {
-        Cluster::start(&self.program, Layout::ALONE, parent, None)
+    pub fn another(&self, parent: &Path) -> Result<LocalCluster, String> {
+        LocalCluster::start(&self.program, ClusterLayout::ALONE, parent, None)
     }
 
     fn spawn(&mut self, member: usize) -> Result<(), String> {
@@ -304,7 +304,7 @@ impl Cluster {
     }
 
     /// Retries `attempt` until it succeeds or times out, or a member exits.
-    fn retry<T>(&mut self, attempt: impl Fn(&Cluster) -> Result<T, String>) -> Result<T, String> {
+    fn retry<T>(&mut self, attempt: impl Fn(&LocalCluster) -> Result<T, String>) -> Result<T, String> {
         let began = Instant::now();
         loop {
             self.check()?;
@@ -325,7 +325,7 @@ impl Cluster {
     /// Turns authentication on. Clients are the user `root` from now on.
     fn protect(&mut self) -> Result<(), String> {
         let mut control = self.control(0)?;
-        let login = Login { user: "root".into(), password: "root".into() };
+        let login = LoginCredentials { user: "root".into(), password: "root".into() };
         // One message serves both calls: `UserAdd` (name, password) and `UserGrantRole` (user, role) use the same
         // fields.
         let mut root = Vec::new();
@@ -339,7 +339,7 @@ impl Cluster {
     }
 
     /// Sets the user of later connections.
-    pub fn log_in(&mut self, login: Option<Login>) {
+    pub fn log_in(&mut self, login: Option<LoginCredentials>) {
         self.login = login;
     }
 
@@ -350,7 +350,7 @@ impl Cluster {
 
     /// The flags with which `etcdctl` reaches a member.
     pub fn client_flags(&self, member: usize) -> Vec<OsString> {
-        let Endpoint { authority, is_secure, .. } = &self.members[member].endpoint;
+        let ServerEndpoint { authority, is_secure, .. } = &self.members[member].endpoint;
         let mut flags =
             vec![format!("--endpoints=http{}://{authority}", if *is_secure { "s" } else { "" }).into()];
         let [certificate, key] = &self.settings.identity;
@@ -366,7 +366,7 @@ impl Cluster {
     /// # Errors
     /// Fails with a member's exit status and last output.
     pub fn check(&mut self) -> Result<(), String> {
-        self.members.iter_mut().try_for_each(Member::check)
+        self.members.iter_mut().try_for_each(MemberProcess::check)
     }
 
     /// Ends a member as `kill -9` does.
@@ -375,7 +375,7 @@ impl Cluster {
     }
 
     /// Stops a member without closing its connections, as if its machine had failed. It stays frozen until
-    /// [`Cluster::kill`].
+    /// [`LocalCluster::kill`].
     pub fn freeze(&self, member: usize) {
         self.members[member].child.iter().for_each(system::freeze);
     }
@@ -419,11 +419,11 @@ impl Cluster {
         &mut self,
         member: usize,
         leader: usize,
-        serves: impl Fn(&mut Control) -> Result<(), String>,
+        serves: impl Fn(&mut ControlConnection) -> Result<(), String>,
     ) -> Result<Duration, String> {
         let began = Instant::now();
         self.spawn(member)?;
-        let attempt = |cluster: &Cluster| {
+        let attempt = |cluster: &LocalCluster| {
             let served = cluster.control(member).and_then(|mut control| serves(&mut control));
             served.inspect_err(|_| std::thread::sleep(JOIN_PAUSE))
         };
@@ -443,7 +443,7 @@ impl Cluster {
     pub fn revive(&mut self) -> Result<bool, String> {
         // Clients notice a process's exit before its parent does.
         std::thread::sleep(Duration::from_secs(1));
-        let is_killed = |member: &mut Member| {
+        let is_killed = |member: &mut MemberProcess| {
             member
                 .child
                 .as_mut()
@@ -471,7 +471,7 @@ impl Cluster {
     /// Fails if the learner does not start or serve.
     pub fn try_learner<T>(
         &mut self,
-        serves: impl Fn(&mut Control) -> Result<(), String>,
+        serves: impl Fn(&mut ControlConnection) -> Result<(), String>,
         look: impl FnOnce(Duration, &[u32]) -> T,
     ) -> Result<T, String> {
         let (learner, mut remove) = (self.add_learner(serves)?, Vec::new());
@@ -488,10 +488,10 @@ impl Cluster {
     /// Fails if the learner does not start or serve.
     pub fn add_learner(
         &mut self,
-        serves: impl Fn(&mut Control) -> Result<(), String>,
-    ) -> Result<Learner, String> {
+        serves: impl Fn(&mut ControlConnection) -> Result<(), String>,
+    ) -> Result<LearnerProcess, String> {
         let ([(client_socket, client), (peer_socket, peer)], directory) =
-            ([reserve_port()?, reserve_port()?], Directory::new(self.directory.path())?);
+            ([reserve_port()?, reserve_port()?], TempDirectory::new(self.directory.path())?);
         let [client, peer] = [client, peer].map(|port| format!("http://127.0.0.1:{port}"));
         let mut flags = self.members[0].flags.clone();
         let first = flags
@@ -511,9 +511,9 @@ impl Cluster {
         let id = int_field(bytes_field(&added, 2), 1);
         let group = self.memory_bytes().map(ControlGroup::new).transpose()?;
         let output = directory.path().join("output");
-        self.members.push(Member { flags, endpoint: client.parse()?, output, child: None, group });
+        self.members.push(MemberProcess { flags, endpoint: client.parse()?, output, child: None, group });
         match self.join(1, 0, serves) {
-            Ok(took) => Ok(Learner { id, took, _ports: [client_socket, peer_socket], _dir: directory }),
+            Ok(took) => Ok(LearnerProcess { id, took, _ports: [client_socket, peer_socket], _dir: directory }),
             Err(why) => {
                 // Remove the learner, so that it can be added again after an OOM kill.
                 put_int_field(&mut remove, 1, id);
@@ -549,26 +549,26 @@ impl Cluster {
     ///
     /// # Errors
     /// A certificate can't be read.
-    pub fn target(&self, member: usize, threads: u32) -> Result<Target, String> {
+    pub fn target(&self, member: usize, threads: u32) -> Result<RunTarget, String> {
         let endpoints = vec![self.members[member].endpoint.clone()];
-        let access = Access::new(&endpoints, &self.settings, self.login.clone())?;
-        Ok(Target { endpoints, access, threads })
+        let access = ClientCredentials::new(&endpoints, &self.settings, self.login.clone())?;
+        Ok(RunTarget { endpoints, access, threads })
     }
 
     /// Connects to a member.
     ///
     /// # Errors
     /// Fails if the member is unreachable, or rejects the login.
-    pub fn control(&self, member: usize) -> Result<Control, String> {
-        let Target { endpoints, access, .. } = self.target(member, 1)?;
-        Control::open(&endpoints[0], &access)?.with_long_timeout()
+    pub fn control(&self, member: usize) -> Result<ControlConnection, String> {
+        let RunTarget { endpoints, access, .. } = self.target(member, 1)?;
+        ControlConnection::open(&endpoints[0], &access)?.with_long_timeout()
     }
 }
 
 /// Puts a key periodically while a member joins. After a snapshot, etcd considers itself far behind until it has
 /// applied another entry. Until then it rejects publishing its own name, so it would never serve in a cluster
 /// without writes.
-fn beside_puts(mut control: Control, join: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+fn beside_puts(mut control: ControlConnection, join: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
     let ((running, ended), mut put) = (channel::<()>(), Vec::new());
     put_bytes_field(&mut put, 1, b"/joining");
     std::thread::scope(|scope| {
@@ -605,12 +605,12 @@ mod tests {
 
     #[test]
     fn a_server_that_ends_is_quoted_and_leaves_nothing() {
-        let outer = Directory::new(&std::env::temp_dir()).expect("it can be made");
+        let outer = TempDirectory::new(&std::env::temp_dir()).expect("it can be made");
         // The shell must not interpret the data directory's name.
         let parent = outer.path().join("a b$(exit 1);'");
         std::fs::create_dir(&parent).expect("it is new");
         let command = "sh -c 'shift 9; echo \"$#: ${1%/*/*}\"; exit 3' sh".to_owned();
-        let started = Cluster::start(&Program { name: "x".into(), command }, Layout::ALONE, &parent, None);
+        let started = LocalCluster::start(&ServerProgram { name: "x".into(), command }, ClusterLayout::ALONE, &parent, None);
         let said = format!("1: {}", parent.display());
         let expected = format!("the server exited with exit status: 3\n  {}", printable(&said));
         assert_eq!(started.err(), Some(expected));
@@ -620,7 +620,7 @@ mod tests {
     #[test]
     fn a_program_that_is_not_there_is_named() {
         let why =
-            Program { name: "x".into(), command: "/no/server".into() }.version().expect_err("no program");
+            ServerProgram { name: "x".into(), command: "/no/server".into() }.version().expect_err("no program");
         assert!(why.starts_with("`/no/server --version` exited with exit status: 127"), "{why}");
     }
 }

@@ -3,7 +3,7 @@
 //! Owns: sockets, timers, the clock. Takes: workers, which decide what is sent when. Gives: the same workers, with
 //! their records.
 //! Always true: a lost connection is re-established, and requests that become due meanwhile wait for it, unless
-//! [`Orders::stops_at_loss`] is set.
+//! [`ThreadSettings::stops_at_loss`] is set.
 //! Not here: decisions about requests (`load`).
 
 mod socket;
@@ -21,11 +21,11 @@ use std::time::{Duration, Instant};
 
 use monoio::{FusionRuntime, IoUringDriver, LegacyDriver, RuntimeBuilder};
 
-use crate::control::{Access, Endpoint};
-use crate::load::{Nanos, Role, Tick, Window, Worker};
+use crate::control::{ClientCredentials, ServerEndpoint};
+use crate::load::{Nanos, ConnectionUse, IntervalStats, MeasuredWindow, LoadWorker};
 use crate::system::own_cpu;
-use socket::{ConnectOptions, Connected, Reader, Writer};
-use system::Alarm;
+use socket::{ConnectOptions, SplitSocket, SocketReader, SocketWriter};
+use system::AsyncTimer;
 
 /// The timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,13 +46,13 @@ const KEPT_BYTES: usize = 1 << 20;
 
 /// The run's clock in nanoseconds, shared by all threads.
 #[derive(Clone, Copy, Debug)]
-pub struct Clock(Instant);
+pub struct RunClock(Instant);
 
-impl Clock {
+impl RunClock {
     /// A clock that is at 0.
     #[allow(clippy::new_without_default, reason = "a clock that starts by default would surprise")]
-    pub fn new() -> Clock {
-        Clock(Instant::now())
+    pub fn new() -> RunClock {
+        RunClock(Instant::now())
     }
 
     /// The current time.
@@ -63,11 +63,11 @@ impl Clock {
 
 /// The settings shared by all threads of a run.
 #[derive(Clone)]
-pub struct Orders {
+pub struct ThreadSettings {
     /// The servers. Connections are spread over them, and a lost one fails over to the next.
-    pub endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<ServerEndpoint>,
     /// The credentials and TLS settings.
-    pub access: Access,
+    pub access: ClientCredentials,
     /// The initial period that is not measured.
     pub warmup: Duration,
     /// The duration of the load, including the warm-up.
@@ -86,9 +86,9 @@ pub struct Orders {
 }
 
 /// A thread's result.
-pub struct Done {
+pub struct ThreadResult {
     /// The worker with what it has recorded.
-    pub worker: Worker,
+    pub worker: LoadWorker,
     /// The time at which requests stopped being due. An interrupt makes it earlier than planned.
     pub due_until: Nanos,
     /// The time at which it stopped.
@@ -104,12 +104,12 @@ pub struct Done {
 /// # Errors
 /// Fails if a connection or a watcher can't be created.
 pub fn run(
-    workers: Vec<Worker>,
-    clock: Clock,
-    orders: &Orders,
-    ticks: &Sender<Tick>,
-) -> Result<Vec<Done>, String> {
-    let gate = Gate::new(workers.len());
+    workers: Vec<LoadWorker>,
+    clock: RunClock,
+    orders: &ThreadSettings,
+    ticks: &Sender<IntervalStats>,
+) -> Result<Vec<ThreadResult>, String> {
+    let gate = StartBarrier::new(workers.len());
     std::thread::scope(|scope| {
         let threads: Vec<_> = (workers.into_iter().enumerate())
             .map(|(number, worker)| {
@@ -136,7 +136,7 @@ pub fn run(
 }
 
 /// A barrier that starts all threads at the same time.
-struct Gate {
+struct StartBarrier {
     threads: usize,
     state: Mutex<GateState>,
     changed: Condvar,
@@ -149,13 +149,13 @@ struct GateState {
     has_failed: bool,
 }
 
-impl Gate {
-    fn new(threads: usize) -> Gate {
-        Gate { threads, state: Mutex::default(), changed: Condvar::new() }
+impl StartBarrier {
+    fn new(threads: usize) -> StartBarrier {
+        StartBarrier { threads, state: Mutex::default(), changed: Condvar::new() }
     }
 
     /// Waits for the other threads and returns the start time; `None` if one of them has failed.
-    fn pass(&self, clock: Clock, begun: &Sender<Nanos>) -> Option<Nanos> {
+    fn pass(&self, clock: RunClock, begun: &Sender<Nanos>) -> Option<Nanos> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.arrived += 1;
         if state.arrived == self.threads {
@@ -178,25 +178,25 @@ impl Gate {
 }
 
 /// What the tasks of a thread share.
-struct Shared {
+struct ThreadState {
     /// `None` when the run is over. Then the tasks end, too.
-    worker: RefCell<Option<Worker>>,
-    clock: Clock,
+    worker: RefCell<Option<LoadWorker>>,
+    clock: RunClock,
     is_uring: bool,
     has_lost: Cell<bool>,
     /// When the next request is due; `None` once `catch_up` has started it.
     due: Cell<Option<Nanos>>,
-    endpoints: Vec<Endpoint>,
-    access: Access,
-    roles: Vec<Role>,
+    endpoints: Vec<ServerEndpoint>,
+    access: ClientCredentials,
+    roles: Vec<ConnectionUse>,
     /// Wakes the sender of each connection.
-    signals: RefCell<Vec<Rc<Signal>>>,
+    signals: RefCell<Vec<Rc<TaskWaker>>>,
     /// A handle for shutting down each connection.
     ends: RefCell<Vec<Option<TcpStream>>>,
 }
 
-impl Shared {
-    fn worker<R>(&self, act: impl FnOnce(&mut Worker) -> R) -> R {
+impl ThreadState {
+    fn worker<R>(&self, act: impl FnOnce(&mut LoadWorker) -> R) -> R {
         act(self.worker.borrow_mut().as_mut().expect("tasks ask whether the run is over"))
     }
 
@@ -206,7 +206,7 @@ impl Shared {
 
     /// Shuts down the connections and waits until their tasks have dropped them, because the runtime would keep
     /// them open.
-    async fn close(self: &Rc<Shared>, alarm: &Alarm) {
+    async fn close(self: &Rc<ThreadState>, alarm: &AsyncTimer) {
         for end in self.ends.borrow().iter().flatten() {
             // The server may have closed it already.
             drop(end.shutdown(Shutdown::Both));
@@ -245,13 +245,13 @@ impl Shared {
 
 /// Wakes one task.
 #[derive(Default)]
-struct Signal {
+struct TaskWaker {
     is_set: Cell<bool>,
     is_closed: Cell<bool>,
     waker: RefCell<Option<Waker>>,
 }
 
-impl Signal {
+impl TaskWaker {
     fn close(&self) {
         self.is_closed.set(true);
         self.set();
@@ -291,18 +291,18 @@ fn runtime() -> Result<FusionRuntime<IoUringDriver, LegacyDriver>, String> {
 }
 
 fn drive(
-    worker: Worker,
+    worker: LoadWorker,
     number: usize,
-    clock: Clock,
-    orders: &Orders,
-    gate: &Gate,
-    ticks: Sender<Tick>,
-) -> Result<Done, String> {
+    clock: RunClock,
+    orders: &ThreadSettings,
+    gate: &StartBarrier,
+    ticks: Sender<IntervalStats>,
+) -> Result<ThreadResult, String> {
     let mut runtime = runtime()?;
     let is_uring = matches!(runtime, FusionRuntime::Uring(_));
     let roles = worker.roles();
     let links = roles.len();
-    let shared = Rc::new(Shared {
+    let shared = Rc::new(ThreadState {
         worker: RefCell::new(Some(worker)),
         clock,
         is_uring,
@@ -318,7 +318,7 @@ fn drive(
         for link in 0..links {
             // Spread both a thread's connections and all threads' first connections across the servers.
             let endpoint = number + link;
-            if shared.roles[link] == Role::Fresh {
+            if shared.roles[link] == ConnectionUse::Fresh {
                 monoio::spawn(serve_fresh(shared.clone(), link, endpoint));
                 continue;
             }
@@ -327,8 +327,8 @@ fn drive(
             })?;
             monoio::spawn(serve(shared.clone(), link, endpoint, socket));
         }
-        let alarm = Alarm::new().map_err(|error| format!("timer error: {error}"))?;
-        shared.worker(Worker::create_watchers);
+        let alarm = AsyncTimer::new().map_err(|error| format!("timer error: {error}"))?;
+        shared.worker(LoadWorker::create_watchers);
         shared.flush();
         let late = clock.now() + orders.grace.as_nanos() as Nanos;
         while !shared.worker(|worker| worker.is_ready()) {
@@ -342,22 +342,22 @@ fn drive(
         let busy = (own_cpu() - cpu) * 1e9 / (end - begin).max(1) as f64;
         let worker = shared.worker.take().expect("only the end takes it");
         shared.close(&alarm).await;
-        Ok(Done { worker, due_until, end, busy, is_uring })
+        Ok(ThreadResult { worker, due_until, end, busy, is_uring })
     })
 }
 
 /// Starts requests as they become due, until all have responses or the grace period ends. Returns the time at
 /// which requests stopped being due, and the end time.
 async fn pace(
-    shared: &Shared,
-    alarm: &Alarm,
+    shared: &ThreadState,
+    alarm: &AsyncTimer,
     begin: Nanos,
-    orders: &Orders,
-    ticks: &Sender<Tick>,
+    orders: &ThreadSettings,
+    ticks: &Sender<IntervalStats>,
 ) -> (Nanos, Nanos) {
     let nanos = |duration: Duration| duration.as_nanos() as Nanos;
     let interval = nanos(orders.interval);
-    let mut window = Window {
+    let mut window = MeasuredWindow {
         begin: begin + nanos(orders.warmup),
         end: begin.saturating_add(nanos(orders.duration)),
         interval,
@@ -389,15 +389,15 @@ async fn pace(
 }
 
 /// Connects, with a timeout of [`CONNECT_TIMEOUT`].
-async fn connect(shared: &Shared, link: usize, endpoint: usize) -> std::io::Result<Connected> {
+async fn connect(shared: &ThreadState, link: usize, endpoint: usize) -> std::io::Result<SplitSocket> {
     let endpoint = &shared.endpoints[endpoint % shared.endpoints.len()];
     let bytes_per_second = match shared.roles[link] {
-        Role::Slow(bytes) => Some(bytes),
-        Role::Shared | Role::Watcher | Role::Fresh => None,
+        ConnectionUse::Slow(bytes) => Some(bytes),
+        ConnectionUse::Shared | ConnectionUse::Watcher | ConnectionUse::Fresh => None,
     };
     let session = shared.access.session(endpoint).map_err(std::io::Error::other)?;
     let options = ConnectOptions { endpoint, session, bytes_per_second, is_uring: shared.is_uring };
-    let alarm = Alarm::new()?;
+    let alarm = AsyncTimer::new()?;
     let (mut connecting, mut late) = (pin!(socket::connect(options)), pin!(alarm.sleep(CONNECT_TIMEOUT)));
     poll_fn(|context| match connecting.as_mut().poll(context) {
         Poll::Ready(result) => Poll::Ready(result),
@@ -406,8 +406,8 @@ async fn connect(shared: &Shared, link: usize, endpoint: usize) -> std::io::Resu
     .await
 }
 
-/// Serves a [`Role::Fresh`] slot: opens a connection for each request, and closes it after the response.
-async fn serve_fresh(shared: Rc<Shared>, link: usize, mut endpoint: usize) {
+/// Serves a [`ConnectionUse::Fresh`] slot: opens a connection for each request, and closes it after the response.
+async fn serve_fresh(shared: Rc<ThreadState>, link: usize, mut endpoint: usize) {
     loop {
         let signal = shared.signals.borrow()[link].clone();
         signal.wait().await;
@@ -429,7 +429,7 @@ async fn serve_fresh(shared: Rc<Shared>, link: usize, mut endpoint: usize) {
 }
 
 /// Sends and receives until the connection ends. Returns the reason.
-async fn exchange(shared: &Rc<Shared>, link: usize, socket: Connected) -> String {
+async fn exchange(shared: &Rc<ThreadState>, link: usize, socket: SplitSocket) -> String {
     let signal = shared.signals.borrow()[link].clone();
     let end = socket.end.try_clone();
     shared.ends.borrow_mut()[link] = Some(socket.end);
@@ -446,7 +446,7 @@ async fn exchange(shared: &Rc<Shared>, link: usize, socket: Connected) -> String
 }
 
 /// Serves a connection, and reconnects to the next server whenever it is lost.
-async fn serve(shared: Rc<Shared>, link: usize, mut endpoint: usize, mut socket: Connected) {
+async fn serve(shared: Rc<ThreadState>, link: usize, mut endpoint: usize, mut socket: SplitSocket) {
     loop {
         let why = exchange(&shared, link, socket).await;
         if shared.is_over() {
@@ -465,7 +465,7 @@ async fn serve(shared: Rc<Shared>, link: usize, mut endpoint: usize, mut socket:
             match result {
                 Ok(socket) => break socket,
                 Err(_) => {
-                    if let Ok(alarm) = Alarm::new() {
+                    if let Ok(alarm) = AsyncTimer::new() {
                         alarm.sleep(RECONNECT).await;
                     }
                 }
@@ -475,7 +475,7 @@ async fn serve(shared: Rc<Shared>, link: usize, mut endpoint: usize, mut socket:
 }
 
 /// Receives until the connection is lost. Returns the reason.
-async fn receive(shared: &Shared, link: usize, mut reader: Reader) -> String {
+async fn receive(shared: &ThreadState, link: usize, mut reader: SocketReader) -> String {
     loop {
         let result = reader.read().await;
         if shared.is_over() {
@@ -496,7 +496,7 @@ async fn receive(shared: &Shared, link: usize, mut reader: Reader) -> String {
 }
 
 /// Sends what the worker has for a connection, until the connection is closed.
-async fn send(shared: Rc<Shared>, link: usize, signal: Rc<Signal>, mut writer: Writer) {
+async fn send(shared: Rc<ThreadState>, link: usize, signal: Rc<TaskWaker>, mut writer: SocketWriter) {
     let mut buffer = Vec::new();
     loop {
         signal.wait().await;

@@ -9,8 +9,8 @@ use monoio::io::{AsyncReadRent, AsyncWriteRentExt};
 use monoio::net::TcpStream;
 use rustls::ClientConnection;
 
-use super::system::{self, Alarm};
-use crate::control::Endpoint;
+use super::system::{self, AsyncTimer};
+use crate::control::ServerEndpoint;
 use crate::load::Nanos;
 
 /// The receive buffer size.
@@ -23,11 +23,11 @@ const SLOW_BUFFER_BYTES: usize = 16 << 10;
 const SAMPLED: u32 = 16;
 
 /// A connection. The runtime sees its halves as separate sockets, but they are duplicates of one descriptor.
-pub struct Connected {
+pub struct SplitSocket {
     /// The read half.
-    pub reader: Reader,
+    pub reader: SocketReader,
     /// The write half.
-    pub writer: Writer,
+    pub writer: SocketWriter,
     /// A handle that shuts down both halves, even while they are blocked.
     pub end: std::net::TcpStream,
 }
@@ -35,7 +35,7 @@ pub struct Connected {
 /// The options for a new connection.
 pub struct ConnectOptions<'a> {
     /// The server.
-    pub endpoint: &'a Endpoint,
+    pub endpoint: &'a ServerEndpoint,
     /// The TLS session before its handshake; `None` for plaintext.
     pub session: Option<ClientConnection>,
     /// The read rate limit, if any.
@@ -45,7 +45,7 @@ pub struct ConnectOptions<'a> {
 }
 
 /// Connects to a server.
-pub async fn connect(options: ConnectOptions<'_>) -> io::Result<Connected> {
+pub async fn connect(options: ConnectOptions<'_>) -> io::Result<SplitSocket> {
     let ConnectOptions { endpoint, session, bytes_per_second, is_uring } = options;
     let new = endpoint.socket()?;
     // The kernel must not receive much more than the slow reader has read.
@@ -74,19 +74,19 @@ pub async fn connect(options: ConnectOptions<'_>) -> io::Result<Connected> {
     socket.set_nonblocking(!is_uring)?;
     let (buffer, sample) = (Vec::with_capacity(read_bytes), vec![0; read_bytes]);
     let end = socket.try_clone()?;
-    let received = Received { socket: TcpStream::from_std(socket)?, buffer, sample, reads: 0, pause: None };
+    let received = RawReader { socket: TcpStream::from_std(socket)?, buffer, sample, reads: 0, pause: None };
     let session = session.map(|session| Rc::new(RefCell::new(session)));
-    let reader = Reader { received, session: session.clone(), plain: Vec::new(), is_early: false };
+    let reader = SocketReader { received, session: session.clone(), plain: Vec::new(), is_early: false };
     let mut connected =
-        Connected { reader, writer: Writer { socket: writer, session, encrypted: Vec::new() }, end };
+        SplitSocket { reader, writer: SocketWriter { socket: writer, session, encrypted: Vec::new() }, end };
     connected.shake_hands().await?;
     if bytes_per_second.is_some() {
-        connected.reader.received.pause = Some(Alarm::new()?);
+        connected.reader.received.pause = Some(AsyncTimer::new()?);
     }
     Ok(connected)
 }
 
-impl Connected {
+impl SplitSocket {
     /// Performs the TLS handshake, if the connection uses TLS.
     async fn shake_hands(&mut self) -> io::Result<()> {
         let Some(session) = self.reader.session.clone() else { return Ok(()) };
@@ -120,8 +120,8 @@ fn decrypt(session: &mut ClientConnection, mut bytes: &[u8], plain: &mut Vec<u8>
 }
 
 /// The read half of a connection.
-pub struct Reader {
-    received: Received,
+pub struct SocketReader {
+    received: RawReader,
     session: Option<Rc<RefCell<ClientConnection>>>,
     /// The most recently decrypted plaintext.
     plain: Vec<u8>,
@@ -129,7 +129,7 @@ pub struct Reader {
     is_early: bool,
 }
 
-impl Reader {
+impl SocketReader {
     /// Receives some bytes, or an empty slice at EOF. Sampled receives also return how long the newest bytes
     /// waited in the socket buffer.
     pub async fn read(&mut self) -> io::Result<(&[u8], Option<Nanos>)> {
@@ -151,17 +151,17 @@ impl Reader {
 }
 
 /// The raw read half, below TLS.
-struct Received {
+struct RawReader {
     socket: TcpStream,
     buffer: Vec<u8>,
     /// The buffer for sampled receives.
     sample: Vec<u8>,
     reads: u32,
     /// Sleeps before each receive of a slow reader.
-    pause: Option<Alarm>,
+    pause: Option<AsyncTimer>,
 }
 
-impl Received {
+impl RawReader {
     async fn read(&mut self) -> io::Result<(&[u8], Option<Nanos>)> {
         if let Some(alarm) = &self.pause {
             alarm.sleep(Duration::from_secs(1) / SLOW_READS).await;
@@ -192,13 +192,13 @@ impl Received {
 }
 
 /// The write half of a connection.
-pub struct Writer {
+pub struct SocketWriter {
     socket: TcpStream,
     session: Option<Rc<RefCell<ClientConnection>>>,
     encrypted: Vec<u8>,
 }
 
-impl Writer {
+impl SocketWriter {
     /// Sends all bytes, and returns the buffer.
     pub async fn send(&mut self, bytes: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         let Some(session) = &self.session else { return self.socket.write_all(bytes).await };

@@ -13,15 +13,15 @@ use std::time::Duration;
 use monoio::net::UnixStream;
 
 /// An awaitable timerfd. monoio's own timers have only millisecond resolution.
-pub struct Alarm {
+pub struct AsyncTimer {
     timer: OwnedFd,
     /// The timer wrapped as a socket, which the runtime only polls for readability.
     readable: UnixStream,
 }
 
-impl Alarm {
+impl AsyncTimer {
     /// A new timer.
-    pub fn new() -> io::Result<Alarm> {
+    pub fn new() -> io::Result<AsyncTimer> {
         // SAFETY: the call takes no pointers.
         let fd =
             unsafe { libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_NONBLOCK | libc::TFD_CLOEXEC) };
@@ -31,7 +31,7 @@ impl Alarm {
         // SAFETY: the descriptor is new, so nothing else owns it.
         let timer = unsafe { OwnedFd::from_raw_fd(fd) };
         let readable = UnixStream::from_std(timer.try_clone()?.into())?;
-        Ok(Alarm { timer, readable })
+        Ok(AsyncTimer { timer, readable })
     }
 
     /// Sleeps. Even a zero sleep yields to other tasks, and lets pending input be received.

@@ -2,16 +2,16 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use etchd_protocol::wire::client::{Rejection, plain};
+use etchd_protocol::wire::client::{GrpcError, plain};
 use etchd_protocol::wire::grpc::message::{PREFIX_BYTES, prefix};
 use etchd_protocol::wire::h2::frame::{
     self, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PREFACE, WINDOW_MAX, flag, kind, setting,
 };
-use etchd_protocol::wire::hpack::{Decoder, FieldSink};
+use etchd_protocol::wire::hpack::{HpackDecoder, FieldSink};
 use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX};
 use foldhash::fast::RandomState;
 
-use super::Headers;
+use super::HeaderEncoder;
 
 /// The reason why the connection can't be used any more.
 pub type ConnectionError = &'static str;
@@ -25,7 +25,7 @@ const STREAM_LAST: u32 = 0x7fff_fffd;
 
 /// What a call needs next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Follow {
+pub enum CallFollowUp {
     /// Nothing but more messages.
     Wait,
     /// Send this message. The call must not be half-closed (`is_whole`).
@@ -35,29 +35,29 @@ pub enum Follow {
 }
 
 /// Handles responses. `T` is the tag that the caller passed with the call.
-pub trait Receiver<T> {
+pub trait ResponseHandler<T> {
     /// Handles one response message.
     fn message(&mut self, call: &mut T, message: &[u8]);
 
     /// Decides what a call does after the messages just received.
-    fn follow(&mut self, _call: &mut T) -> Follow {
-        Follow::Wait
+    fn follow(&mut self, _call: &mut T) -> CallFollowUp {
+        CallFollowUp::Wait
     }
 
     /// Receives the end of a call, with the status if it is not OK.
-    fn end(&mut self, call: T, result: Result<(), Rejection>);
+    fn end(&mut self, call: T, result: Result<(), GrpcError>);
 }
 
 /// The state of a connection, and its in-flight calls.
-pub struct Connection<T> {
-    headers: Headers,
-    decoder: Decoder,
+pub struct GrpcConnection<T> {
+    headers: HeaderEncoder,
+    decoder: HpackDecoder,
     output: Vec<u8>,
     /// The beginning of a frame whose rest has not arrived.
     partial: Vec<u8>,
     /// A header block that continues in the next frame: its stream, whether the stream ends, and its bytes.
     block: Option<(u32, bool, Vec<u8>)>,
-    streams: HashMap<u32, Stream<T>, RandomState>,
+    streams: HashMap<u32, GrpcStream<T>, RandomState>,
     next_stream: u32,
     streams_max: usize,
     /// The connection's send window.
@@ -69,13 +69,13 @@ pub struct Connection<T> {
     /// Calls whose requests were fully written to `output` since it was last taken.
     begun: Vec<T>,
     /// Calls that wait for a stream.
-    waiting: VecDeque<Waiting<T>>,
+    waiting: VecDeque<QueuedCall<T>>,
     received: u32,
     /// True after a GOAWAY.
     is_leaving: bool,
 }
 
-struct Stream<T> {
+struct GrpcStream<T> {
     call: T,
     window: i64,
     /// The unsent rest of the request. If `is_whole` is set, it ends the stream.
@@ -86,7 +86,7 @@ struct Stream<T> {
     received: u32,
 }
 
-struct Waiting<T> {
+struct QueuedCall<T> {
     path: &'static str,
     message: Vec<u8>,
     is_whole: bool,
@@ -131,12 +131,12 @@ impl FieldSink for Trailers {
     }
 }
 
-impl<T: Copy> Connection<T> {
+impl<T: Copy> GrpcConnection<T> {
     /// A new connection.
-    pub fn new(headers: Headers) -> Connection<T> {
-        let mut connection = Connection {
+    pub fn new(headers: HeaderEncoder) -> GrpcConnection<T> {
+        let mut connection = GrpcConnection {
             headers,
-            decoder: Decoder::default(),
+            decoder: HpackDecoder::default(),
             output: Vec::new(),
             partial: Vec::new(),
             block: None,
@@ -175,14 +175,14 @@ impl<T: Copy> Connection<T> {
     pub fn call(&mut self, path: &'static str, message: &[u8], is_whole: bool, call: T) {
         if self.is_leaving || self.streams.len() >= self.streams_max || self.next_stream > STREAM_LAST {
             let message = message.to_vec();
-            self.waiting.push_back(Waiting { path, message, is_whole, call });
+            self.waiting.push_back(QueuedCall { path, message, is_whole, call });
             return;
         }
         let id = self.next_stream;
         self.next_stream += 2;
         frame::write_headers(&mut self.output, id, self.headers.block(path), false);
         let length = PREFIX_BYTES + message.len();
-        let mut stream = Stream {
+        let mut stream = GrpcStream {
             call,
             window: self.stream_window,
             unsent: Vec::new(),
@@ -241,12 +241,12 @@ impl<T: Copy> Connection<T> {
 
     /// Resets the state for a new connection. Calls that the server may have received fail as unavailable, and
     /// queued ones are sent on the new connection.
-    pub fn restart(&mut self, why: &str, receiver: &mut impl Receiver<T>) {
+    pub fn restart(&mut self, why: &str, receiver: &mut impl ResponseHandler<T>) {
         for (_, stream) in self.streams.drain() {
-            receiver.end(stream.call, Err(Rejection { code: UNAVAILABLE, text: why.to_owned() }));
+            receiver.end(stream.call, Err(GrpcError { code: UNAVAILABLE, text: why.to_owned() }));
         }
         self.headers.restart();
-        self.decoder = Decoder::default();
+        self.decoder = HpackDecoder::default();
         self.partial.clear();
         self.block = None;
         self.next_stream = 1;
@@ -299,11 +299,11 @@ impl<T: Copy> Connection<T> {
     /// Handles received bytes.
     ///
     /// # Errors
-    /// The server violated the protocol, or is closing the connection. Call [`Connection::restart`] before reuse.
+    /// The server violated the protocol, or is closing the connection. Call [`GrpcConnection::restart`] before reuse.
     pub fn receive(
         &mut self,
         mut bytes: &[u8],
-        receiver: &mut impl Receiver<T>,
+        receiver: &mut impl ResponseHandler<T>,
     ) -> Result<(), ConnectionError> {
         while !self.partial.is_empty() {
             let missing = frame_bytes(&self.partial)? - self.partial.len();
@@ -343,7 +343,7 @@ impl<T: Copy> Connection<T> {
         &mut self,
         head: FrameHead,
         payload: &[u8],
-        receiver: &mut impl Receiver<T>,
+        receiver: &mut impl ResponseHandler<T>,
     ) -> Result<(), ConnectionError> {
         const MALFORMED: ConnectionError = "the server sent a malformed frame";
         if self.block.is_some() != (head.kind == kind::CONTINUATION) {
@@ -416,7 +416,7 @@ impl<T: Copy> Connection<T> {
         &mut self,
         head: FrameHead,
         payload: &[u8],
-        receiver: &mut impl Receiver<T>,
+        receiver: &mut impl ResponseHandler<T>,
     ) -> Result<(), ConnectionError> {
         self.received += head.length;
         if self.received > RETURNED_BYTES {
@@ -444,12 +444,12 @@ impl<T: Copy> Connection<T> {
         }
         stream.partial = partial;
         match receiver.follow(&mut stream.call) {
-            Follow::Wait => {}
-            Follow::Cancel => {
+            CallFollowUp::Wait => {}
+            CallFollowUp::Cancel => {
                 self.end(head.stream, Ok(()), receiver);
                 return Ok(());
             }
-            Follow::Send(message) => {
+            CallFollowUp::Send(message) => {
                 stream.unsent.extend_from_slice(&prefix(false, message.len()));
                 stream.unsent.extend_from_slice(&message);
                 if !self.blocked.contains(&head.stream) {
@@ -472,7 +472,7 @@ impl<T: Copy> Connection<T> {
         &mut self,
         head: FrameHead,
         payload: &[u8],
-        receiver: &mut impl Receiver<T>,
+        receiver: &mut impl ResponseHandler<T>,
     ) -> Result<(), ConnectionError> {
         const MALFORMED: ConnectionError = "the server sent malformed headers";
         let mut trailers = Trailers::default();
@@ -513,13 +513,13 @@ impl<T: Copy> Connection<T> {
         Ok(())
     }
 
-    fn end(&mut self, id: u32, result: Result<(), (u32, String)>, receiver: &mut impl Receiver<T>) {
+    fn end(&mut self, id: u32, result: Result<(), (u32, String)>, receiver: &mut impl ResponseHandler<T>) {
         if let Some(stream) = self.streams.remove(&id) {
             if !stream.is_whole || !stream.unsent.is_empty() {
                 // The call ended before the request was complete.
-                frame::write_reset(&mut self.output, id, etchd_protocol::wire::h2::error::Code::Cancel);
+                frame::write_reset(&mut self.output, id, etchd_protocol::wire::h2::error::H2ErrorCode::Cancel);
             }
-            receiver.end(stream.call, result.map_err(|(code, text)| Rejection { code, text }));
+            receiver.end(stream.call, result.map_err(|(code, text)| GrpcError { code, text }));
             self.start_waiting();
         }
     }
@@ -545,7 +545,7 @@ fn message_bytes(bytes: &[u8]) -> Option<usize> {
 fn messages<'a, T>(
     mut bytes: &'a [u8],
     call: &mut T,
-    receiver: &mut impl Receiver<T>,
+    receiver: &mut impl ResponseHandler<T>,
 ) -> Result<&'a [u8], ConnectionError> {
     while let Some(length) = message_bytes(bytes) {
         let Some((message, rest)) = bytes.split_at_checked(length) else { break };

@@ -4,26 +4,26 @@
 
 use std::collections::VecDeque;
 
-use etchd_protocol::wire::http1::{Body, Response, take_response};
+use etchd_protocol::wire::http1::{BodyFraming, ResponseHead, take_response};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::schema::SchemaRpc;
 use serde_json::Value as Json;
 
-use super::{ConnectionError, Receiver, Rejection, UNAVAILABLE, json};
+use super::{ConnectionError, ResponseHandler, GrpcError, UNAVAILABLE, json};
 
 /// gRPC's `UNKNOWN` status code.
 const UNKNOWN: u32 = 2;
 const MALFORMED: ConnectionError = "the server's response is not valid HTTP/1.1";
 
 /// The headers common to all requests.
-pub struct Head(String);
+pub struct CommonHeaders(String);
 
-impl Head {
+impl CommonHeaders {
     /// Headers for the server `authority`, with an optional auth token.
-    pub fn new(authority: &str, token: Option<&str>) -> Head {
+    pub fn new(authority: &str, token: Option<&str>) -> CommonHeaders {
         let version = env!("CARGO_PKG_VERSION");
         let token = token.map(|token| format!("Authorization: {}\r\n", token.replace(char::is_control, "")));
-        Head(format!(
+        CommonHeaders(format!(
             "Host: {authority}\r\nUser-Agent: etchd-bench/{version}\r\nContent-Type: application/json\r\n{}",
             token.unwrap_or_default()
         ))
@@ -31,31 +31,31 @@ impl Head {
 }
 
 /// The state of a connection, and its calls.
-pub struct Gateway<T> {
-    head: Head,
+pub struct GatewayConnection<T> {
+    head: CommonHeaders,
     input: Vec<u8>,
     output: Vec<u8>,
     /// The call whose request was written to `output` since it was last taken.
     begun: Option<T>,
-    current: Option<Current<T>>,
+    current: Option<GatewayCall<T>>,
     /// Calls that wait for the connection, with their requests.
     waiting: VecDeque<(T, &'static SchemaRpc, String)>,
 }
 
 /// The call in flight.
-struct Current<T> {
+struct GatewayCall<T> {
     call: T,
     rpc: &'static SchemaRpc,
-    response: Option<(Response, Body)>,
+    response: Option<(ResponseHead, BodyFraming)>,
     /// The part of the body that is not handled yet.
     body: Vec<u8>,
-    rejection: Option<Rejection>,
+    rejection: Option<GrpcError>,
 }
 
-impl<T: Copy> Gateway<T> {
+impl<T: Copy> GatewayConnection<T> {
     /// A new connection.
-    pub fn new(head: Head) -> Gateway<T> {
-        Gateway {
+    pub fn new(head: CommonHeaders) -> GatewayConnection<T> {
+        GatewayConnection {
             head,
             input: Vec::new(),
             output: Vec::new(),
@@ -86,7 +86,7 @@ impl<T: Copy> Gateway<T> {
         {
             self.output.extend_from_slice(request.as_bytes());
             self.begun = Some(call);
-            self.current = Some(Current { call, rpc, response: None, body: Vec::new(), rejection: None });
+            self.current = Some(GatewayCall { call, rpc, response: None, body: Vec::new(), rejection: None });
         }
     }
 
@@ -107,9 +107,9 @@ impl<T: Copy> Gateway<T> {
     }
 
     /// Resets the state for a new connection. The call in flight fails as unavailable, and the next one is sent.
-    pub fn restart(&mut self, why: &str, receiver: &mut impl Receiver<T>) {
+    pub fn restart(&mut self, why: &str, receiver: &mut impl ResponseHandler<T>) {
         if let Some(current) = self.current.take() {
-            receiver.end(current.call, Err(Rejection { code: UNAVAILABLE, text: why.to_owned() }));
+            receiver.end(current.call, Err(GrpcError { code: UNAVAILABLE, text: why.to_owned() }));
         }
         self.input.clear();
         self.output.clear();
@@ -120,8 +120,8 @@ impl<T: Copy> Gateway<T> {
     /// Handles received bytes.
     ///
     /// # Errors
-    /// The server violated the protocol, or is closing the connection. Call [`Gateway::restart`] before reuse.
-    pub fn receive(&mut self, bytes: &[u8], receiver: &mut impl Receiver<T>) -> Result<(), ConnectionError> {
+    /// The server violated the protocol, or is closing the connection. Call [`GatewayConnection::restart`] before reuse.
+    pub fn receive(&mut self, bytes: &[u8], receiver: &mut impl ResponseHandler<T>) -> Result<(), ConnectionError> {
         self.input.extend_from_slice(bytes);
         let current = self.current.as_mut().ok_or("the server sent an unsolicited response")?;
         if current.response.is_none() {
@@ -144,7 +144,7 @@ impl<T: Copy> Gateway<T> {
         } else if is_whole {
             current.handle(status, &text, receiver);
         }
-        if let Some(Current { call, rejection, .. }) = self.current.take_if(|_| is_whole) {
+        if let Some(GatewayCall { call, rejection, .. }) = self.current.take_if(|_| is_whole) {
             receiver.end(call, rejection.map_or(Ok(()), Err));
             if !is_kept {
                 return Err("the server is closing the connection");
@@ -155,9 +155,9 @@ impl<T: Copy> Gateway<T> {
     }
 }
 
-impl<T> Current<T> {
+impl<T> GatewayCall<T> {
     /// Passes a message to `receiver`, or records the error that arrived instead.
-    fn handle(&mut self, status: u16, text: &[u8], receiver: &mut impl Receiver<T>) {
+    fn handle(&mut self, status: u16, text: &[u8], receiver: &mut impl ResponseHandler<T>) {
         let ((name, is_stream), mut message) = (&self.rpc.response, Vec::new());
         let json: Json = serde_json::from_slice(text).unwrap_or_default();
         let result = if *is_stream { &json["result"] } else { &json };
@@ -168,7 +168,7 @@ impl<T> Current<T> {
         let code = error["code"].as_u64().and_then(|code| u32::try_from(code).ok()).unwrap_or(UNKNOWN);
         let other = || format!("the response with HTTP status {status} is not etcd gateway JSON");
         self.rejection =
-            Some(Rejection { code, text: error["message"].as_str().map_or_else(other, str::to_owned) });
+            Some(GrpcError { code, text: error["message"].as_str().map_or_else(other, str::to_owned) });
     }
 }
 
@@ -187,22 +187,22 @@ mod tests {
         ends: Vec<(u8, End)>,
     }
 
-    impl Receiver<u8> for Heard {
+    impl ResponseHandler<u8> for Heard {
         fn message(&mut self, call: &mut u8, message: &[u8]) {
             self.messages.push((*call, message.to_vec()));
         }
 
-        fn end(&mut self, call: u8, result: Result<(), Rejection>) {
+        fn end(&mut self, call: u8, result: Result<(), GrpcError>) {
             self.ends.push((call, result.map_err(|rejection| (rejection.code, rejection.text))));
         }
     }
 
-    fn sent(gateway: &mut Gateway<u8>) -> String {
+    fn sent(gateway: &mut GatewayConnection<u8>) -> String {
         String::from_utf8(gateway.take_output(Vec::new(), &mut Vec::new())).expect("it is text")
     }
 
     /// Feeds the response one byte at a time.
-    fn decode_response(gateway: &mut Gateway<u8>, text: &str) -> Heard {
+    fn decode_response(gateway: &mut GatewayConnection<u8>, text: &str) -> Heard {
         let mut heard = Heard::default();
         text.bytes().for_each(|byte| gateway.receive(&[byte], &mut heard).expect("it is HTTP"));
         heard
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn calls_take_turns() {
-        let mut gateway = Gateway::new(Head::new("host:1", Some("secret")));
+        let mut gateway = GatewayConnection::new(CommonHeaders::new("host:1", Some("secret")));
         let (mut get, mut txn) = (Vec::new(), Vec::new());
         put_bytes_field(&mut get, 1, b"key");
         put_int_field(&mut get, 3, 5);
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_stream_gives_each_line_when_it_is_whole() {
-        let mut gateway = Gateway::new(Head::new("host:1", None));
+        let mut gateway = GatewayConnection::new(CommonHeaders::new("host:1", None));
         gateway.call(path::WATCH, &[], 1);
         gateway.call(path::PUT, &[], 2);
         let chunk = |text: &str| format!("{:x}\r\n{text}\r\n", text.len());

@@ -9,7 +9,7 @@ const STATIC_ENTRIES: usize = 61;
 
 /// Encodes header blocks. A field's first use inserts it into the server's dynamic table, and later ones refer to
 /// it by index.
-pub struct Headers {
+pub struct HeaderEncoder {
     is_secure: bool,
     /// The index of the name in the static table, or 0, then the name and the value.
     common: Vec<(usize, &'static str, String)>,
@@ -25,9 +25,9 @@ pub struct Headers {
     first: Vec<u8>,
 }
 
-impl Headers {
+impl HeaderEncoder {
     /// Headers for the server `authority`, with an optional auth token.
-    pub fn new(authority: &str, is_secure: bool, token: Option<&str>) -> Headers {
+    pub fn new(authority: &str, is_secure: bool, token: Option<&str>) -> HeaderEncoder {
         let mut common = vec![
             (1, ":authority", authority.to_owned()),
             (31, "content-type", "application/grpc".to_owned()),
@@ -35,7 +35,7 @@ impl Headers {
             (0, "te", "trailers".to_owned()),
         ];
         common.extend(token.map(|token| (0, "token", token.to_owned())));
-        Headers {
+        HeaderEncoder {
             is_secure,
             common,
             table: Vec::new(),
@@ -150,7 +150,7 @@ fn integer(block: &mut Vec<u8>, pattern: u8, prefix_bits: u8, value: usize) {
 
 #[cfg(test)]
 mod tests {
-    use etchd_protocol::wire::hpack::{Decoder, FieldSink};
+    use etchd_protocol::wire::hpack::{HpackDecoder, FieldSink};
 
     use super::*;
 
@@ -168,7 +168,7 @@ mod tests {
         }
     }
 
-    fn read(decoder: &mut Decoder, block: &[u8]) -> Vec<(String, String)> {
+    fn read(decoder: &mut HpackDecoder, block: &[u8]) -> Vec<(String, String)> {
         let mut fields = Fields::default();
         assert_eq!(decoder.decode(block, &mut fields), Ok(true));
         fields.0
@@ -179,7 +179,7 @@ mod tests {
     fn blocks_say_what_they_should() {
         let long = "t".repeat(3_800);
         for token in [None, Some("short"), Some(&long[..])] {
-            let (mut headers, mut decoder) = (Headers::new("x:2379", true, token), Decoder::default());
+            let (mut headers, mut decoder) = (HeaderEncoder::new("x:2379", true, token), HpackDecoder::default());
             let mut last = 0;
             for (turn, path) in ["/a", "/a", "/b", "/a", "/b", "/a", "/c", "/a"].into_iter().enumerate() {
                 if turn == 5 {

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use etchd_protocol::wire::protobuf::{
-    Value, put_bytes_field, put_int_field, put_message_head, put_uint_field,
+    FieldValue, put_bytes_field, put_int_field, put_message_head, put_uint_field,
 };
 use etchd_state::api::schema::{API_FILES, Schema, SchemaField, SchemaRpc};
 use serde_json::{Map, Value as Json};
@@ -27,12 +27,12 @@ pub fn to_json(name: &str, message: &[u8]) -> Json {
     for_each_field(message, |number, value| {
         let field = &SCHEMA.messages[name][&number];
         let json = match (field.kind.as_str(), value) {
-            ("bytes", Value::Bytes(bytes)) => STANDARD.encode(bytes).into(),
-            ("string", Value::Bytes(bytes)) => String::from_utf8_lossy(bytes).into(),
-            (inner, Value::Bytes(bytes)) => to_json(inner, bytes),
-            ("bool", Value::Varint(number)) => (number != 0).into(),
-            ("int64", Value::Varint(number)) => number.cast_signed().to_string().into(),
-            (_, Value::Varint(number)) => number.into(),
+            ("bytes", FieldValue::Bytes(bytes)) => STANDARD.encode(bytes).into(),
+            ("string", FieldValue::Bytes(bytes)) => String::from_utf8_lossy(bytes).into(),
+            (inner, FieldValue::Bytes(bytes)) => to_json(inner, bytes),
+            ("bool", FieldValue::Varint(number)) => (number != 0).into(),
+            ("int64", FieldValue::Varint(number)) => number.cast_signed().to_string().into(),
+            (_, FieldValue::Varint(number)) => number.into(),
             _ => unreachable!("the API has no other types"),
         };
         match object.get_mut(&field.name) {

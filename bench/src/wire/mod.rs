@@ -11,8 +11,8 @@ mod headers;
 mod json;
 mod protocol;
 
-pub use connection::{Connection, ConnectionError, Follow, Receiver, UNAVAILABLE};
-pub use etchd_protocol::wire::client::Rejection;
-pub use headers::{Headers, get_block};
+pub use connection::{GrpcConnection, ConnectionError, CallFollowUp, ResponseHandler, UNAVAILABLE};
+pub use etchd_protocol::wire::client::GrpcError;
+pub use headers::{HeaderEncoder, get_block};
 pub use json::rpc;
-pub use protocol::{Either, Protocol};
+pub use protocol::{AnyConnection, WireProtocol};

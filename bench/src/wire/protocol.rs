@@ -1,60 +1,60 @@
 //! A connection of either protocol.
 
-use super::gateway::{Gateway, Head};
-use super::{Connection, ConnectionError, Headers, Receiver};
+use super::gateway::{GatewayConnection, CommonHeaders};
+use super::{GrpcConnection, ConnectionError, HeaderEncoder, ResponseHandler};
 
 /// A connection's protocol, with its request headers.
-pub enum Protocol {
+pub enum WireProtocol {
     /// gRPC over HTTP/2.
-    Grpc(Headers),
+    Grpc(HeaderEncoder),
     /// JSON over HTTP/1.1.
-    Gateway(Head),
+    Gateway(CommonHeaders),
 }
 
-impl From<Headers> for Protocol {
-    fn from(headers: Headers) -> Protocol {
-        Protocol::Grpc(headers)
+impl From<HeaderEncoder> for WireProtocol {
+    fn from(headers: HeaderEncoder) -> WireProtocol {
+        WireProtocol::Grpc(headers)
     }
 }
 
-/// A connection of either protocol. Its methods are those of [`Connection`].
+/// A connection of either protocol. Its methods are those of [`GrpcConnection`].
 #[allow(
     missing_docs,
     clippy::large_enum_variant,
     reason = "it only passes calls on, and is hardly ever moved"
 )]
-pub enum Either<T> {
-    Grpc(Connection<T>),
-    Gateway(Gateway<T>),
+pub enum AnyConnection<T> {
+    Grpc(GrpcConnection<T>),
+    Gateway(GatewayConnection<T>),
 }
 
 macro_rules! either {
     ($self:ident.$method:ident($($argument:expr),*)) => {
         match $self {
-            Either::Grpc(one) => one.$method($($argument),*),
-            Either::Gateway(one) => one.$method($($argument),*),
+            AnyConnection::Grpc(one) => one.$method($($argument),*),
+            AnyConnection::Gateway(one) => one.$method($($argument),*),
         }
     };
 }
 
 #[allow(missing_docs, reason = "it only passes calls on")]
-impl<T: Copy> Either<T> {
-    pub fn new(protocol: Protocol) -> Either<T> {
+impl<T: Copy> AnyConnection<T> {
+    pub fn new(protocol: WireProtocol) -> AnyConnection<T> {
         match protocol {
-            Protocol::Grpc(headers) => Either::Grpc(Connection::new(headers)),
-            Protocol::Gateway(head) => Either::Gateway(Gateway::new(head)),
+            WireProtocol::Grpc(headers) => AnyConnection::Grpc(GrpcConnection::new(headers)),
+            WireProtocol::Gateway(head) => AnyConnection::Gateway(GatewayConnection::new(head)),
         }
     }
 
     /// True if another call would have to wait for the earlier ones.
     pub fn is_taken(&self) -> bool {
-        matches!(self, Either::Gateway(one) if one.calls() > 0)
+        matches!(self, AnyConnection::Gateway(one) if one.calls() > 0)
     }
 
     pub fn call(&mut self, path: &'static str, message: &[u8], is_whole: bool, call: T) {
         match self {
-            Either::Grpc(one) => one.call(path, message, is_whole, call),
-            Either::Gateway(one) => one.call(path, message, call),
+            AnyConnection::Grpc(one) => one.call(path, message, is_whole, call),
+            AnyConnection::Gateway(one) => one.call(path, message, call),
         }
     }
 
@@ -70,16 +70,16 @@ impl<T: Copy> Either<T> {
         either!(self.take_output(empty, begun))
     }
 
-    pub fn restart(&mut self, why: &str, receiver: &mut impl Receiver<T>) {
+    pub fn restart(&mut self, why: &str, receiver: &mut impl ResponseHandler<T>) {
         either!(self.restart(why, receiver));
     }
 
-    pub fn receive(&mut self, bytes: &[u8], receiver: &mut impl Receiver<T>) -> Result<(), ConnectionError> {
+    pub fn receive(&mut self, bytes: &[u8], receiver: &mut impl ResponseHandler<T>) -> Result<(), ConnectionError> {
         either!(self.receive(bytes, receiver))
     }
 
     /// Ends all calls, including queued ones.
-    pub fn abandon(&mut self, why: &str, receiver: &mut impl Receiver<T>) {
+    pub fn abandon(&mut self, why: &str, receiver: &mut impl ResponseHandler<T>) {
         while self.calls() > 0 {
             self.restart(why, receiver);
         }

@@ -1,63 +1,63 @@
 //! The table of subcommands, which drives argument parsing and the help pages.
 
 use etchd_stdx::text::wrapped;
-use etchd_tool::command::Row::{Repeatable, Text, Word};
+use etchd_tool::command::HelpRow::{Repeatable, Text, Word};
 use etchd_tool::command::{
-    CACERT, CERT, Command, DIAL_TIMEOUT, INSECURE_TRANSPORT, KEY, PASSWORD, REMOTE, Row, SKIP_VERIFY,
+    CACERT, CERT, Command, DIAL_TIMEOUT, INSECURE_TRANSPORT, KEY, PASSWORD, REMOTE, HelpRow, SKIP_VERIFY,
     TIMEOUT, USER,
 };
 
 pub(crate) const PROGRAM: &str = "etchd-backup";
 
 /// Why a command failed. Both texts are safe to print in a terminal.
-pub(crate) enum Failure {
+pub(crate) enum CommandFailure {
     /// The arguments are wrong.
     Usage(String),
     Work(String),
 }
 
-impl From<String> for Failure {
+impl From<String> for CommandFailure {
     /// Wraps an argument parsing error.
-    fn from(problem: String) -> Failure {
-        Failure::Usage(problem)
+    fn from(problem: String) -> CommandFailure {
+        CommandFailure::Usage(problem)
     }
 }
 
-const FROM: Row = Word("--from", "STORAGE", "Backup storage: a directory or s3://BUCKET/PATH.");
-const S3_ENDPOINT: Row = Word(
+const FROM: HelpRow = Word("--from", "STORAGE", "Backup storage: a directory or s3://BUCKET/PATH.");
+const S3_ENDPOINT: HelpRow = Word(
     "--s3-endpoint",
     "URL",
     "Endpoint of an S3-compatible service other than Amazon S3. Credentials and the region come from \
      AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION.",
 );
-const INSTANCE_ROLE: Row = Word(
+const INSTANCE_ROLE: HelpRow = Word(
     "--instance-role",
     "",
     "If no access keys are set in the environment, use the role of the instance, container or pod. This may \
      query the metadata service.",
 );
-const IDENTITY: Row =
+const IDENTITY: HelpRow =
     Repeatable("--identity", "FILE", "Private key for an encrypted backup, as written by age-keygen.");
-const CHAIN: Row = Word("--chain", "NAME", "Use only this chain. etchd-backup list shows the chain names.");
-const REVISION: Row = Word("--revision", "NUMBER", "Restore the state as of this revision.");
-const TIME: Row = Word(
+const CHAIN: HelpRow = Word("--chain", "NAME", "Use only this chain. etchd-backup list shows the chain names.");
+const REVISION: HelpRow = Word("--revision", "NUMBER", "Restore the state as of this revision.");
+const TIME: HelpRow = Word(
     "--time",
     "TIME",
     "Restore the state at this point in time, such as 14:03, \"2026-05-04 14:03:20 UTC\" or \"10m ago\". The \
      default time zone is local.",
 );
-const NAMESPACE: Row = Repeatable(
+const NAMESPACE: HelpRow = Repeatable(
     "--namespace",
     "NAME",
     "Select this Kubernetes namespace and its objects, instead of a prefix.",
 );
-const ETCD_PREFIX: Row = Word(
+const ETCD_PREFIX: HelpRow = Word(
     "--etcd-prefix",
     "PREFIX",
     "The kube-apiserver --etcd-prefix value, used by --namespace. The default is /registry.",
 );
-const EXCLUDE: Row = Repeatable("--exclude", "PREFIX", "Exclude keys with this prefix.");
-const ENDPOINTS: Row =
+const EXCLUDE: HelpRow = Repeatable("--exclude", "PREFIX", "Exclude keys with this prefix.");
+const ENDPOINTS: HelpRow =
     Word("--endpoints", "HOST:PORT,...", "Cluster members to connect to. The default is 127.0.0.1:2379.");
 
 pub(crate) const COMMANDS: &[Command] = &[

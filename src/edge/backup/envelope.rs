@@ -13,7 +13,7 @@ use flate2::Compression;
 use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
 
-use etchd_backup_core::names::Object;
+use etchd_backup_core::names::BackupObject;
 use etchd_platform::tls::plain_text;
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::{CommandLine, is_key_itself};
@@ -22,7 +22,7 @@ use etchd_tool::command_line::{CommandLine, is_key_itself};
 const MAGIC: &str = "etchd-backup";
 const VERSION: &str = "1";
 
-fn head(object: &Object) -> String {
+fn head(object: &BackupObject) -> String {
     format!("{MAGIC} {VERSION} {object}\n")
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn scratch_failed(error: io::Error) -> String {
 }
 
 /// The public keys that a run encrypts to. With none, it does not encrypt.
-pub(crate) struct Recipients(Vec<Box<dyn age::Recipient + Send + Sync>>);
+pub(crate) struct AgeRecipients(Vec<Box<dyn age::Recipient + Send + Sync>>);
 
 /// Reads a post-quantum key, or a classic one.
 #[allow(deprecated, reason = "the age-keygen of most distributions makes only classic keys")]
@@ -58,13 +58,13 @@ fn recipient(key: &str) -> Option<Box<dyn age::Recipient + Send + Sync>> {
     classic.or_else(|| key.parse::<age::pq::Recipient>().ok().map(|key| Box::new(key) as _))
 }
 
-impl Recipients {
+impl AgeRecipients {
     /// Parses all `--recipient` values. The error omits the value, which may be a secret key.
-    pub(crate) fn of(line: &CommandLine) -> Result<Recipients, String> {
+    pub(crate) fn of(line: &CommandLine) -> Result<AgeRecipients, String> {
         let values = line.0.iter().filter(|(flag, _)| *flag == Some("recipient"));
         let keys = values.map(|(_, key)| recipient(key.to_str()?.trim())).collect::<Option<_>>();
         let recipients = keys
-            .map(Recipients)
+            .map(AgeRecipients)
             .ok_or("--recipient takes a public key from age-keygen, which begins with age1")?;
         // An encryptor generates a random key, for which a static binary needs /dev/urandom.
         if !recipients.encrypt() {
@@ -88,29 +88,29 @@ impl Recipients {
     }
 
     /// Begins to write an object.
-    pub(crate) fn seal<W: Write>(&self, object: &Object, output: W) -> io::Result<Sealer<W>> {
+    pub(crate) fn seal<W: Write>(&self, object: &BackupObject, output: W) -> io::Result<ObjectWriter<W>> {
         let output = if self.encrypt() {
-            Output::Encrypted(self.encryptor().map_err(io::Error::other)?.wrap_output(output)?)
+            ObjectOutput::Encrypted(self.encryptor().map_err(io::Error::other)?.wrap_output(output)?)
         } else {
-            Output::Plain(output)
+            ObjectOutput::Plain(output)
         };
         let mut sealer =
-            Sealer { output: GzEncoder::new(output, Compression::fast()), sum: Context::new(&SHA256) };
+            ObjectWriter { output: GzEncoder::new(output, Compression::fast()), sum: Context::new(&SHA256) };
         sealer.write(head(object).as_bytes())?;
         Ok(sealer)
     }
 }
 
-enum Output<W: Write> {
+enum ObjectOutput<W: Write> {
     Plain(W),
     Encrypted(StreamWriter<W>),
 }
 
-impl<W: Write> Write for Output<W> {
+impl<W: Write> Write for ObjectOutput<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Output::Plain(output) => output.write(bytes),
-            Output::Encrypted(output) => output.write(bytes),
+            ObjectOutput::Plain(output) => output.write(bytes),
+            ObjectOutput::Encrypted(output) => output.write(bytes),
         }
     }
 
@@ -120,12 +120,12 @@ impl<W: Write> Write for Output<W> {
 }
 
 /// An object that is being written.
-pub(crate) struct Sealer<W: Write> {
-    output: GzEncoder<Output<W>>,
+pub(crate) struct ObjectWriter<W: Write> {
+    output: GzEncoder<ObjectOutput<W>>,
     sum: Context,
 }
 
-impl<W: Write> Sealer<W> {
+impl<W: Write> ObjectWriter<W> {
     pub(crate) fn write(&mut self, contents: &[u8]) -> io::Result<()> {
         self.sum.update(contents);
         self.output.write_all(contents)
@@ -134,15 +134,15 @@ impl<W: Write> Sealer<W> {
     pub(crate) fn finish(mut self) -> io::Result<W> {
         self.output.write_all(self.sum.finish().as_ref())?;
         match self.output.finish()? {
-            Output::Plain(output) => Ok(output),
-            Output::Encrypted(output) => output.finish(),
+            ObjectOutput::Plain(output) => Ok(output),
+            ObjectOutput::Encrypted(output) => output.finish(),
         }
     }
 }
 
 /// Why an object could not be read. Each text is worded to follow the object's name, and is safe in a terminal.
 #[derive(Debug)]
-pub(crate) enum Unreadable {
+pub(crate) enum ObjectReadError {
     Corrupt(String),
     /// No object of its chain can be read: the key is wrong, or the format is a later one.
     Locked(String),
@@ -152,19 +152,19 @@ pub(crate) enum Unreadable {
 
 /// The secret keys of `--identity`.
 #[derive(Default)]
-pub(crate) struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
+pub(crate) struct AgeIdentities(Vec<Box<dyn age::Identity + Send + Sync>>);
 
-impl Identities {
+impl AgeIdentities {
     /// Reads every file that `--identity` names. Fails if one of them is unreadable or has no key.
-    pub(crate) fn of(line: &CommandLine) -> Result<Identities, String> {
+    pub(crate) fn of(line: &CommandLine) -> Result<AgeIdentities, String> {
         let mut keys = Vec::new();
         for path in line.values("identity") {
-            keys.extend(Identities::read(path)?.0);
+            keys.extend(AgeIdentities::read(path)?.0);
         }
-        Ok(Identities(keys))
+        Ok(AgeIdentities(keys))
     }
 
-    fn read(path: &OsStr) -> Result<Identities, String> {
+    fn read(path: &OsStr) -> Result<AgeIdentities, String> {
         if is_key_itself(path) {
             return Err("--identity takes the name of a file, not the secret key itself".to_owned());
         }
@@ -174,7 +174,7 @@ impl Identities {
             .ok()
             .and_then(|file| file.into_identities().ok());
         let keys = keys.filter(|keys| !keys.is_empty());
-        keys.map(Identities).ok_or_else(|| {
+        keys.map(AgeIdentities).ok_or_else(|| {
             format!(
                 "--identity: {path:?} is not an age-keygen identity file; expected a line that begins \
                  with AGE-SECRET-KEY"
@@ -186,10 +186,10 @@ impl Identities {
     /// discarded.
     pub(crate) fn open(
         &self,
-        object: &Object,
+        object: &BackupObject,
         input: impl Read,
         output: &mut impl Write,
-    ) -> Result<u64, Unreadable> {
+    ) -> Result<u64, ObjectReadError> {
         if !object.is_encrypted {
             return unpack(object, input, output);
         }
@@ -197,21 +197,21 @@ impl Identities {
         match Decryptor::new_buffered(BufReader::new(input)).and_then(|decryptor| decryptor.decrypt(keys)) {
             Ok(plain) => unpack(object, plain, output),
             Err(_) if self.0.is_empty() => {
-                Err(Unreadable::Locked("is encrypted: pass its secret key file with --identity".to_owned()))
+                Err(ObjectReadError::Locked("is encrypted: pass its secret key file with --identity".to_owned()))
             }
             Err(DecryptError::NoMatchingKeys) => {
-                Err(Unreadable::Locked("is not encrypted to the key in --identity".to_owned()))
+                Err(ObjectReadError::Locked("is not encrypted to the key in --identity".to_owned()))
             }
             Err(error) => Err(corrupt(error)),
         }
     }
 }
 
-fn corrupt(why: impl ToString) -> Unreadable {
-    Unreadable::Corrupt(format!("is corrupt or truncated: {}", visible(why.to_string())))
+fn corrupt(why: impl ToString) -> ObjectReadError {
+    ObjectReadError::Corrupt(format!("is corrupt or truncated: {}", visible(why.to_string())))
 }
 
-fn unpack(object: &Object, input: impl Read, output: &mut impl Write) -> Result<u64, Unreadable> {
+fn unpack(object: &BackupObject, input: impl Read, output: &mut impl Write) -> Result<u64, ObjectReadError> {
     let (mut input, expected, mut first) =
         (BufReader::with_capacity(256 << 10, MultiGzDecoder::new(input)), head(object), Vec::new());
     input.by_ref().take(expected.len() as u64).read_until(b'\n', &mut first).map_err(corrupt)?;
@@ -219,8 +219,8 @@ fn unpack(object: &Object, input: impl Read, output: &mut impl Write) -> Result<
         // Read to the end, so that gzip's checksum distinguishes corruption from a later format.
         io::copy(&mut input, &mut io::sink()).map_err(corrupt)?;
         return Err(match String::from_utf8_lossy(&first).split(' ').collect::<Vec<_>>()[..] {
-            [MAGIC, VERSION, ..] => Unreadable::Corrupt("was written under another name".to_owned()),
-            [MAGIC, version, ..] => Unreadable::Locked(format!(
+            [MAGIC, VERSION, ..] => ObjectReadError::Corrupt("was written under another name".to_owned()),
+            [MAGIC, version, ..] => ObjectReadError::Locked(format!(
                 "has format version {version:?}, which needs a newer etchd-backup"
             )),
             _ => corrupt("invalid object header"),
@@ -235,7 +235,7 @@ fn unpack(object: &Object, input: impl Read, output: &mut impl Write) -> Result<
         // Hold back the last bytes, which may be the checksum.
         let contents = held.drain(..held.len().saturating_sub(SUM_BYTES));
         sum.update(contents.as_slice());
-        output.write_all(contents.as_slice()).map_err(Unreadable::Output)?;
+        output.write_all(contents.as_slice()).map_err(ObjectReadError::Output)?;
         length += contents.len() as u64;
     }
     if sum.finish().as_ref() == held { Ok(length) } else { Err(corrupt("checksum mismatch")) }
@@ -247,7 +247,7 @@ mod tests {
 
     const NAME: &str = "00000000000000ab/1798500000000-0000cdef/changes-0000000000000000007-0000000000000000009-1798500000123.gz";
 
-    fn opened(identities: &Identities, object: &Object, sealed: &[u8]) -> Result<Vec<u8>, String> {
+    fn opened(identities: &AgeIdentities, object: &BackupObject, sealed: &[u8]) -> Result<Vec<u8>, String> {
         let mut contents = Vec::new();
         identities.open(object, sealed, &mut contents).map(|_| contents).map_err(|error| format!("{error:?}"))
     }
@@ -256,9 +256,9 @@ mod tests {
     fn an_object_is_read_whole_or_not_at_all() {
         let key = age::pq::Identity::generate();
         let public = recipient(&key.to_public().to_string()).unwrap();
-        let identities = Identities(vec![Box::new(key)]);
-        for recipients in [Recipients(Vec::new()), Recipients(vec![public])] {
-            let object = Object { is_encrypted: recipients.encrypt(), ..Object::parse(NAME).unwrap() };
+        let identities = AgeIdentities(vec![Box::new(key)]);
+        for recipients in [AgeRecipients(Vec::new()), AgeRecipients(vec![public])] {
+            let object = BackupObject { is_encrypted: recipients.encrypt(), ..BackupObject::parse(NAME).unwrap() };
             let mut sealer = recipients.seal(&object, Vec::new()).unwrap();
             sealer.write(b"contents").unwrap();
             let sealed = sealer.finish().unwrap();
@@ -274,11 +274,11 @@ mod tests {
                 );
             }
             assert!(
-                opened(&identities, &Object { time: 1, ..object }, &sealed)
+                opened(&identities, &BackupObject { time: 1, ..object }, &sealed)
                     .unwrap_err()
                     .contains("another name")
             );
-            let other = Identities(vec![Box::new(age::pq::Identity::generate())]);
+            let other = AgeIdentities(vec![Box::new(age::pq::Identity::generate())]);
             assert_eq!(
                 opened(&other, &object, &sealed).is_err_and(|why| why.contains("not encrypted to")),
                 object.is_encrypted
@@ -295,7 +295,7 @@ mod tests {
             let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
             packed.write_all(plain.as_bytes()).unwrap();
             let why =
-                opened(&Identities(Vec::new()), &Object::parse(NAME).unwrap(), &packed.finish().unwrap())
+                opened(&AgeIdentities(Vec::new()), &BackupObject::parse(NAME).unwrap(), &packed.finish().unwrap())
                     .unwrap_err();
             assert!(why.contains(said), "{why}");
         }

@@ -8,48 +8,48 @@ use std::io::{ErrorKind, IsTerminal, Write, stdout};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
-use crate::commands::Failure;
+use crate::commands::CommandFailure;
 use crate::list::end;
-use crate::reading::{Backup, name};
-use crate::selection::Selection;
+use crate::reading::{OpenBackup, name};
+use crate::selection::KeySelection;
 use crate::times::{exact, rfc_3339, time_of};
-use etchd_backup_core::catalogue::{Chain, Position, Span};
-use etchd_backup_core::changes::Changes;
-use etchd_backup_core::clock::Steps;
-use etchd_backup_core::lineage::{Depth, Lineage};
-use etchd_backup_core::names::{Object, Time};
-use etchd_backup_core::replay::{Problem, Source};
-use etchd_platform::log::progress::{Progress, Unit};
+use etchd_backup_core::catalogue::{BackupChain, BackupPosition, RestorableSpan};
+use etchd_backup_core::changes::ChangeBatch;
+use etchd_backup_core::clock::ClockSteps;
+use etchd_backup_core::lineage::{ComparisonDepth, Lineage};
+use etchd_backup_core::names::{BackupObject, BackupTime};
+use etchd_backup_core::replay::{ReadError, ObjectSource};
+use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::complain;
 
-struct Log<'a> {
-    backup: &'a Backup,
-    selection: Selection,
-    since: Time,
-    until: Time,
+struct HistoryPrinter<'a> {
+    backup: &'a OpenBackup,
+    selection: KeySelection,
+    since: BackupTime,
+    until: BackupTime,
     /// The clock steps of the chain being shown.
-    steps: Option<Steps>,
+    steps: Option<ClockSteps>,
     is_json: bool,
-    progress: Progress,
+    progress: ProgressDisplay,
     /// True if an object was missing or could not be read.
     has_failed: bool,
 }
 
 /// Runs the command. The exit code is 1 if changes are missing or could not be read. A hole between two
 /// chains is no failure.
-pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
+pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     let (selection, is_json) =
-        (Selection::of(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
+        (KeySelection::of(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
     let bounds = [time_of(line, "since")?, time_of(line, "until")?];
-    let (backup, since, until) = (&Backup::of(line)?, bounds[0].unwrap_or(0), bounds[1].unwrap_or(Time::MAX));
-    let progress = Progress::on_terminal(Unit::Objects);
-    let mut log = Log { backup, selection, since, until, steps: None, is_json, progress, has_failed: false };
+    let (backup, since, until) = (&OpenBackup::of(line)?, bounds[0].unwrap_or(0), bounds[1].unwrap_or(BackupTime::MAX));
+    let progress = ProgressDisplay::on_terminal(ProgressUnit::Objects);
+    let mut log = HistoryPrinter { backup, selection, since, until, steps: None, is_json, progress, has_failed: false };
     for (word, time) in ["since", "until"].into_iter().zip(bounds) {
         time.map_or(Ok(()), |time| log.remark(&format!("{word} {} UTC", exact(time)), None))?;
     }
-    let mut extents: Vec<Span> = backup.catalogue.chains().filter_map(|chain| chain.extent()).collect();
+    let mut extents: Vec<RestorableSpan> = backup.catalogue.chains().filter_map(|chain| chain.extent()).collect();
     extents.sort_by_key(|extent| extent.first.time);
     for (at, extent) in extents.iter().enumerate() {
         let earlier = extents[..at].iter().filter(|it| it.chain.cluster == extent.chain.cluster);
@@ -63,15 +63,15 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
             log.remark(&text, Some(json!({"type": "CLOCK", "chain": name(chain.id)})))?;
         }
         // Retention may have removed the start of the chain.
-        let stored = [chain.bases, chain.changes].map(|it| it.first().map_or(Time::MAX, |it| it.time));
-        let first = Position { time: chain.steps().shown(stored[0].min(stored[1])), ..extent.first };
+        let stored = [chain.bases, chain.changes].map(|it| it.first().map_or(BackupTime::MAX, |it| it.time));
+        let first = BackupPosition { time: chain.steps().shown(stored[0].min(stored[1])), ..extent.first };
         // A chain that overlaps this one has the changes that this run missed, unless it is from another cluster
         // with the same ID.
         let ended = earlier.clone().filter(|it| it.last.time < first.time).max_by_key(|it| it.last.time);
         match ended.filter(|_| {
             !earlier.clone().any(|it| it.last.time >= first.time && it.last.revision >= first.revision)
         }) {
-            Some(before) => log.gap(chain, *before, Span { first, ..*extent })?,
+            Some(before) => log.gap(chain, *before, RestorableSpan { first, ..*extent })?,
             None if earlier.count() == 0 && (1..first.time).contains(&since) => {
                 log.limit("BEGIN", "before", first)?
             }
@@ -93,23 +93,23 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     Ok(log.has_failed.into())
 }
 
-impl Log<'_> {
+impl HistoryPrinter<'_> {
     /// True if this interval overlaps the requested period, by either the latest clock setting or the one in
     /// effect at the time.
-    fn is_requested(&self, from: Time, to: Time) -> bool {
-        let overlaps = |[one, other]: [Time; 2]| one.min(other) <= self.until && self.since <= one.max(other);
-        let then = |steps: &Steps| [from, to].map(|time| steps.shown_then(steps.steady(time)));
+    fn is_requested(&self, from: BackupTime, to: BackupTime) -> bool {
+        let overlaps = |[one, other]: [BackupTime; 2]| one.min(other) <= self.until && self.since <= one.max(other);
+        let then = |steps: &ClockSteps| [from, to].map(|time| steps.shown_then(steps.steady(time)));
         overlaps([from, to]) || self.steps.as_ref().map(then).is_some_and(overlaps)
     }
 
     /// Shows the changes between two chains, from the history in the later one's first base snapshot, and any hole
     /// that remains.
-    fn gap(&mut self, chain: Chain<'_>, before: Span, after: Span) -> Result<(), Failure> {
+    fn gap(&mut self, chain: BackupChain<'_>, before: RestorableSpan, after: RestorableSpan) -> Result<(), CommandFailure> {
         let (last, first) = (before.last, after.first);
         if !self.is_requested(last.time, first.time) {
             return Ok(());
         }
-        if Lineage::of(&self.backup.catalogue, [before, after], Depth::Keys(&self.backup.reader))
+        if Lineage::of(&self.backup.catalogue, [before, after], ComparisonDepth::Keys(&self.backup.reader))
             .is_different()
         {
             let what = format!(
@@ -127,7 +127,7 @@ impl Log<'_> {
             .max(last.revision)
             .min(first.revision);
         if known_after != last.revision {
-            self.hole(last, Position { revision: known_after, ..first })?;
+            self.hole(last, BackupPosition { revision: known_after, ..first })?;
         }
         if known_after >= first.revision {
             return Ok(());
@@ -143,23 +143,23 @@ impl Log<'_> {
         );
         self.remark(&text, None)?;
         let changes = self.backup.reader.load(base, &[]).and_then(|(database, _)| {
-            Changes::in_base(&database, known_after + 1..=first.revision, times)
-                .map_err(Problem::corrupt(base))
+            ChangeBatch::in_base(&database, known_after + 1..=first.revision, times)
+                .map_err(ReadError::corrupt(base))
         });
         self.events(chain, base, changes).map(drop)
     }
 
-    fn chain(&mut self, chain: Chain<'_>, extent: &Span) -> Result<(), Failure> {
+    fn chain(&mut self, chain: BackupChain<'_>, extent: &RestorableSpan) -> Result<(), CommandFailure> {
         let (backup, steps, mut reached, mut is_named) = (self.backup, chain.steps(), extent.first, false);
         for unbroken in chain.changes.chunk_by(|one, next| one.last == next.after) {
-            let first = Position { revision: unbroken[0].after, time: steps.shown(unbroken[0].time) };
+            let first = BackupPosition { revision: unbroken[0].after, time: steps.shown(unbroken[0].time) };
             self.loss(reached, first)?;
-            let is_requested = |object: &&Object| {
+            let is_requested = |object: &&BackupObject| {
                 let from = reached.time;
-                reached = Position { revision: object.last, time: steps.shown(object.time) };
+                reached = BackupPosition { revision: object.last, time: steps.shown(object.time) };
                 object.after < object.last && self.is_requested(from, reached.time)
             };
-            let objects: Vec<Object> = unbroken.iter().filter(is_requested).copied().collect();
+            let objects: Vec<BackupObject> = unbroken.iter().filter(is_requested).copied().collect();
             for ((object, changes), done) in objects.iter().zip(backup.reader.changes(&objects)).zip(0..) {
                 if !std::mem::replace(&mut is_named, true) {
                     self.remark(
@@ -183,15 +183,15 @@ impl Log<'_> {
     /// Shows the events of an object. Returns false if no object of its chain can be read.
     fn events(
         &mut self,
-        chain: Chain<'_>,
-        object: &Object,
-        changes: Result<Changes, Problem>,
-    ) -> Result<bool, Failure> {
+        chain: BackupChain<'_>,
+        object: &BackupObject,
+        changes: Result<ChangeBatch, ReadError>,
+    ) -> Result<bool, CommandFailure> {
         let is_unsure = chain.bases.first() == Some(object);
-        match changes.and_then(|it| self.lines(chain, &it, is_unsure).map_err(Problem::corrupt(object))) {
+        match changes.and_then(|it| self.lines(chain, &it, is_unsure).map_err(ReadError::corrupt(object))) {
             Ok(lines) => self.show(&lines).map(|()| true),
-            Err(Problem::Other(why)) => Err(Failure::Work(why)),
-            Err(problem @ Problem::Object(_, _, is_of_chain)) => {
+            Err(ReadError::Other(why)) => Err(CommandFailure::Work(why)),
+            Err(problem @ ReadError::Object(_, _, is_of_chain)) => {
                 complain(&format!("etchd-backup log: {}", problem.text()));
                 self.has_failed = true;
                 Ok(!is_of_chain)
@@ -199,7 +199,7 @@ impl Log<'_> {
         }
     }
 
-    fn lines(&self, chain: Chain<'_>, changes: &Changes, is_unsure: bool) -> Result<String, String> {
+    fn lines(&self, chain: BackupChain<'_>, changes: &ChangeBatch, is_unsure: bool) -> Result<String, String> {
         let (mut text, steps) = (String::new(), chain.steps());
         for commit in &changes.commits {
             let (revision, time) = (commit.revision, steps.shown(commit.latest));
@@ -223,7 +223,7 @@ impl Log<'_> {
     }
 
     /// Shows the hole between two objects of a chain, if there is one.
-    fn loss(&mut self, last: Position, next: Position) -> Result<(), Failure> {
+    fn loss(&mut self, last: BackupPosition, next: BackupPosition) -> Result<(), CommandFailure> {
         if last.revision >= next.revision || !self.is_requested(last.time, next.time) {
             return Ok(());
         }
@@ -232,7 +232,7 @@ impl Log<'_> {
     }
 
     /// Reports that the changes after `last`, up to `next`, are missing.
-    fn hole(&mut self, last: Position, next: Position) -> Result<(), Failure> {
+    fn hole(&mut self, last: BackupPosition, next: BackupPosition) -> Result<(), CommandFailure> {
         self.hole_of(
             &format!("the revisions {} to {} are missing", last.revision + 1, next.revision),
             last,
@@ -243,11 +243,11 @@ impl Log<'_> {
     fn hole_of(
         &mut self,
         what: &str,
-        last: Position,
-        Position { revision, time }: Position,
-    ) -> Result<(), Failure> {
+        last: BackupPosition,
+        BackupPosition { revision, time }: BackupPosition,
+    ) -> Result<(), CommandFailure> {
         let text = format!("HOLE: {what}, between {} UTC and {} UTC", exact(last.time), exact(time));
-        let before = end(Position { revision: revision + 1, time });
+        let before = end(BackupPosition { revision: revision + 1, time });
         self.remark(&text, Some(json!({"type": "HOLE", "after": end(last), "before": before})))
     }
 
@@ -256,25 +256,25 @@ impl Log<'_> {
         &mut self,
         kind: &str,
         side: &str,
-        Position { revision, time }: Position,
-    ) -> Result<(), Failure> {
+        BackupPosition { revision, time }: BackupPosition,
+    ) -> Result<(), CommandFailure> {
         let text = format!("the backup has no changes {side} {} UTC", exact(time));
         self.remark(&text, Some(json!({"type": kind, "revision": revision, "time": rfc_3339(time)})))
     }
 
     /// Prints a line that is not an event: `text` as a comment, or `value` in JSON mode.
-    fn remark(&mut self, text: &str, value: Option<Value>) -> Result<(), Failure> {
+    fn remark(&mut self, text: &str, value: Option<Value>) -> Result<(), CommandFailure> {
         let line = if self.is_json { value.map(|it| format!("{it}\n")) } else { Some(format!("# {text}\n")) };
         self.show(&line.unwrap_or_default())
     }
 
-    fn show(&mut self, lines: &str) -> Result<(), Failure> {
+    fn show(&mut self, lines: &str) -> Result<(), CommandFailure> {
         if !lines.is_empty() {
             self.progress.end();
         }
         match stdout().write_all(lines.as_bytes()) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
-            done => done.map_err(|error| Failure::Work(format!("failed to write the output: {error}"))),
+            done => done.map_err(|error| CommandFailure::Work(format!("failed to write the output: {error}"))),
         }
     }
 }

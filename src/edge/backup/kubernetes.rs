@@ -10,7 +10,7 @@
 
 /// A Kubernetes object. Its fields are untrusted text.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Resource<'a> {
+pub(crate) struct KubernetesResource<'a> {
     /// The plural that kubectl takes, such as `pods` or `widgets.example.com`.
     pub kind: String,
     /// `None` for a cluster-scoped object.
@@ -18,10 +18,10 @@ pub(crate) struct Resource<'a> {
     pub name: &'a str,
 }
 
-impl Resource<'_> {
+impl KubernetesResource<'_> {
     /// Parses the part of a key after kube-apiserver's prefix and its slash. Returns `None` if it is not an
     /// object's key.
-    pub(crate) fn of(path: &[u8]) -> Option<Resource<'_>> {
+    pub(crate) fn of(path: &[u8]) -> Option<KubernetesResource<'_>> {
         let parts: Vec<&str> = str::from_utf8(path).ok()?.split('/').collect();
         let (kind, rest) = match &parts[..] {
             ["services", "specs", rest @ ..] => ("services".to_owned(), rest),
@@ -34,8 +34,8 @@ impl Resource<'_> {
             [] => return None,
         };
         match *rest {
-            [name] => Some(Resource { kind, namespace: None, name }),
-            [namespace, name] => Some(Resource { kind, namespace: Some(namespace), name }),
+            [name] => Some(KubernetesResource { kind, namespace: None, name }),
+            [namespace, name] => Some(KubernetesResource { kind, namespace: Some(namespace), name }),
             _ => None,
         }
     }
@@ -77,10 +77,10 @@ mod tests {
                 (format!("clusterroles/{name}"), None),
                 (format!("tenant/{kind}/{namespace}/{name}"), None),
             ] {
-                let is_of = Resource::of(path.as_bytes()).is_some_and(|it| it.is_of(requested));
+                let is_of = KubernetesResource::of(path.as_bytes()).is_some_and(|it| it.is_of(requested));
                 assert_eq!(is_of, owner == Some(requested), "{path} and {requested}");
             }
         }
-        assert_eq!([&b""[..], b"health", b"a.b/c", b"pods/\xff/a"].map(Resource::of), [const { None }; 4]);
+        assert_eq!([&b""[..], b"health", b"a.b/c", b"pods/\xff/a"].map(KubernetesResource::of), [const { None }; 4]);
     }
 }

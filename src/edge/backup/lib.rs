@@ -35,7 +35,7 @@ pub(crate) mod verify;
 
 use std::ffi::OsString;
 
-use self::commands::{COMMANDS, Failure, PROGRAM};
+use self::commands::{COMMANDS, CommandFailure, PROGRAM};
 use etchd_platform::os::signals;
 use etchd_tool::command_line::{CommandLine, find_command, nearest};
 use etchd_tool::output::{complain, print};
@@ -84,13 +84,13 @@ pub fn execute(arguments: &[OsString], commit: &str) -> i32 {
         }
     };
     let name = format!("{PROGRAM} {}", command.name);
-    match CommandLine::parse(command, &arguments).map_err(Failure::Usage).and_then(run) {
+    match CommandLine::parse(command, &arguments).map_err(CommandFailure::Usage).and_then(run) {
         Ok(code) => code,
-        Err(Failure::Usage(problem)) => {
+        Err(CommandFailure::Usage(problem)) => {
             complain(&format!("{name}: {problem}; see {name} --help"));
             2
         }
-        Err(Failure::Work(problem)) => {
+        Err(CommandFailure::Work(problem)) => {
             complain(&format!("{name}: {problem}"));
             1
         }

@@ -2,19 +2,19 @@
 
 use serde_json::{Value, json};
 
-use crate::commands::Failure;
-use crate::reading::{Backup, defects, name};
+use crate::commands::CommandFailure;
+use crate::reading::{OpenBackup, defects, name};
 use crate::times::{exact, rfc_3339};
-use etchd_backup_core::catalogue::{Catalogue, Gap, Position, Span};
-use etchd_backup_core::lineage::{Depth, Evidence, Lineage};
-use etchd_backup_core::names::Time;
+use etchd_backup_core::catalogue::{BackupCatalogue, CoverageGap, BackupPosition, RestorableSpan};
+use etchd_backup_core::lineage::{ComparisonDepth, DivergenceEvidence, Lineage};
+use etchd_backup_core::names::BackupTime;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::print;
 
 /// Runs the command. The exit code is 1 if nothing can be restored.
-pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
+pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     let is_json = line.choice("write-out", &[(false, "table"), (true, "json")])?;
-    let catalogue = Backup::of(line)?.catalogue;
+    let catalogue = OpenBackup::of(line)?.catalogue;
     let spans = with_gaps(&catalogue);
     let text = if is_json { format!("{}\n", json(&catalogue, &spans)) } else { table(&catalogue, &spans) };
     Ok(print(&text).max(spans.is_empty().into()))
@@ -22,25 +22,25 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
 
 /// The spans, grouped by cluster, each with the gap before it. A span is extended back over the revisions of that
 /// gap that it contains.
-fn with_gaps(catalogue: &Catalogue) -> Vec<(Option<Gap>, Span)> {
+fn with_gaps(catalogue: &BackupCatalogue) -> Vec<(Option<CoverageGap>, RestorableSpan)> {
     let mut gaps = catalogue.gaps().into_iter().peekable();
-    let with_gap = |span: Span| {
+    let with_gap = |span: RestorableSpan| {
         let gap = gaps.next_if(|gap| gap.after == span);
         let revision = gap.map_or(span.first.revision, |gap| gap.resumes_at());
-        (gap, Span { first: Position { revision, ..span.first }, ..span })
+        (gap, RestorableSpan { first: BackupPosition { revision, ..span.first }, ..span })
     };
     catalogue.spans().into_iter().map(with_gap).collect()
 }
 
-fn is_hole(catalogue: &Catalogue, gap: &Gap) -> bool {
+fn is_hole(catalogue: &BackupCatalogue, gap: &CoverageGap) -> bool {
     !gap.is_filled() || is_rollback(catalogue, gap)
 }
 
-fn is_rollback(catalogue: &Catalogue, gap: &Gap) -> bool {
-    Lineage::of(catalogue, [gap.before, gap.after], Depth::Names) == Lineage::Different(Evidence::Rollback)
+fn is_rollback(catalogue: &BackupCatalogue, gap: &CoverageGap) -> bool {
+    Lineage::of(catalogue, [gap.before, gap.after], ComparisonDepth::Names) == Lineage::Different(DivergenceEvidence::Rollback)
 }
 
-fn warnings(catalogue: &Catalogue) -> Vec<String> {
+fn warnings(catalogue: &BackupCatalogue) -> Vec<String> {
     let mut warnings = Vec::new();
     for chain in catalogue.chains() {
         warnings.extend(defects(chain));
@@ -60,13 +60,13 @@ fn warnings(catalogue: &Catalogue) -> Vec<String> {
     warnings
 }
 
-fn table(catalogue: &Catalogue, spans: &[(Option<Gap>, Span)]) -> String {
+fn table(catalogue: &BackupCatalogue, spans: &[(Option<CoverageGap>, RestorableSpan)]) -> String {
     let row = |first: &str, revisions: &str, from: &str, until: &str| {
         format!("{first:<9} {revisions:<24} {from:<20} {until}\n")
     };
-    let shown = |time: Time| format!("{}Z", exact(time).trim_end_matches(".000"));
+    let shown = |time: BackupTime| format!("{}Z", exact(time).trim_end_matches(".000"));
     // Round both ends inwards to whole seconds where possible, so that the times shown lie within the span.
-    let ends = |from: Time, until: Time| {
+    let ends = |from: BackupTime, until: BackupTime| {
         let rounded = [from.next_multiple_of(1_000), until - until % 1_000];
         (if rounded[0] <= rounded[1] { rounded } else { [from, until] }).map(shown)
     };
@@ -79,7 +79,7 @@ fn table(catalogue: &Catalogue, spans: &[(Option<Gap>, Span)]) -> String {
         );
         for (gap, span) in spans {
             if let Some(gap) = gap.filter(|gap| is_hole(catalogue, gap)) {
-                let Position { revision: last, time: from } = gap.before.last;
+                let BackupPosition { revision: last, time: from } = gap.before.last;
                 let revisions = match span.first.revision - last {
                     _ if is_rollback(catalogue, &gap) => "the cluster rolled back".to_owned(),
                     0 | 1 => "none".to_owned(),
@@ -102,16 +102,16 @@ fn table(catalogue: &Catalogue, spans: &[(Option<Gap>, Span)]) -> String {
 }
 
 /// A revision and its time, in the form that all JSON output uses.
-pub(crate) fn end(Position { revision, time }: Position) -> Value {
+pub(crate) fn end(BackupPosition { revision, time }: BackupPosition) -> Value {
     json!({"revision": revision, "time": rfc_3339(time)})
 }
 
-fn json(catalogue: &Catalogue, spans: &[(Option<Gap>, Span)]) -> Value {
-    let span = |(_, Span { chain, first, last, .. }): &(_, Span)| {
+fn json(catalogue: &BackupCatalogue, spans: &[(Option<CoverageGap>, RestorableSpan)]) -> Value {
+    let span = |(_, RestorableSpan { chain, first, last, .. }): &(_, RestorableSpan)| {
         let cluster = format!("{:x}", chain.cluster);
         json!({"cluster": cluster, "chain": name(*chain), "first": end(*first), "last": end(*last)})
     };
-    let hole = |(gap, span): &(Option<Gap>, Span)| {
+    let hole = |(gap, span): &(Option<CoverageGap>, RestorableSpan)| {
         let hole = gap.filter(|gap| is_hole(catalogue, gap))?;
         Some(json!({"after": end(hole.before.last), "before": end(span.first)}))
     };

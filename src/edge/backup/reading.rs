@@ -1,27 +1,27 @@
 //! Lists a backup, and reports the state found at a revision or time, or why there is none and what the nearest
 //! one is.
 
-use crate::commands::Failure;
-use crate::envelope::Identities;
-use crate::source::Reader;
+use crate::commands::CommandFailure;
+use crate::envelope::AgeIdentities;
+use crate::source::ObjectReader;
 use crate::storage::BackupStorage;
 use crate::times::{exact, time_of};
-use etchd_backup_core::catalogue::{Catalogue, Chain, Point, Position, Span};
-use etchd_backup_core::choice::{Choice, Doubt, Rejection, Warning};
-use etchd_backup_core::names::{ChainId, Object, Time};
-use etchd_backup_core::replay::State;
+use etchd_backup_core::catalogue::{BackupCatalogue, BackupChain, RestorePoint, BackupPosition, RestorableSpan};
+use etchd_backup_core::choice::{StateSearch, LineageProblem, NoStateError, RestoreWarning};
+use etchd_backup_core::names::{ChainId, BackupObject, BackupTime};
+use etchd_backup_core::replay::ReplayedState;
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::complain;
 
 /// A backup opened for reading.
-pub(crate) struct Backup {
-    pub reader: Reader,
+pub(crate) struct OpenBackup {
+    pub reader: ObjectReader,
     /// The objects of the chain that `--chain` names, or all.
-    pub catalogue: Catalogue,
+    pub catalogue: BackupCatalogue,
     /// The highest revision of any chain in the storage, and the time at which that chain ends.
-    pub highest: Position,
+    pub highest: BackupPosition,
 }
 
 /// A chain's short name, as shown to users.
@@ -30,9 +30,9 @@ pub(crate) fn name(chain: ChainId) -> String {
 }
 
 /// Describes the objects missing from a chain.
-pub(crate) fn defects(chain: Chain<'_>) -> Vec<String> {
+pub(crate) fn defects(chain: BackupChain<'_>) -> Vec<String> {
     let id = chain.id;
-    let missing = |[before, _]: [Object; 2]| format!("{id}/changes-{:019}-* is missing", before.last);
+    let missing = |[before, _]: [BackupObject; 2]| format!("{id}/changes-{:019}-* is missing", before.last);
     let baseless = chain
         .bases
         .is_empty()
@@ -41,15 +41,15 @@ pub(crate) fn defects(chain: Chain<'_>) -> Vec<String> {
 }
 
 /// The point that `--revision` or `--time` names.
-pub(crate) fn point(line: &CommandLine) -> Result<Point, String> {
-    Ok(point_of(line, "revision", "time")?.unwrap_or(Point::Newest))
+pub(crate) fn point(line: &CommandLine) -> Result<RestorePoint, String> {
+    Ok(point_of(line, "revision", "time")?.unwrap_or(RestorePoint::Newest))
 }
 
 /// The point that one of two flags names, if one is given. Giving both is an error.
-pub(crate) fn point_of(line: &CommandLine, revision: &str, time: &str) -> Result<Option<Point>, String> {
+pub(crate) fn point_of(line: &CommandLine, revision: &str, time: &str) -> Result<Option<RestorePoint>, String> {
     match (revision_of(line, revision)?, time_of(line, time)?) {
         (Some(_), Some(_)) => Err(format!("use either --{revision} or --{time}, not both")),
-        (revision, time) => Ok(revision.map(Point::Revision).or(time.map(Point::Time))),
+        (revision, time) => Ok(revision.map(RestorePoint::Revision).or(time.map(RestorePoint::Time))),
     }
 }
 
@@ -64,43 +64,43 @@ pub(crate) fn revision_of(line: &CommandLine, flag: &str) -> Result<Option<Revis
     line.text(flag)?.map(number).transpose()
 }
 
-impl Backup {
+impl OpenBackup {
     /// Opens and lists the storage that `--from` names.
-    pub(crate) fn of(line: &CommandLine) -> Result<Backup, Failure> {
-        let (identities, storage) = (Identities::of(line)?, BackupStorage::of(line, "from")?);
+    pub(crate) fn of(line: &CommandLine) -> Result<OpenBackup, CommandFailure> {
+        let (identities, storage) = (AgeIdentities::of(line)?, BackupStorage::of(line, "from")?);
         let mut objects = Vec::new();
         let listed = storage.each(None, |object, _| objects.push(object));
-        listed.map_err(|why| Failure::Work(format!("the backup storage can't be listed: {why}")))?;
-        let mut catalogue = Catalogue::new(objects);
+        listed.map_err(|why| CommandFailure::Work(format!("the backup storage can't be listed: {why}")))?;
+        let mut catalogue = BackupCatalogue::new(objects);
         let Some(highest) = catalogue.chains().filter_map(|chain| Some(chain.extent()?.last)).max() else {
-            return Err(Failure::Work(
+            return Err(CommandFailure::Work(
                 "there is no backup; --from must match the --to of etchd-backup run".to_owned(),
             ));
         };
         if let Some(wanted) = line.text("chain")? {
             catalogue.retain(|object| name(object.chain) == wanted);
             if catalogue.objects().is_empty() {
-                return Err(Failure::Work(format!(
+                return Err(CommandFailure::Work(format!(
                     "there is no chain {wanted:?}; etchd-backup list shows all chains"
                 )));
             }
         }
-        Ok(Backup { reader: Reader { storage, identities, bytes_max: usize::MAX }, catalogue, highest })
+        Ok(OpenBackup { reader: ObjectReader { storage, identities, bytes_max: usize::MAX }, catalogue, highest })
     }
 
     /// Returns the state at a point, and prints any warnings about it.
     ///
     /// # Errors
     /// Fails if the point can't be restored. The error says why, and what can be restored instead.
-    pub(crate) fn state_at(&mut self, point: Point) -> Result<State, String> {
+    pub(crate) fn state_at(&mut self, point: RestorePoint) -> Result<ReplayedState, String> {
         let (catalogue, now) = (&mut self.catalogue, Clock.unix_millis());
-        let mut choice = Choice { catalogue, source: &self.reader, now, warnings: Vec::new() };
+        let mut choice = StateSearch { catalogue, source: &self.reader, now, warnings: Vec::new() };
         let found = choice.state_at(point);
         choice.warnings.iter().for_each(|it| complain(&format!("warning: {}", warning(it))));
         found.map_err(|rejection| match rejection {
-            Rejection::Absent(point, cause) => self.absence(point, cause.map(|cause| cause.text())),
-            Rejection::Ambiguous(doubt, spans) => ambiguity(&doubt, &spans),
-            Rejection::ClockSet(chain, revisions) => {
+            NoStateError::Absent(point, cause) => self.absence(point, cause.map(|cause| cause.text())),
+            NoStateError::Ambiguous(doubt, spans) => ambiguity(&doubt, &spans),
+            NoStateError::ClockSet(chain, revisions) => {
                 let line = |revision| format!("\n  --chain {} --revision {revision}", name(chain));
                 format!(
                     "this time is ambiguous because the backup process's clock was changed. Find the \
@@ -108,20 +108,20 @@ impl Backup {
                     revisions.into_iter().map(line).collect::<String>()
                 )
             }
-            Rejection::Failed(why) => why,
+            NoStateError::Failed(why) => why,
         })
     }
 
     /// Formats a time on a chain's steady clock, using the latest wall clock setting.
-    pub(crate) fn shown(&self, chain: ChainId, time: Time) -> String {
+    pub(crate) fn shown(&self, chain: ChainId, time: BackupTime) -> String {
         format!("{} UTC", exact(self.catalogue.chain(chain).steps().shown(time)))
     }
 
     /// Output lines that identify a state.
-    pub(crate) fn describe(&self, state: &State, point: Point) -> String {
-        let Position { revision, time } = state.table.reached();
+    pub(crate) fn describe(&self, state: &ReplayedState, point: RestorePoint) -> String {
+        let BackupPosition { revision, time } = state.table.reached();
         let mut text = match point {
-            Point::Time(requested) => format!("time       {} UTC\n", exact(requested)),
+            RestorePoint::Time(requested) => format!("time       {} UTC\n", exact(requested)),
             _ => String::new(),
         };
         text += &format!(
@@ -133,7 +133,7 @@ impl Backup {
     }
 
     /// A line about the next revision, if it may have been written before the requested time.
-    pub(crate) fn unsure(&self, state: &State) -> String {
+    pub(crate) fn unsure(&self, state: &ReplayedState) -> String {
         let Some((earliest, latest)) = state.next else { return String::new() };
         let [earliest, latest] =
             [earliest.max(state.chain.began), latest].map(|it| self.shown(state.chain, it));
@@ -145,29 +145,29 @@ impl Backup {
     }
 
     /// The defects of the chains that should contain `point`.
-    fn defects_around(&self, point: Point) -> Vec<String> {
-        let covers = |extent: Span| match point {
-            Point::Newest => true,
-            Point::Revision(revision) => revision <= extent.last.revision,
-            Point::Time(time) => (extent.first.time..=extent.last.time).contains(&time),
+    fn defects_around(&self, point: RestorePoint) -> Vec<String> {
+        let covers = |extent: RestorableSpan| match point {
+            RestorePoint::Newest => true,
+            RestorePoint::Revision(revision) => revision <= extent.last.revision,
+            RestorePoint::Time(time) => (extent.first.time..=extent.last.time).contains(&time),
         };
         self.catalogue.chains().filter(|chain| chain.extent().is_some_and(covers)).flat_map(defects).collect()
     }
 
     /// Explains why a point can't be restored, and what can be instead.
-    fn absence(&self, point: Point, cause: Option<String>) -> String {
+    fn absence(&self, point: RestorePoint, cause: Option<String>) -> String {
         let what = match point {
-            Point::Newest => "no chain has both a base snapshot and the matching changes".to_owned(),
-            Point::Revision(revision) => format!("revision {revision} can't be restored"),
-            Point::Time(time) => format!("{} UTC can't be restored", exact(time)),
+            RestorePoint::Newest => "no chain has both a base snapshot and the matching changes".to_owned(),
+            RestorePoint::Revision(revision) => format!("revision {revision} can't be restored"),
+            RestorePoint::Time(time) => format!("{} UTC can't be restored", exact(time)),
         };
         let nearest = self.catalogue.nearest(point);
         let causes = cause.map_or_else(|| self.defects_around(point), |cause| vec![cause]);
         let spans = self.catalogue.spans();
-        let is_after = |span: &Span| match point {
-            Point::Newest => true,
-            Point::Revision(revision) => revision > span.last.revision,
-            Point::Time(time) => time > span.last.time,
+        let is_after = |span: &RestorableSpan| match point {
+            RestorePoint::Newest => true,
+            RestorePoint::Revision(revision) => revision > span.last.revision,
+            RestorePoint::Time(time) => time > span.last.time,
         };
         let why = match (spans.iter().filter(|span| is_after(span)).count(), &causes[..]) {
             (_, [_, ..]) => causes.iter().map(|cause| format!(":\n  {cause}")).collect(),
@@ -183,8 +183,8 @@ impl Backup {
 }
 
 /// Names the revision that can be restored instead.
-pub(crate) fn nearest_text(nearest: Option<(ChainId, Position)>) -> String {
-    nearest.map_or("Nothing else can be restored.".to_owned(), |(chain, Position { revision, time })| {
+pub(crate) fn nearest_text(nearest: Option<(ChainId, BackupPosition)>) -> String {
+    nearest.map_or("Nothing else can be restored.".to_owned(), |(chain, BackupPosition { revision, time })| {
         format!(
             "The nearest restorable state is from {} UTC:\n  --chain {} --revision {revision}",
             exact(time),
@@ -193,24 +193,24 @@ pub(crate) fn nearest_text(nearest: Option<(ChainId, Position)>) -> String {
     })
 }
 
-fn ambiguity(doubt: &Doubt, spans: &[Span]) -> String {
+fn ambiguity(doubt: &LineageProblem, spans: &[RestorableSpan]) -> String {
     let why = match doubt {
-        Doubt::Clusters => "the backup storage contains chains from several clusters",
-        Doubt::Keys => {
+        LineageProblem::Clusters => "the backup storage contains chains from several clusters",
+        LineageProblem::Keys => {
             "several chains have the same revision with different keys. Either their cluster was \
              restored, or two clusters share an ID"
         }
-        Doubt::Times => {
+        LineageProblem::Times => {
             "the revisions of these chains are inconsistent with their timestamps. Either a clock was \
              wrong, or two clusters share an ID"
         }
-        Doubt::Rewound => {
+        LineageProblem::Rewound => {
             "the latest chain ends at a lower revision than an earlier one. Either the cluster lost its \
              data or was restored, or the chains belong to different clusters"
         }
-        Doubt::Unreadable(problem) => &format!("several chains must be compared, but {}", problem.text()),
+        LineageProblem::Unreadable(problem) => &format!("several chains must be compared, but {}", problem.text()),
     };
-    let line = |Span { chain, first, last, .. }: &Span| {
+    let line = |RestorableSpan { chain, first, last, .. }: &RestorableSpan| {
         format!(
             "\n  --chain {} belongs to cluster {:x}, starts at {} UTC, and has revisions {} to {}",
             name(*chain),
@@ -223,14 +223,14 @@ fn ambiguity(doubt: &Doubt, spans: &[Span]) -> String {
     format!("{why}. Choose one:{}", spans.iter().map(line).collect::<String>())
 }
 
-fn warning(warning: &Warning) -> String {
+fn warning(warning: &RestoreWarning) -> String {
     let (span, what) = match warning {
-        Warning::Bypassed(problem) => {
+        RestoreWarning::Bypassed(problem) => {
             return format!("{}; other objects provide the same state", problem.text());
         }
-        Warning::Broken(span) => (span, "but lacks its base snapshot or some changes"),
-        Warning::Overtaken(span) => (span, "but another chain continues its revisions, so a clock was wrong"),
-        Warning::Other(span) => (
+        RestoreWarning::Broken(span) => (span, "but lacks its base snapshot or some changes"),
+        RestoreWarning::Overtaken(span) => (span, "but another chain continues its revisions, so a clock was wrong"),
+        RestoreWarning::Other(span) => (
             span,
             "and may belong to another cluster or predate a data loss. To use that chain, select it with \
              --chain",

@@ -5,13 +5,13 @@ use std::path::Path;
 
 use aws_lc_rs::digest::{Context, SHA256};
 
-use crate::commands::Failure;
-use crate::reading::{Backup, name, point};
+use crate::commands::CommandFailure;
+use crate::reading::{OpenBackup, name, point};
 use etchd_backup_core::names::ChainId;
-use etchd_backup_core::table::{Table, UNKNOWN_TTL};
+use etchd_backup_core::table::{ReplayTable, UNKNOWN_TTL};
 use etchd_backup_core::users::StaleUsers;
 use etchd_platform::disk::sync_parent;
-use etchd_platform::log::progress::{Progress, Unit};
+use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::text::wrapped;
 use etchd_stdx::types::Revision;
@@ -26,7 +26,7 @@ const UNSEEN_MIN: u64 = 1_000_000_000;
 const UNSEEN_PER_MILLISECOND: u64 = 1_000;
 
 /// Runs the command.
-pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
+pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     let path = Path::new(
         *line.words().first().ok_or_else(|| "specify an output file, such as restored.db".to_owned())?,
     );
@@ -35,22 +35,22 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         text.parse::<u64>().map_err(|_| format!("--bump-revision {text:?} is not a non-negative integer"))
     });
     let bump = bump.transpose()?;
-    let failed = |error: io::Error| Failure::Work(format!("{path:?} can't be written: {error}"));
+    let failed = |error: io::Error| CommandFailure::Work(format!("{path:?} can't be written: {error}"));
     if path.symlink_metadata().is_ok() {
-        return Err(Failure::Work(format!("{path:?} already exists and will not be overwritten")));
+        return Err(CommandFailure::Work(format!("{path:?} already exists and will not be overwritten")));
     }
-    let mut backup = Backup::of(line)?;
-    let mut state = backup.state_at(point).map_err(Failure::Work)?;
+    let mut backup = OpenBackup::of(line)?;
+    let mut state = backup.state_at(point).map_err(CommandFailure::Work)?;
     let stale = state.stale_users(&backup.reader, &backup.catalogue, point);
     if let Some(stale) = stale.filter(|_| !allows_stale_auth) {
-        return Err(Failure::Work(stale_users_error(state.chain, stale)));
+        return Err(CommandFailure::Work(stale_users_error(state.chain, stale)));
     }
     state.find_ttls(&backup.reader, &backup.catalogue);
     let revision = state.table.reached().revision;
     let bumped = revision.saturating_add_unsigned(bump.unwrap_or_else(|| default_bump(&backup, revision)));
     // Leave headroom for later writes.
     if bumped > Revision::MAX / 2 {
-        return Err(Failure::Work(
+        return Err(CommandFailure::Work(
             "the revision bump is too large: set a smaller --bump-revision".to_owned(),
         ));
     }
@@ -93,7 +93,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
 }
 
 /// The distance from `revision` to one that no client can have seen.
-fn default_bump(backup: &Backup, revision: Revision) -> u64 {
+fn default_bump(backup: &OpenBackup, revision: Revision) -> u64 {
     let since = Clock.unix_millis().saturating_sub(backup.highest.time);
     let unseen = since.saturating_mul(UNSEEN_PER_MILLISECOND).saturating_add(UNSEEN_MIN);
     backup.highest.revision.abs_diff(revision).saturating_add(unseen)
@@ -112,11 +112,11 @@ fn stale_users_error(chain: ChainId, StaleUsers { before, next_base }: StaleUser
 
 /// Writes the snapshot at `revision`, and returns its length. The file is renamed into place only once it is
 /// complete.
-fn write(table: &Table, revision: Revision, path: &Path) -> io::Result<u64> {
+fn write(table: &ReplayTable, revision: Revision, path: &Path) -> io::Result<u64> {
     let directory =
         path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(".".as_ref());
     let mut file = tempfile::Builder::new().prefix("restore-").suffix(".part").tempfile_in(directory)?;
-    let (mut sum, mut done, mut progress) = (Context::new(&SHA256), 0, Progress::on_terminal(Unit::Bytes));
+    let (mut sum, mut done, mut progress) = (Context::new(&SHA256), 0, ProgressDisplay::on_terminal(ProgressUnit::Bytes));
     let written = table.write(revision, |part, total| {
         progress.note("saving the snapshot", done, total);
         done += part.len() as u64;

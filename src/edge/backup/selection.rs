@@ -2,12 +2,12 @@
 
 use std::os::unix::ffi::OsStrExt;
 
-use crate::kubernetes::{Resource, is_of_name};
+use crate::kubernetes::{KubernetesResource, is_of_name};
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::CommandLine;
 
 /// Prefixes or namespaces, minus the excluded prefixes.
-pub(crate) struct Selection {
+pub(crate) struct KeySelection {
     pub prefixes: Vec<Vec<u8>>,
     /// Validated names. Empty if `prefixes` is not.
     pub namespaces: Vec<String>,
@@ -16,12 +16,12 @@ pub(crate) struct Selection {
     pub root: String,
 }
 
-impl Selection {
+impl KeySelection {
     /// Reads `--prefix`, `--namespace`, `--etcd-prefix` and `--exclude`. Without them all keys are selected.
     ///
     /// # Errors
     /// A namespace name is invalid, or the flags conflict.
-    pub(crate) fn of(line: &CommandLine) -> Result<Selection, String> {
+    pub(crate) fn of(line: &CommandLine) -> Result<KeySelection, String> {
         let all = |flag| line.values(flag).map(|value| value.as_bytes().to_vec()).collect::<Vec<_>>();
         let namespaces = line.values("namespace").map(|name| {
             let valid = name.to_str().filter(|name| !name.is_empty() && name.bytes().all(is_of_name));
@@ -32,7 +32,7 @@ impl Selection {
         let root = line.text("etcd-prefix")?;
         // Like kube-apiserver, add missing slashes and drop double ones.
         let directories = root.unwrap_or("registry").split('/').filter(|directory| !directory.is_empty());
-        let selection = Selection {
+        let selection = KeySelection {
             prefixes: all("prefix"),
             namespaces: namespaces.collect::<Result<_, _>>()?,
             excluded: all("exclude"),
@@ -62,20 +62,20 @@ impl Selection {
     /// Formats a key safely for a terminal. If namespaces are selected, shows its object's kind and name instead.
     pub(crate) fn shown(&self, key: &[u8]) -> String {
         match self.resource(key) {
-            Some(Resource { kind, namespace: Some(namespace), name }) => {
+            Some(KubernetesResource { kind, namespace: Some(namespace), name }) => {
                 visible(format!("{kind} {namespace}/{name}"))
             }
-            Some(Resource { kind, name, .. }) => visible(format!("{kind} {name}")),
+            Some(KubernetesResource { kind, name, .. }) => visible(format!("{kind} {name}")),
             None => visible(key),
         }
     }
 
     /// The Kubernetes object stored under a key, whether or not that key is selected. `None` unless the selection
     /// uses namespaces.
-    pub(crate) fn resource<'a>(&self, key: &'a [u8]) -> Option<Resource<'a>> {
+    pub(crate) fn resource<'a>(&self, key: &'a [u8]) -> Option<KubernetesResource<'a>> {
         if self.namespaces.is_empty() {
             return None;
         }
-        key.strip_prefix(self.root.as_bytes()).and_then(Resource::of)
+        key.strip_prefix(self.root.as_bytes()).and_then(KubernetesResource::of)
     }
 }

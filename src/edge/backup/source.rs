@@ -5,41 +5,41 @@ use std::os::fd::AsFd;
 
 use bytes::Bytes;
 
-use crate::envelope::{Identities, Unreadable, scratch_failed, scratch_file};
+use crate::envelope::{AgeIdentities, ObjectReadError, scratch_failed, scratch_file};
 use crate::storage::BackupStorage;
-use etchd_backup_core::changes::Changes;
-use etchd_backup_core::names::Object;
-use etchd_backup_core::replay::{Problem, Source};
-use etchd_platform::log::progress::{Progress, Unit};
+use etchd_backup_core::changes::ChangeBatch;
+use etchd_backup_core::names::BackupObject;
+use etchd_backup_core::replay::{ReadError, ObjectSource};
+use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_platform::os::system::MappedFile;
 use etchd_sequencer::etcd::source::check_snapshot;
 
 /// Backup storage, with the keys to decrypt its objects.
-pub(crate) struct Reader {
+pub(crate) struct ObjectReader {
     pub storage: BackupStorage,
-    pub identities: Identities,
+    pub identities: AgeIdentities,
     /// The limit on the decompressed size of a loaded base snapshot and its changes.
     pub bytes_max: usize,
 }
 
-fn problem(object: &Object, unreadable: Unreadable) -> Problem {
+fn problem(object: &BackupObject, unreadable: ObjectReadError) -> ReadError {
     match unreadable {
-        Unreadable::Corrupt(why) => Problem::Object(*object, why, false),
-        Unreadable::Locked(why) => Problem::Object(*object, why, true),
-        Unreadable::Output(error) => Problem::Other(scratch_failed(error)),
+        ObjectReadError::Corrupt(why) => ReadError::Object(*object, why, false),
+        ObjectReadError::Locked(why) => ReadError::Object(*object, why, true),
+        ObjectReadError::Output(error) => ReadError::Other(scratch_failed(error)),
     }
 }
 
-fn unfetched(object: &Object) -> impl Fn(String) -> Problem {
-    move |why| Problem::Other(format!("{object} can't be fetched: {why}"))
+fn unfetched(object: &BackupObject) -> impl Fn(String) -> ReadError {
+    move |why| ReadError::Other(format!("{object} can't be fetched: {why}"))
 }
 
-impl Reader {
+impl ObjectReader {
     /// Writes the snapshot of a base to `output`, and returns its length.
-    pub(crate) fn read_base(&self, object: &Object, output: &mut impl Write) -> Result<u64, Problem> {
+    pub(crate) fn read_base(&self, object: &BackupObject, output: &mut impl Write) -> Result<u64, ReadError> {
         let (mut download, total) = self.storage.open(object).map_err(unfetched(object))?;
-        let mut progress = Progress::on_terminal(Unit::Bytes);
-        let counted = Counted {
+        let mut progress = ProgressDisplay::on_terminal(ProgressUnit::Bytes);
+        let counted = CountingReader {
             input: &mut download,
             done: 0,
             note: |done| progress.note("reading a base snapshot", done, total),
@@ -54,8 +54,8 @@ impl Reader {
     /// The encoded contents of change objects, in order.
     fn contents<'a>(
         &self,
-        objects: &'a [Object],
-    ) -> impl Iterator<Item = (&'a Object, Result<Bytes, Problem>)> {
+        objects: &'a [BackupObject],
+    ) -> impl Iterator<Item = (&'a BackupObject, Result<Bytes, ReadError>)> {
         self.storage.get_all(objects).map(|(object, sealed)| {
             let open = |sealed: Bytes| {
                 let mut contents = Vec::new();
@@ -67,13 +67,13 @@ impl Reader {
     }
 }
 
-impl Source for Reader {
+impl ObjectSource for ObjectReader {
     /// Reads the objects into a temporary file, and maps that.
-    fn load(&self, base: &Object, changes: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
-        let no_space = |error| Problem::Other(scratch_failed(error));
-        let mut file = Bounded(BufWriter::new(scratch_file().map_err(Problem::Other)?), self.bytes_max);
+    fn load(&self, base: &BackupObject, changes: &[BackupObject]) -> Result<(Bytes, Vec<Bytes>), ReadError> {
+        let no_space = |error| ReadError::Other(scratch_failed(error));
+        let mut file = BoundedWriter(BufWriter::new(scratch_file().map_err(ReadError::Other)?), self.bytes_max);
         let (base_bytes, mut lengths) = (self.read_base(base, &mut file)? as usize, Vec::new());
-        let mut progress = Progress::on_terminal(Unit::Objects);
+        let mut progress = ProgressDisplay::on_terminal(ProgressUnit::Objects);
         for ((_, contents), done) in self.contents(changes).zip(0..) {
             progress.note("reading changes", done, changes.len() as u64);
             let contents = contents?;
@@ -82,23 +82,23 @@ impl Source for Reader {
         }
         progress.end();
         let file = file.0.into_inner().map_err(|error| no_space(error.into_error()))?;
-        let mut rest = Bytes::from_owner(Mapped(MappedFile::new(file.as_fd()).map_err(no_space)?));
+        let mut rest = Bytes::from_owner(MappedBytes(MappedFile::new(file.as_fd()).map_err(no_space)?));
         let snapshot = rest.split_to(base_bytes);
         let database =
-            check_snapshot(&snapshot).map_err(|error| Problem::corrupt(base)(error.to_string()))?;
+            check_snapshot(&snapshot).map_err(|error| ReadError::corrupt(base)(error.to_string()))?;
         Ok((snapshot.slice_ref(database), lengths.into_iter().map(|bytes| rest.split_to(bytes)).collect()))
     }
 
-    fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {
+    fn changes(&self, objects: &[BackupObject]) -> impl Iterator<Item = Result<ChangeBatch, ReadError>> {
         self.contents(objects)
-            .map(|(object, contents)| Changes::of(object, contents?).map_err(Problem::corrupt(object)))
+            .map(|(object, contents)| ChangeBatch::of(object, contents?).map_err(ReadError::corrupt(object)))
     }
 }
 
 /// A writer that fails once its byte budget is used up.
-struct Bounded<W>(W, usize);
+struct BoundedWriter<W>(W, usize);
 
-impl<W: Write> Write for Bounded<W> {
+impl<W: Write> Write for BoundedWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.1 = self.1.checked_sub(bytes.len()).ok_or(io::ErrorKind::FileTooLarge)?;
         self.0.write_all(bytes).map(|()| bytes.len())
@@ -109,22 +109,22 @@ impl<W: Write> Write for Bounded<W> {
     }
 }
 
-struct Mapped(MappedFile);
+struct MappedBytes(MappedFile);
 
-impl AsRef<[u8]> for Mapped {
+impl AsRef<[u8]> for MappedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
 }
 
 /// A reader that reports its total byte count to `note`.
-struct Counted<R, F> {
+struct CountingReader<R, F> {
     input: R,
     done: u64,
     note: F,
 }
 
-impl<R: io::Read, F: FnMut(u64)> io::Read for Counted<R, F> {
+impl<R: io::Read, F: FnMut(u64)> io::Read for CountingReader<R, F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.input.read(buffer)?;
         self.done += length as u64;

@@ -8,24 +8,24 @@ use jiff::fmt::strtime;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan};
 
-use etchd_backup_core::names::Time;
+use etchd_backup_core::names::BackupTime;
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::time::timestamp;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::complain;
 use etchd_tool::spans;
 
-fn instant(time: Time) -> Timestamp {
+fn instant(time: BackupTime) -> Timestamp {
     timestamp(Duration::from_millis(time))
 }
 
 /// A time with its milliseconds, such as `2026-05-04 14:03:20.417`.
-pub(crate) fn exact(time: Time) -> String {
+pub(crate) fn exact(time: BackupTime) -> String {
     instant(time).strftime("%F %T%.3f").to_string()
 }
 
 /// A time in the form `2026-05-04T14:03:20.417Z`.
-pub(crate) fn rfc_3339(time: Time) -> String {
+pub(crate) fn rfc_3339(time: BackupTime) -> String {
     format!("{:.3}", instant(time))
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn span_of(line: &CommandLine, flag: &str) -> Result<Option<Duration>
 ///
 /// # Errors
 /// It is not a time, or it is a local time that is ambiguous, was skipped, or is in an unknown zone.
-pub(crate) fn time_of(line: &CommandLine, flag: &str) -> Result<Option<Time>, String> {
+pub(crate) fn time_of(line: &CommandLine, flag: &str) -> Result<Option<BackupTime>, String> {
     let Some(text) = line.text(flag)? else { return Ok(None) };
     let is_utc = || is_utc_without_tzdata(env::var("TZ").ok().as_deref(), "/etc/localtime");
     let local = TimeZone::try_system().ok().or_else(|| is_utc().then_some(TimeZone::UTC));
@@ -99,7 +99,7 @@ const UNKNOWN_ZONE: &str = "is a local time, but the time zone in TZ or /etc/loc
 const NO_TIME: &str = "is not a valid time such as 14:03, \"2026-05-04 14:03:20 UTC\", \"yesterday 2pm\" \
     or \"10m ago\"; a time zone must be UTC or an offset such as +02:00";
 
-fn parse(text: &str, local: Option<&TimeZone>, now: Time) -> Result<Time, &'static str> {
+fn parse(text: &str, local: Option<&TimeZone>, now: BackupTime) -> Result<BackupTime, &'static str> {
     // A pasted time may contain a line break.
     let written = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let text = written.to_ascii_lowercase();
@@ -123,7 +123,7 @@ fn parse(text: &str, local: Option<&TimeZone>, now: Time) -> Result<Time, &'stat
     }
 }
 
-fn in_zone(text: &str, zone: &TimeZone, now: Time) -> Result<Time, &'static str> {
+fn in_zone(text: &str, zone: &TimeZone, now: BackupTime) -> Result<BackupTime, &'static str> {
     let present = zone.to_datetime(instant(now));
     let (today, text) = (present.date(), text.trim());
     let text = match ["am", "pm"].iter().find_map(|half| Some((text.strip_suffix(half)?.trim_end(), half))) {

@@ -2,14 +2,14 @@
 
 use std::io::sink;
 
-use crate::commands::Failure;
-use crate::reading::{Backup, defects, name, nearest_text};
+use crate::commands::CommandFailure;
+use crate::reading::{OpenBackup, defects, name, nearest_text};
 use crate::times::exact;
-use etchd_backup_core::catalogue::{Chain, Point, Span};
-use etchd_backup_core::changes::Changes;
-use etchd_backup_core::lineage::{Depth, Lineage};
-use etchd_backup_core::replay::{Problem, Source, replay};
-use etchd_platform::log::progress::{Progress, Unit};
+use etchd_backup_core::catalogue::{BackupChain, RestorePoint, RestorableSpan};
+use etchd_backup_core::changes::ChangeBatch;
+use etchd_backup_core::lineage::{ComparisonDepth, Lineage};
+use etchd_backup_core::replay::{ReadError, ObjectSource, replay};
+use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_stdx::text::{visible, wrapped};
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::print;
@@ -18,13 +18,13 @@ use etchd_tool::output::print;
 const ATTEMPTS: usize = 3;
 
 /// Runs the command. The exit code is 0 only if something can be restored, and no object is corrupt or missing.
-pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
-    let mut backup = Backup::of(line)?;
+pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
+    let mut backup = OpenBackup::of(line)?;
     for _ in 1..ATTEMPTS {
         let before = backup.catalogue.clone();
         match verify(&mut backup) {
             Err(failure) => {
-                backup = Backup::of(line)?;
+                backup = OpenBackup::of(line)?;
                 if before
                     .objects()
                     .iter()
@@ -40,9 +40,9 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     verify(&mut backup)
 }
 
-fn verify(backup: &mut Backup) -> Result<i32, Failure> {
+fn verify(backup: &mut OpenBackup) -> Result<i32, CommandFailure> {
     let (mut is_good, catalogue) = (true, &backup.catalogue);
-    let start = |chain: Chain<'_>| chain.extent().map(|it| it.first.time);
+    let start = |chain: BackupChain<'_>| chain.extent().map(|it| it.first.time);
     let began = catalogue.chains().filter(|it| !it.spans().is_empty()).filter_map(start).max();
     for chain in catalogue.chains() {
         // A run that stopped before its first base snapshot is harmless if a later one took over.
@@ -52,7 +52,7 @@ fn verify(backup: &mut Backup) -> Result<i32, Failure> {
             is_good &= is_harmless;
         }
     }
-    for problem in read_all(backup).map_err(Failure::Work)? {
+    for problem in read_all(backup).map_err(CommandFailure::Work)? {
         say("BAD", &problem.text());
         problem.remove_from(&mut backup.catalogue);
         is_good = false;
@@ -72,7 +72,7 @@ fn verify(backup: &mut Backup) -> Result<i32, Failure> {
                 say("BAD", &format!("{what}: {difference}"));
                 is_good = false;
             }
-            Err(Problem::Other(why)) => return Err(Failure::Work(why)),
+            Err(ReadError::Other(why)) => return Err(CommandFailure::Work(why)),
             Err(problem) => {
                 say("BAD", &format!("{what}: {}", problem.text()));
                 problem.remove_from(&mut backup.catalogue);
@@ -82,7 +82,7 @@ fn verify(backup: &mut Backup) -> Result<i32, Failure> {
     }
     for gap in backup.catalogue.gaps().iter().filter(|gap| gap.before.chain != gap.after.chain) {
         let both = [gap.before, gap.after];
-        if Lineage::of(&backup.catalogue, both, Depth::Keys(&backup.reader)).is_different() {
+        if Lineage::of(&backup.catalogue, both, ComparisonDepth::Keys(&backup.reader)).is_different() {
             let [before, after] = both.map(|it| name(it.chain));
             say(
                 "note",
@@ -97,7 +97,7 @@ fn verify(backup: &mut Backup) -> Result<i32, Failure> {
         return Ok(0);
     }
     say("verdict", "the backup is not whole");
-    print(&format!("{}\n", nearest_text(backup.catalogue.nearest(Point::Newest))));
+    print(&format!("{}\n", nearest_text(backup.catalogue.nearest(RestorePoint::Newest))));
     Ok(1)
 }
 
@@ -106,26 +106,26 @@ fn say(label: &str, text: &str) {
 }
 
 /// Reads every object once, and returns the bad ones. Fails on a storage error.
-fn read_all(backup: &Backup) -> Result<Vec<Problem>, String> {
-    let (mut problems, mut progress, mut done) = (Vec::new(), Progress::on_terminal(Unit::Objects), 0);
-    let check = |changes: Changes| {
+fn read_all(backup: &OpenBackup) -> Result<Vec<ReadError>, String> {
+    let (mut problems, mut progress, mut done) = (Vec::new(), ProgressDisplay::on_terminal(ProgressUnit::Objects), 0);
+    let check = |changes: ChangeBatch| {
         changes
             .commits
             .iter()
             .flat_map(|commit| &commit.events)
             .try_for_each(|event| event.key_value().map(drop))
     };
-    for Chain { bases, changes, .. } in backup.catalogue.chains() {
+    for BackupChain { bases, changes, .. } in backup.catalogue.chains() {
         let bases = bases.iter().map(|base| backup.reader.read_base(base, &mut sink()).map(drop));
         let read = changes.iter().zip(backup.reader.changes(changes));
-        let changes = read.map(|(object, changes)| check(changes?).map_err(Problem::corrupt(object)));
+        let changes = read.map(|(object, changes)| check(changes?).map_err(ReadError::corrupt(object)));
         for result in bases.chain(changes) {
             done += 1;
             progress.note("checking objects", done, backup.catalogue.objects().len() as u64);
             match result {
                 Ok(()) => {}
-                Err(Problem::Other(why)) => return Err(why),
-                Err(problem @ Problem::Object(_, _, false)) => problems.push(problem),
+                Err(ReadError::Other(why)) => return Err(why),
+                Err(problem @ ReadError::Object(_, _, false)) => problems.push(problem),
                 Err(problem) => {
                     problems.push(problem);
                     break;
@@ -139,19 +139,19 @@ fn read_all(backup: &Backup) -> Result<Vec<Problem>, String> {
 
 /// Builds a span's last state from its newest base snapshot. An earlier base, if there is one, must yield the same
 /// keys, which also proves that the watch missed nothing in between. The inner error describes a difference.
-fn restore(backup: &Backup, span: &Span) -> Result<Result<String, String>, Problem> {
-    let point = Point::Revision(span.last.revision);
+fn restore(backup: &OpenBackup, span: &RestorableSpan) -> Result<Result<String, String>, ReadError> {
+    let point = RestorePoint::Revision(span.last.revision);
     let chain = backup.catalogue.chain(span.chain);
     let Some(plan) = chain.plan(point) else { return Ok(Err("it depends on a bad object".to_owned())) };
     let table = replay(&backup.reader, plan, point)?.table;
-    let earlier = Chain { bases: &chain.bases[..chain.bases.partition_point(|it| *it < plan.base)], ..chain };
+    let earlier = BackupChain { bases: &chain.bases[..chain.bases.partition_point(|it| *it < plan.base)], ..chain };
     let Some(earlier) = earlier.plan(point) else { return Ok(Ok(format!("{} keys", table.key_count()))) };
     // A restore of an older revision checks its events against an older base, so it could still fail.
     for pair in chain.bases.windows(2) {
         if pair[0].last < span.first.revision || pair[1] > earlier.base {
             continue;
         }
-        let (older, end) = (Chain { bases: &pair[..1], ..chain }, Point::Revision(pair[1].last));
+        let (older, end) = (BackupChain { bases: &pair[..1], ..chain }, RestorePoint::Revision(pair[1].last));
         if let Some(plan) = older.plan(end) {
             replay(&backup.reader, plan, end)?;
         }

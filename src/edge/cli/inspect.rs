@@ -12,13 +12,13 @@ use std::io::IsTerminal as _;
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use crate::rescue::{self, Exported, Safeguards};
-use etchd_member::examine::{Found, UNCHECKED, examine};
+use crate::rescue::{self, ExportResult, RecoverySafeguards};
+use etchd_member::examine::{DataDirFindings, UNCHECKED, examine};
 use etchd_member::import::StartFlags;
-use etchd_platform::disk::Layout;
+use etchd_platform::disk::DataDirLayout;
 use etchd_platform::net::reason;
 use etchd_platform::os::system::MappedFile;
-use etchd_sequencer::etcd::source::{Source, check_snapshot};
+use etchd_sequencer::etcd::source::{EtcdSource, check_snapshot};
 use etchd_stdx::text::wrapped;
 use etchd_tool::command_line::CommandLine;
 
@@ -38,8 +38,8 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         value => Ok(value.map(Path::new)),
     };
     let log = path("wal-dir")?;
-    let safeguards = Safeguards::parse(line)?;
-    if safeguards != Safeguards::default() && path("export")?.is_none() {
+    let safeguards = RecoverySafeguards::parse(line)?;
+    if safeguards != RecoverySafeguards::default() && path("export")?.is_none() {
         return Err("--bump-revision, --root-password-file and --allow-stale-auth need --export".to_owned());
     }
     if directory.is_file() {
@@ -55,17 +55,17 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         return Ok(save(directory, log, file, &safeguards));
     }
     let mut report = String::new();
-    let found = examine(&Layout::resolve(directory, log), StartFlags::default(), &mut report);
+    let found = examine(&DataDirLayout::resolve(directory, log), StartFlags::default(), &mut report);
     let (verdict, code) = match found {
-        Ok(Found::Own(verdict)) => (verdict, 0),
-        Ok(Found::Unchecked) => (UNCHECKED.to_owned(), 3),
-        Ok(Found::OfEtcd) => {
+        Ok(DataDirFindings::Own(verdict)) => (verdict, 0),
+        Ok(DataDirFindings::Unchecked) => (UNCHECKED.to_owned(), 3),
+        Ok(DataDirFindings::OfEtcd) => {
             ("etcd data: etchd will import it at startup and keep the original".to_owned(), 0)
         }
-        Ok(Found::Nothing) => {
+        Ok(DataDirFindings::Nothing) => {
             (format!("{} has no data; a server started there will be empty", directory.display()), 1)
         }
-        Ok(Found::Repairable(problem)) => {
+        Ok(DataDirFindings::Repairable(problem)) => {
             (format!("a start would need a repair from the peers: {problem}"), 1)
         }
         Err(problem) => (format!("a start would refuse: {problem}"), 1),
@@ -78,7 +78,7 @@ fn inspect_snapshot(path: &Path) -> i32 {
     let file = File::open(path).and_then(|file| MappedFile::new(file.as_fd()));
     let file = file.map_err(|error| format!("the file can't be read: {}", reason(&error)));
     let report = file.and_then(|file| {
-        let source = check_snapshot(&file).and_then(Source::of_database);
+        let source = check_snapshot(&file).and_then(EtcdSource::of_database);
         let tables = source.map_err(|error| format!("this file is not a valid snapshot: {error}"))?.tables;
         Ok(format!(
             "snapshot     {} bytes, up to entry {} of the log, with {} leases\n\
@@ -106,10 +106,10 @@ fn print(report: &str) -> i32 {
 }
 
 /// Saves the data as a snapshot.
-fn save(directory: &Path, log: Option<&Path>, file: &Path, safeguards: &Safeguards) -> i32 {
+fn save(directory: &Path, log: Option<&Path>, file: &Path, safeguards: &RecoverySafeguards) -> i32 {
     match rescue::export(directory, log, file, safeguards) {
-        Ok(Exported { report, is_whole: true }) => print(&report),
-        Ok(Exported { report, is_whole: false }) => 3.max(print(&format!(
+        Ok(ExportResult { report, is_whole: true }) => print(&report),
+        Ok(ExportResult { report, is_whole: false }) => 3.max(print(&format!(
             "{report}verdict      not everything could be read. A key whose last change was lost has its \
              previous value in the snapshot, or is missing\n"
         ))),

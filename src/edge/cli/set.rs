@@ -13,7 +13,7 @@ use etchd_state::api::requests::SettingsMessage;
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::{CommandLine, warn_of_repetition};
 use etchd_tool::output::print;
-use etchd_tool::remote::Servers;
+use etchd_tool::remote::RemoteServers;
 
 const CHANGE: &str = "/etchdpb.Settings/Change";
 
@@ -22,7 +22,7 @@ const CHANGE: &str = "/etchdpb.Settings/Change";
 /// # Errors
 /// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
-    let (change, servers) = (change(&line.texts()?)?, Servers::of(line, Duration::from_secs(5))?);
+    let (change, servers) = (change(&line.texts()?)?, RemoteServers::of(line, Duration::from_secs(5))?);
     let each = |endpoint: &String| match send(&servers, endpoint, &change) {
         Ok(settings) => print(&show(endpoint, &settings)),
         Err(error) => {
@@ -33,7 +33,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(servers.endpoints.iter().map(each).fold(0, i32::max))
 }
 
-fn send(servers: &Servers, endpoint: &str, change: &SettingsMessage) -> Result<SettingsMessage, String> {
+fn send(servers: &RemoteServers, endpoint: &str, change: &SettingsMessage) -> Result<SettingsMessage, String> {
     let response =
         servers.connect(endpoint)?.call(CHANGE, &encode(change))?.map_err(|rejection| rejection.text)?;
     decode(&response.into()).map_err(|error| format!("failed to decode the response: {error}"))

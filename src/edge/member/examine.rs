@@ -8,20 +8,20 @@ use std::fmt::Write;
 use crate::import::{self, StartFlags};
 use crate::recovery::{self, DataStore, RecoverError, raft_error, recover_error};
 use etchd_consensus::raft::StartRejected;
-use etchd_consensus::wal::Outcome;
+use etchd_consensus::wal::RecoveryOutcome;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, Layout, ReceivedFiles, has_data_of_etcd, has_former_layout, own_directory,
+    DataDirectory, DiskError, DataDirLayout, ReceivedFiles, has_data_of_etcd, has_former_layout, own_directory,
 };
-use etchd_platform::log::progress::{Progress, Unit};
-use etchd_state::checkpoint::{Manifest, Restore, Restored};
+use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
+use etchd_state::checkpoint::{Manifest, CheckpointReader, RestoredState};
 use etchd_store::files::FileName;
 
-/// The verdict for [`Found::Unchecked`].
+/// The verdict for [`DataDirFindings::Unchecked`].
 pub const UNCHECKED: &str = "not checked: too little memory is free, and reading the data could get a running server OOM-killed. \
                              Run this outside the server's cgroup, on a copy elsewhere, or after stopping the server";
 
 /// What startup would find in a data directory.
-pub enum Found {
+pub enum DataDirFindings {
     /// etchd data, and what startup would do with it.
     Own(String),
     /// etchd data that was not read completely, for the reason in [`UNCHECKED`].
@@ -38,14 +38,14 @@ pub enum Found {
 ///
 /// # Errors
 /// Returns why startup would reject the directory.
-pub fn examine(layout: &Layout, flags: StartFlags, report: &mut String) -> Result<Found, String> {
+pub fn examine(layout: &DataDirLayout, flags: StartFlags, report: &mut String) -> Result<DataDirFindings, String> {
     let directory = &layout.data_dir;
     if let Some(problem) = import::rejection_in(layout, flags) {
         return Err(problem);
     }
     // Until the install is finished, the checkpoint and the WAL do not match.
     if ReceivedFiles::new(directory).mark().is_ok_and(|mark| mark.is_some()) {
-        return Ok(Found::Own("a snapshot from a peer is being installed: startup finishes that".to_owned()));
+        return Ok(DataDirFindings::Own("a snapshot from a peer is being installed: startup finishes that".to_owned()));
     }
     if own_directory(directory).exists() {
         if has_former_layout(directory) {
@@ -57,32 +57,32 @@ pub fn examine(layout: &Layout, flags: StartFlags, report: &mut String) -> Resul
         }
         let data = DataDirectory::unlocked(directory, layout.wal_dir.as_deref());
         return match inspect(layout, &data, flags, report) {
-            Ok(Found::Repairable(problem)) | Err(problem) if flags.leaves_others => Err(problem),
-            Err(problem) if data.evidence().has_marker() => Ok(Found::Repairable(problem)),
+            Ok(DataDirFindings::Repairable(problem)) | Err(problem) if flags.leaves_others => Err(problem),
+            Err(problem) if data.evidence().has_marker() => Ok(DataDirFindings::Repairable(problem)),
             found => found,
         };
     }
     Ok(if has_data_of_etcd(directory) || import::is_interrupted(directory) {
-        Found::OfEtcd
+        DataDirFindings::OfEtcd
     } else {
-        Found::Nothing
+        DataDirFindings::Nothing
     })
 }
 
 /// Appends a description of the data to `report`, and returns the predicted outcome of startup.
 fn inspect(
-    layout: &Layout,
+    layout: &DataDirLayout,
     data: &DataDirectory,
     flags: StartFlags,
     report: &mut String,
-) -> Result<Found, String> {
+) -> Result<DataDirFindings, String> {
     let reported = |error: DiskError| error.to_string();
     let rejection =
-        |is_repairable, problem| if is_repairable { Ok(Found::Repairable(problem)) } else { Err(problem) };
+        |is_repairable, problem| if is_repairable { Ok(DataDirFindings::Repairable(problem)) } else { Err(problem) };
     data.reject_outdated_log().map_err(reported)?;
     let mut names = data.names().map_err(reported)?;
     names.sort_unstable();
-    match Restore::newest(&names) {
+    match CheckpointReader::newest(&names) {
         None => line(report, "checkpoint", "none: all data is in the WAL"),
         // A corrupt manifest is reported below, when the data is read.
         Some(newest) => {
@@ -109,13 +109,13 @@ fn inspect(
     line(report, "log", &format!("{} segments: {}", segments.len(), sizes.join(", ")));
 
     recovery::check_memory(data).map_err(|error| error.to_string())?;
-    let mut progress = Progress::on_terminal(Unit::Bytes);
+    let mut progress = ProgressDisplay::on_terminal(ProgressUnit::Bytes);
     let mut on_progress = |what, done, total| progress.note(what, done, total);
     let found = recovery::read_if_memory_allows(data, &mut on_progress);
     progress.end();
     let (restored, outcome) = match found {
         Ok(Some(read)) => read,
-        Ok(None) => return Ok(Found::Unchecked),
+        Ok(None) => return Ok(DataDirFindings::Unchecked),
         Err(error) => {
             let is_repairable = recovery::is_repairable(data, &error);
             let error = recover_error(error, data);
@@ -126,9 +126,9 @@ fn inspect(
     if restored.identity.is_some() {
         describe_state(&restored, report);
     }
-    let Outcome::Log(mut log) = outcome else {
+    let RecoveryOutcome::Log(mut log) = outcome else {
         recovery::reject_emptied_log(data, flags.no_fsync).map_err(|error| error.to_string())?;
-        return Ok(Found::Own("empty: startup would create a new member".to_owned()));
+        return Ok(DataDirFindings::Own("empty: startup would create a new member".to_owned()));
     };
     let applied = restored.applied.1;
     line(report, "member", &format!("{:x} of cluster {:x}", log.identity.member_id, log.identity.cluster_id));
@@ -165,14 +165,14 @@ fn inspect(
     } else {
         ""
     };
-    Ok(Found::Own(format!(
+    Ok(DataDirFindings::Own(format!(
         "good: startup would apply {entries} WAL entries (up to index {}, term {}){condition}",
         log.last.1.0, log.last.0.0
     )))
 }
 
 /// Describes the state in the checkpoint, without the changes in the WAL.
-fn describe_state(restored: &Restored, report: &mut String) {
+fn describe_state(restored: &RestoredState, report: &mut String) {
     let bytes = restored.store.bytes();
     line(
         report,

@@ -6,14 +6,14 @@
 
 use serde_json::Value as Json;
 
-use crate::config::Config;
+use crate::config::ServerConfig;
 use crate::peer_client::{SHORT_TIMEOUT, get, request};
 use crate::start::StartError;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::releases::other_rules;
-use etchd_platform::grpc_client::{Access, Connection};
-use etchd_platform::tls::{self, Members};
-use etchd_sequencer::etcd::schema::Tables;
+use etchd_platform::grpc_client::{ClientOptions, AuthenticatedConnection};
+use etchd_platform::tls::{self, PeerTls};
+use etchd_sequencer::etcd::schema::EtcdTables;
 use etchd_state::api::codec;
 use etchd_state::api::requests::RangeRequest;
 use etchd_state::api::status::{PERMISSION_DENIED, USER_EMPTY};
@@ -22,7 +22,7 @@ use etchd_tool::messages::{AuthStatusResponse, Message as _, StatusResponse};
 
 /// The conditions under which older etcd releases diverge from etchd.
 #[derive(Clone, Copy)]
-struct Conditions {
+struct DivergenceConditions {
     has_users: bool,
     has_no_space: bool,
 }
@@ -32,7 +32,7 @@ struct EtcdPeers<'a>(Vec<(&'a Member, String)>);
 
 impl<'a> EtcdPeers<'a> {
     /// Queries the members' versions. The result is empty if a voter runs etchd.
-    fn find(others: impl Iterator<Item = &'a Member>, secure: Option<&Members>) -> EtcdPeers<'a> {
+    fn find(others: impl Iterator<Item = &'a Member>, secure: Option<&PeerTls>) -> EtcdPeers<'a> {
         let mut found = Vec::new();
         for member in others {
             let response =
@@ -53,7 +53,7 @@ impl<'a> EtcdPeers<'a> {
         other_rules(&self.0.iter().map(|(_, version)| version.as_str()).collect::<Vec<_>>(), has_users)
     }
 
-    fn check_rules(&self, Conditions { has_users, has_no_space }: Conditions) -> Result<(), StartError> {
+    fn check_rules(&self, DivergenceConditions { has_users, has_no_space }: DivergenceConditions) -> Result<(), StartError> {
         let Some(rules) = self.other_rules(has_users).filter(|_| has_users || has_no_space) else {
             return Ok(());
         };
@@ -68,7 +68,7 @@ impl<'a> EtcdPeers<'a> {
 }
 
 /// True if anything responds at one of the member's peer URLs.
-pub(crate) fn responds(member: &Member, secure: Option<&Members>) -> bool {
+pub(crate) fn responds(member: &Member, secure: Option<&PeerTls>) -> bool {
     member.peer_urls.iter().any(|url| request("GET", url, "/version", secure, SHORT_TIMEOUT).is_ok())
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn responds(member: &Member, secure: Option<&Members>) -> bool {
 pub(crate) fn check_forced_start<'a>(
     others: impl Iterator<Item = &'a Member>,
     is_voter: bool,
-    secure: Option<&Members>,
+    secure: Option<&PeerTls>,
 ) -> Result<(), StartError> {
     let voters: Vec<&Member> = others.filter(|member| !member.is_learner).collect();
     let running = voters.iter().filter(|member| responds(member, secure)).count();
@@ -100,13 +100,13 @@ pub(crate) fn check_forced_start<'a>(
 /// # Errors
 /// The reason why the member must stay with etcd.
 pub(crate) fn check_takeover(
-    config: &Config,
+    config: &ServerConfig,
     own: u64,
-    tables: &Tables,
-    secure: Option<&Members>,
+    tables: &EtcdTables,
+    secure: Option<&PeerTls>,
 ) -> Result<(), StartError> {
     let has_no_space = tables.alarms.iter().any(|alarm| alarm.alarm == kind::NO_SPACE);
-    let conditions = Conditions { has_users: tables.auth.is_enabled, has_no_space };
+    let conditions = DivergenceConditions { has_users: tables.auth.is_enabled, has_no_space };
     let checks_rules = !config.cluster.allows_older_etcd && (conditions.has_users || has_no_space);
     let may_downgrade = tables.downgrade.as_ref().is_some_and(|downgrade| downgrade.is_enabled);
     let others = || tables.membership.members.iter().filter(|member| member.id != own);
@@ -137,10 +137,10 @@ pub(crate) fn check_takeover(
 /// # Errors
 /// The reason why it must not join.
 pub(crate) fn check_join(
-    config: &Config,
+    config: &ServerConfig,
     own: u64,
     members: &[Member],
-    secure: Option<&Members>,
+    secure: Option<&PeerTls>,
 ) -> Result<(), StartError> {
     // A shadow changes nothing, and exists to find differences.
     if config.sequencer.shadow.is_some() {
@@ -167,25 +167,25 @@ pub(crate) fn check_join(
 }
 
 /// True if a member serves the v2 API, and has keys in it.
-fn has_v2_keys(client_url: &str, secure: Option<&Members>) -> bool {
+fn has_v2_keys(client_url: &str, secure: Option<&PeerTls>) -> bool {
     get(client_url, "/v2/keys", secure, SHORT_TIMEOUT).is_ok_and(|(_, body)| {
         serde_json::from_slice::<Json>(&body).is_ok_and(|root| root["node"]["nodes"].is_array())
     })
 }
 
 /// Returns `None` if the member does not respond to this client.
-fn conditions_at(client_url: &str, identity: [std::path::PathBuf; 2]) -> Option<Conditions> {
+fn conditions_at(client_url: &str, identity: [std::path::PathBuf; 2]) -> Option<DivergenceConditions> {
     // Nothing secret is sent, and a forged response can only stop this start or leave it unchecked.
     let security = tls::ClientSettings { identity, authorities: None, trusts_all: true };
-    let tls = tls::Client::new(&security).ok()?;
-    let access = Access {
+    let tls = tls::TlsClient::new(&security).ok()?;
+    let access = ClientOptions {
         dial_timeout: SHORT_TIMEOUT,
         request_timeout: SHORT_TIMEOUT,
         login: None,
         security,
         is_secure: false,
     };
-    let mut connection = Connection::open(&access, &tls, client_url).ok()?;
+    let mut connection = AuthenticatedConnection::open(&access, &tls, client_url).ok()?;
     // This needs no quorum, which a cluster lacks until its second voter has started.
     let read =
         RangeRequest { key: b"\0"[..].into(), serializable: true, count_only: true, ..Default::default() };
@@ -193,13 +193,13 @@ fn conditions_at(client_url: &str, identity: [std::path::PathBuf; 2]) -> Option<
     if read.is_err_and(|error| {
         [USER_EMPTY, PERMISSION_DENIED].iter().any(|status| error.text == *status.message)
     }) {
-        return Some(Conditions { has_users: true, has_no_space: false });
+        return Some(DivergenceConditions { has_users: true, has_no_space: false });
     }
     let mut call = |path| connection.call(path, &[]).ok()?.ok();
     let status = StatusResponse::decode(&call("/etcdserverpb.Maintenance/Status")?[..]).ok()?;
     // The certificate may name a user who can read everything.
     let auth = call("/etcdserverpb.Auth/AuthStatus").and_then(|it| AuthStatusResponse::decode(&it[..]).ok());
-    Some(Conditions {
+    Some(DivergenceConditions {
         has_users: auth.is_some_and(|auth| auth.enabled),
         has_no_space: status.errors.iter().any(|error| error.contains("alarm:NOSPACE")),
     })

@@ -7,8 +7,8 @@ use std::time::Duration;
 use etchd_consensus::cluster::urls;
 use etchd_consensus::peers::DialFailed;
 use etchd_platform::net::{Deadline, DeadlineStream, dial, reason};
-use etchd_platform::tls::{Failure, Members};
-use etchd_protocol::wire::http1::{Response, take_response};
+use etchd_platform::tls::{TlsFailure, PeerTls};
+use etchd_protocol::wire::http1::{ResponseHead, take_response};
 use etchd_stdx::limits::peers::FRAME_BYTES_MAX;
 
 /// The timeout for a member that may well be down.
@@ -18,9 +18,9 @@ pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) fn get(
     url: &str,
     path: &str,
-    secure: Option<&Members>,
+    secure: Option<&PeerTls>,
     timeout: Duration,
-) -> Result<(Response, Vec<u8>), Failure> {
+) -> Result<(ResponseHead, Vec<u8>), TlsFailure> {
     let (head, body) = request("GET", url, path, secure, timeout)?;
     if head.status == 200 { Ok((head, body)) } else { Err(not_a_member()) }
 }
@@ -30,9 +30,9 @@ pub(crate) fn request(
     method: &str,
     url: &str,
     path: &str,
-    secure: Option<&Members>,
+    secure: Option<&PeerTls>,
     timeout: Duration,
-) -> Result<(Response, Vec<u8>), Failure> {
+) -> Result<(ResponseHead, Vec<u8>), TlsFailure> {
     let socket = dial(url, timeout).map_err(|why| match why {
         DialFailed::ConnectionRefused => "connection refused".to_owned(),
         _ => "the host is unknown or does not respond".to_owned(),
@@ -71,7 +71,7 @@ pub(crate) fn request(
                 let received = tunnel.receive(&part[..length]).map_err(|failure| {
                     // Send the TLS alert, so that the peer can log the reason if it is still reading.
                     drop(stream.write_all(&tunnel.records(false).unwrap_or_default()));
-                    Failure { advice: failure.advice.or_else(|| Some(TLS_ADVICE.to_owned())), ..failure }
+                    TlsFailure { advice: failure.advice.or_else(|| Some(TLS_ADVICE.to_owned())), ..failure }
                 })?;
                 received.records.iter().try_for_each(|records| stream.write_all(records)).map_err(broken)?;
                 if received.has_opened {
@@ -98,11 +98,11 @@ pub(crate) fn request(
 const TLS_ADVICE: &str = "the peers are reachable, but TLS fails (see the preceding warnings): compare this member's \
                           --peer-cert-file and --peer-trusted-ca-file with theirs";
 
-fn advised(error: &str, advice: &str) -> Failure {
-    Failure { error: error.to_owned(), advice: Some(advice.to_owned()) }
+fn advised(error: &str, advice: &str) -> TlsFailure {
+    TlsFailure { error: error.to_owned(), advice: Some(advice.to_owned()) }
 }
 
-pub(crate) fn not_a_member() -> Failure {
+pub(crate) fn not_a_member() -> TlsFailure {
     advised(
         "the response is not from a peer endpoint",
         "--initial-cluster must list the members' peer URLs, with the scheme that `etcdctl member list` shows",
@@ -111,7 +111,7 @@ pub(crate) fn not_a_member() -> Failure {
 
 /// The failure of an established connection. A peer that rejects a certificate after the handshake closes the
 /// connection without an alert.
-fn broken(error: io::Error) -> Failure {
+fn broken(error: io::Error) -> TlsFailure {
     match error.kind() {
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => advised(
             "the connection was closed without a response",

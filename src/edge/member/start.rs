@@ -8,8 +8,8 @@ use crate::config::ConfigError;
 use etchd_platform::io::SetupError;
 use etchd_platform::log::{FATAL, REJECTION};
 use etchd_platform::net::reason;
-use etchd_platform::os::signals::Signal;
-use etchd_platform::reactor::pick::Kind;
+use etchd_platform::os::signals::StopSignal;
+use etchd_platform::reactor::pick::ReactorKind;
 use etchd_stdx::limits::shard::RESERVED_DESCRIPTORS;
 
 /// etcd's message for any startup failure.
@@ -36,11 +36,11 @@ pub(crate) const ROLLBACK_ADVICE: &str =
 
 /// Why a running server has stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub enum StopReason {
     /// The server stopped by itself, for example after it was removed from its cluster.
     Finished,
     /// A signal requested the stop. The process must terminate with the same signal.
-    Signal(Signal),
+    Signal(StopSignal),
     /// A WAL write or fsync failed. Nothing was acknowledged after that, and the exit code is 74.
     LogFailed {
         /// What happened, and to which object.
@@ -60,7 +60,7 @@ pub enum Stop {
 /// Why a server did not start. This is logged once, when the program ends.
 #[derive(Debug)]
 pub enum StartError {
-    /// There is no data yet, and `Config::bootstrap` has no identity for a new member.
+    /// There is no data yet, and `ServerConfig::bootstrap` has no identity for a new member.
     Bootstrap(ConfigError),
     /// Another process uses the address, even after some seconds of retries.
     AddressInUse {
@@ -95,7 +95,7 @@ pub enum StartError {
         reserved: u64,
     },
     /// A reactor of this kind can't be set up.
-    SetUp(Kind, SetupError),
+    SetUp(ReactorKind, SetupError),
     /// Starting would lock peers or clients out, or endanger the cluster's data. Nothing was changed, so this is
     /// never logged as fatal.
     Preflight {
@@ -144,11 +144,11 @@ impl StartError {
                  nofile){}: the server reserves {reserved} file descriptors, and each client connection needs one more",
                 if *reserved > RESERVED_DESCRIPTORS { ", or lower --shards" } else { "" }
             ),
-            StartError::SetUp(Kind::Uring, _) => {
+            StartError::SetUp(ReactorKind::Uring, _) => {
                 "follow the advice in the error; without --io=uring, or with --io=epoll, etchd uses epoll"
                     .to_owned()
             }
-            StartError::SetUp(Kind::Epoll, _) => {
+            StartError::SetUp(ReactorKind::Epoll, _) => {
                 "follow the advice in the error, or lower --shards, because each shard needs its own queues"
                     .to_owned()
             }
@@ -241,7 +241,7 @@ mod tests {
             let error = io::Error::from_raw_os_error(libc::EMFILE);
             StartError::SetUp(kind, SetupError::of_step("set up its queues", error)).advice()
         };
-        assert!(full(Kind::Uring).contains("uses epoll"));
-        assert!(!full(Kind::Epoll).contains("epoll") && full(Kind::Epoll).contains("--shards"));
+        assert!(full(ReactorKind::Uring).contains("uses epoll"));
+        assert!(!full(ReactorKind::Epoll).contains("epoll") && full(ReactorKind::Epoll).contains("--shards"));
     }
 }

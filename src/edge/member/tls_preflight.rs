@@ -3,27 +3,27 @@
 //! They fail `--check` and prevent a takeover. An ordinary start only logs them, because a member's own CA file
 //! may lack its CA in the middle of a rotation. The exception is an unreadable CRL, which locks everyone out.
 
-use crate::config::Config;
-use crate::config::security::Tls;
+use crate::config::ServerConfig;
+use crate::config::security::TlsConfig;
 use crate::import;
 use crate::start::StartError;
 use etchd_consensus::cluster::urls;
-use etchd_platform::tls::{self, Settings};
+use etchd_platform::tls::{self, TlsSettings};
 
 /// A reason why connections to or from this member would fail.
 #[derive(Debug)]
-pub struct Obstacle {
+pub struct TlsProblem {
     /// The setting and the cause.
     pub what: String,
     /// What the operator can do.
     pub advice: &'static str,
     /// Whom it affects.
-    pub scope: Scope,
+    pub scope: ProblemScope,
 }
 
-/// Whom an [`Obstacle`] affects.
+/// Whom an [`TlsProblem`] affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
+pub enum ProblemScope {
     /// The member does not start.
     Startup,
     /// Clients cannot connect.
@@ -32,47 +32,47 @@ pub enum Scope {
     Peers,
 }
 
-impl From<Obstacle> for StartError {
-    fn from(obstacle: Obstacle) -> StartError {
+impl From<TlsProblem> for StartError {
+    fn from(obstacle: TlsProblem) -> StartError {
         StartError::Preflight { what: obstacle.what, advice: obstacle.advice.to_owned() }
     }
 }
 
 /// Lists the TLS problems that block a takeover of etcd's data. This only reads files.
-pub fn takeover_obstacles(config: &Config) -> Vec<Obstacle> {
+pub fn takeover_obstacles(config: &ServerConfig) -> Vec<TlsProblem> {
     let mut found = Vec::new();
     for (flag, settings) in
         [("client-crl-file", client_settings(config)), ("peer-crl-file", peer_settings(config))]
     {
-        if let Some(settings @ Settings { revoked: Some(path), .. }) = settings
+        if let Some(settings @ TlsSettings { revoked: Some(path), .. }) = settings
             && let Err(error) = tls::check_crl(settings)
         {
-            found.push(Obstacle {
+            found.push(TlsProblem {
                 what: format!(
                     "--{flag} {} is not usable, so every certificate would be rejected: {error}",
                     path.display()
                 ),
                 advice: "provide a CRL in DER or PEM format that this user can read, or remove the setting",
-                scope: Scope::Startup,
+                scope: ProblemScope::Startup,
             });
         }
     }
     for (path, error) in peer_settings(config).map(tls::rejected_by_peers).unwrap_or_default() {
-        found.push(Obstacle {
+        found.push(TlsProblem {
             what: format!(
                 "peers with this member's TLS settings would reject its certificate {}: {error}",
                 path.display()
             ),
             advice: "reissue the certificate for both server and client authentication, append its intermediates to \
                      it, or add its CA to --peer-trusted-ca-file",
-            scope: Scope::Peers,
+            scope: ProblemScope::Peers,
         });
     }
     let addresses = &config.addresses;
     for (urls, scope) in
-        [(&addresses.advertise_peer_urls, Scope::Peers), (&addresses.advertise_client_urls, Scope::Clients)]
+        [(&addresses.advertise_peer_urls, ProblemScope::Peers), (&addresses.advertise_client_urls, ProblemScope::Clients)]
     {
-        found.extend(urls.iter().filter(|url| tls::has_invalid_server_name(url)).map(|url| Obstacle {
+        found.extend(urls.iter().filter(|url| tls::has_invalid_server_name(url)).map(|url| TlsProblem {
             what: format!(
                 "etcd members and clients could not connect to {url}, because etchd rejects a TLS server name that is \
                  not a valid DNS name"
@@ -89,32 +89,32 @@ pub fn takeover_obstacles(config: &Config) -> Vec<Obstacle> {
 ///
 /// # Errors
 /// The first obstacle that prevents this start.
-pub(crate) fn check_start(config: &Config) -> Result<(), StartError> {
+pub(crate) fn check_start(config: &ServerConfig) -> Result<(), StartError> {
     let is_takeover = || import::is_takeover_due(&config.storage.layout.data_dir);
     for warning in warnings(config) {
         tracing::warn!("{warning}");
     }
     let (fatal, others): (Vec<_>, Vec<_>) =
         takeover_obstacles(config).into_iter().partition(|it| match it.scope {
-            Scope::Startup => true,
-            Scope::Clients => is_takeover(),
-            Scope::Peers => is_takeover() && !is_alone(config),
+            ProblemScope::Startup => true,
+            ProblemScope::Clients => is_takeover(),
+            ProblemScope::Peers => is_takeover() && !is_alone(config),
         });
     let mut fatal = fatal.into_iter();
     let first = fatal.next();
-    for Obstacle { what, advice, .. } in others.into_iter().chain(fatal) {
+    for TlsProblem { what, advice, .. } in others.into_iter().chain(fatal) {
         tracing::warn!(error = what, what_to_do = advice, "some TLS connections will fail");
     }
     first.map_or(Ok(()), |obstacle| Err(obstacle.into()))
 }
 
 /// True if this start drops the other members, or takes over an etcd that has none.
-pub(crate) fn is_alone(config: &Config) -> bool {
+pub(crate) fn is_alone(config: &ServerConfig) -> bool {
     config.cluster.force_new_cluster || import::etcd_member_count(&config.storage.layout) == Some(1)
 }
 
 /// Returns a warning for each unusable trusted CA. This is not fatal: the other CAs in the file may suffice.
-pub(crate) fn warnings(config: &Config) -> Vec<String> {
+pub(crate) fn warnings(config: &ServerConfig) -> Vec<String> {
     let mut found = Vec::new();
     for (flag, settings) in
         [("trusted-ca-file", client_settings(config)), ("peer-trusted-ca-file", peer_settings(config))]
@@ -126,17 +126,17 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
     found
 }
 
-fn client_settings(config: &Config) -> Option<&Settings> {
-    let is_used = config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::Security::Plain);
+fn client_settings(config: &ServerConfig) -> Option<&TlsSettings> {
+    let is_used = config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::ListenerSecurity::Plain);
     provided(config.security.clients.as_ref()).filter(|_| is_used)
 }
 
-fn peer_settings(config: &Config) -> Option<&Settings> {
+fn peer_settings(config: &ServerConfig) -> Option<&TlsSettings> {
     let is_used = config.addresses.listen_peer_urls.iter().any(|url| urls::is_secure(url));
     provided(config.security.peers.as_ref()).filter(|_| is_used)
 }
 
 /// The settings, unless the certificate is auto-generated and therefore never verified.
-fn provided(tls: Option<&Tls>) -> Option<&Settings> {
+fn provided(tls: Option<&TlsConfig>) -> Option<&TlsSettings> {
     tls.filter(|tls| tls.generated.is_none()).map(|tls| &tls.settings)
 }

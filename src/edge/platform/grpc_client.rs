@@ -13,10 +13,10 @@ use std::time::Duration;
 use crate::net::{
     Deadline, DeadlineStream, NO_RESPONSE, addresses, dial, dial_address, finish_call, is_over, reason,
 };
-use crate::tls::{self, Mismatch};
+use crate::tls::{self, TlsMismatch};
 use etchd_consensus::cluster::urls;
 use etchd_consensus::peers::DialFailed;
-use etchd_protocol::wire::client::{CallResult, Client};
+use etchd_protocol::wire::client::{CallResult, GrpcClient};
 use etchd_state::api::login;
 use etchd_state::api::status::{AUTH_FAILED, AUTH_NOT_ENABLED};
 
@@ -30,20 +30,20 @@ const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
 /// Connection settings that apply to every endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Access {
+pub struct ClientOptions {
     /// The timeout for connecting.
     pub dial_timeout: Duration,
     /// The timeout for a response.
     pub request_timeout: Duration,
     /// The user that logs in, if the server needs one.
-    pub login: Option<Login>,
+    pub login: Option<LoginCredentials>,
     /// The settings for TLS.
     pub security: tls::ClientSettings,
     /// True if TLS is used for addresses without a scheme.
     pub is_secure: bool,
 }
 
-impl Access {
+impl ClientOptions {
     /// True if a connection to this endpoint uses TLS.
     pub fn encrypts(&self, endpoint: &str) -> bool {
         if has_scheme(endpoint) {
@@ -67,14 +67,14 @@ fn url_of(endpoint: &str) -> Result<urls::Url, urls::UrlError> {
 
 /// A user and the password.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Login {
+pub struct LoginCredentials {
     /// The name of the user.
     pub user: String,
     /// The password.
     pub password: String,
 }
 
-impl fmt::Debug for Login {
+impl fmt::Debug for LoginCredentials {
     /// Leaves out the password.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
@@ -86,25 +86,25 @@ pub enum OpenError {
     /// The server rejected the user or the password, with this text.
     LoginRejected(String),
     /// The TLS settings do not match the server's. The text says what happened.
-    Tls(Mismatch, String),
+    Tls(TlsMismatch, String),
     /// A later attempt may succeed.
     Failed(String),
 }
 
-enum Stream {
+enum TransportStream {
     Plain(DeadlineStream),
     Tls(Box<tls::ClientStream<DeadlineStream>>),
 }
 
-impl Stream {
+impl TransportStream {
     /// Returns the stream, with `end` as the deadline of its reads and writes.
     fn until(&mut self, end: Deadline) -> &mut dyn ReadWrite {
         match self {
-            Stream::Plain(stream) => {
+            TransportStream::Plain(stream) => {
                 stream.end = end;
                 stream
             }
-            Stream::Tls(stream) => {
+            TransportStream::Tls(stream) => {
                 stream.sock.end = end;
                 stream
             }
@@ -114,8 +114,8 @@ impl Stream {
     /// Explains an error that occurred before the server's first bytes arrived.
     fn explain(&self, error: &io::Error) -> OpenError {
         let (mismatch, text) = match self {
-            Stream::Plain(_) => ((!is_over(error)).then_some(Mismatch::ServerIsEncrypted), None),
-            Stream::Tls(stream) => Mismatch::find(stream, error),
+            TransportStream::Plain(_) => ((!is_over(error)).then_some(TlsMismatch::ServerIsEncrypted), None),
+            TransportStream::Tls(stream) => TlsMismatch::find(stream, error),
         };
         let text = text.unwrap_or_else(|| match error.kind() {
             _ if is_over(error) => NO_RESPONSE.to_owned(),
@@ -141,9 +141,9 @@ fn pairs(metadata: &[(String, String)]) -> Vec<(&str, &str)> {
 }
 
 /// A connection on which the user has logged in.
-pub struct Connection {
-    client: Client,
-    stream: Stream,
+pub struct AuthenticatedConnection {
+    client: GrpcClient,
+    stream: TransportStream,
     /// `None` for a unix socket.
     address: Option<SocketAddr>,
     /// The metadata of each call, such as the auth token.
@@ -151,13 +151,13 @@ pub struct Connection {
     timeout: Duration,
 }
 
-impl Connection {
+impl AuthenticatedConnection {
     /// Connects to an endpoint, such as `127.0.0.1:2379` or `https://example.com:2379`, and logs in. `tls` must be
     /// built from the settings in `access`. The timeouts apply separately to each address of a name.
     ///
     /// # Errors
     /// Connecting or logging in failed.
-    pub fn open(access: &Access, tls: &tls::Client, endpoint: &str) -> Result<Connection, OpenError> {
+    pub fn open(access: &ClientOptions, tls: &tls::TlsClient, endpoint: &str) -> Result<AuthenticatedConnection, OpenError> {
         let failed = |why: &dyn ToString| OpenError::Failed(why.to_string());
         let url = url_of(endpoint).map_err(|error| failed(&error))?;
         let is_secure = access.encrypts(endpoint);
@@ -167,12 +167,12 @@ impl Connection {
             let stream =
                 DeadlineStream { stream: TcpStream::from(socket), end: Deadline::after(access.dial_timeout) };
             let stream = if is_secure {
-                Stream::Tls(Box::new(tls.open(host, stream).map_err(|why| failed(&why))?))
+                TransportStream::Tls(Box::new(tls.open(host, stream).map_err(|why| failed(&why))?))
             } else {
-                Stream::Plain(stream)
+                TransportStream::Plain(stream)
             };
-            let client = Client::new(authority.to_owned(), is_secure);
-            let mut connection = Connection {
+            let client = GrpcClient::new(authority.to_owned(), is_secure);
+            let mut connection = AuthenticatedConnection {
                 client,
                 stream,
                 address: None,
@@ -184,7 +184,7 @@ impl Connection {
         let mut connection = if url.scheme.is_unix() {
             greet(dial(url.as_str(), access.dial_timeout).map_err(not_dialled)?)?
         } else {
-            Connection::first_to_respond(authority, access.dial_timeout, greet)?
+            AuthenticatedConnection::first_to_respond(authority, access.dial_timeout, greet)?
         };
         if let Some(login) = &access.login {
             // etcd's client counts the login as part of connecting, so its users raise the dial timeout for it.
@@ -200,12 +200,12 @@ impl Connection {
     fn first_to_respond(
         authority: &str,
         dial_timeout: Duration,
-        greet: impl Fn(OwnedFd) -> Result<Connection, OpenError>,
-    ) -> Result<Connection, OpenError> {
+        greet: impl Fn(OwnedFd) -> Result<AuthenticatedConnection, OpenError>,
+    ) -> Result<AuthenticatedConnection, OpenError> {
         let (mut of_dial, mut of_greeting) = (DialFailed::Other, None);
         for address in addresses::of(authority) {
             match dial_address(address, None, dial_timeout).map(&greet) {
-                Ok(Ok(connection)) => return Ok(Connection { address: Some(address), ..connection }),
+                Ok(Ok(connection)) => return Ok(AuthenticatedConnection { address: Some(address), ..connection }),
                 Ok(Err(error)) => of_greeting = of_greeting.or(Some(error)),
                 Err(reason) => of_dial = reason,
             }
@@ -232,7 +232,7 @@ impl Connection {
 
     /// True if the connection is encrypted.
     pub fn is_secure(&self) -> bool {
-        matches!(self.stream, Stream::Tls(_))
+        matches!(self.stream, TransportStream::Tls(_))
     }
 
     /// Sends the HTTP/2 preface and waits for the server's first bytes. Only these prove that both sides agree
@@ -248,7 +248,7 @@ impl Connection {
         }
         if first.starts_with(&ALERT) && !self.is_secure() {
             return Err(OpenError::Tls(
-                Mismatch::ServerIsEncrypted,
+                TlsMismatch::ServerIsEncrypted,
                 "the server responded with TLS".to_owned(),
             ));
         }
@@ -258,7 +258,7 @@ impl Connection {
         self.client.receive(&first).map(drop).map_err(|why| OpenError::Failed(why.to_owned()))
     }
 
-    fn log_in(&mut self, user: &Login) -> Result<(), OpenError> {
+    fn log_in(&mut self, user: &LoginCredentials) -> Result<(), OpenError> {
         let request = login::request_token(&user.user, &user.password);
         let login_failed = |why: String| match &*why {
             NO_RESPONSE => OpenError::Failed(format!("{why} to the login request, which needs a quorum")),
@@ -305,7 +305,7 @@ impl Connection {
     }
 
     /// Starts a server-streaming call with an empty request, and waits for the first response as
-    /// [`Connection::next_message`] does.
+    /// [`AuthenticatedConnection::next_message`] does.
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
@@ -320,8 +320,8 @@ impl Connection {
     /// The process has no more descriptors.
     pub fn socket(&self) -> io::Result<TcpStream> {
         match &self.stream {
-            Stream::Plain(plain) => plain.stream.try_clone(),
-            Stream::Tls(tls) => tls.sock.stream.try_clone(),
+            TransportStream::Plain(plain) => plain.stream.try_clone(),
+            TransportStream::Tls(tls) => tls.sock.stream.try_clone(),
         }
     }
 

@@ -20,10 +20,10 @@ use bytes::Bytes;
 
 use etchd_consensus::peers::DialFailed;
 use etchd_state::credentials::{CredentialJob, CredentialResult};
-use etchd_state::usage::ProcessorWaits;
+use etchd_state::usage::RunQueueWaits;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken, StoredFile};
 
@@ -32,7 +32,7 @@ use crate::os::clock::Clock;
 
 /// A connection of this shard. It contains a generation, so that a closed connection's id never matches another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ConnId(pub Key);
+pub struct ConnId(pub SlabKey);
 
 /// An event from outside. `S` is the type of an accepted socket ([`SocketIo::Socket`]).
 #[derive(Debug)]
@@ -218,10 +218,10 @@ impl SendPieces {
 
 /// Wakes a loop from its wait, and can be used by any thread. A call costs little if the loop is awake.
 #[derive(Clone)]
-pub struct Waker(Arc<dyn Wake>);
+pub struct Waker(Arc<dyn WakeBackend>);
 
 /// The backend-specific part of a [`Waker`].
-pub trait Wake: Send + Sync {
+pub trait WakeBackend: Send + Sync {
     /// Makes the current wait, or else the next one, return with [`Completion::Woken`].
     fn wake(&self);
 
@@ -240,8 +240,8 @@ pub trait Wake: Send + Sync {
 }
 
 impl Waker {
-    /// Wraps a backend's [`Wake`].
-    pub fn new(wake: Arc<dyn Wake>) -> Waker {
+    /// Wraps a backend's [`WakeBackend`].
+    pub fn new(wake: Arc<dyn WakeBackend>) -> Waker {
         Waker(wake)
     }
 
@@ -251,12 +251,12 @@ impl Waker {
         self.0.wake();
     }
 
-    /// Calls [`Wake::wake_by_message`].
+    /// Calls [`WakeBackend::wake_by_message`].
     pub fn wake_by_message(&self) -> Option<i32> {
         self.0.wake_by_message()
     }
 
-    /// Calls [`Wake::wake_now`].
+    /// Calls [`WakeBackend::wake_now`].
     pub fn wake_now(&self) {
         self.0.wake_now();
     }
@@ -375,7 +375,7 @@ pub trait Io: SocketIo + LogIo + FileIo + CredentialIo {
     fn cpu_time(&self) -> Duration;
 
     /// Returns how long the loop's thread has waited for a CPU. The call takes a few microseconds.
-    fn processor_waits(&self) -> ProcessorWaits;
+    fn run_queue_waits(&self) -> RunQueueWaits;
 
     /// Returns the wall clock time since 1970.
     fn unix_time(&self) -> Duration;

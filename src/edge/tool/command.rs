@@ -15,25 +15,25 @@ pub struct Command {
     /// a long example continues on the next line.
     pub examples: &'static [&'static str],
     /// The rest of the help page.
-    pub rows: &'static [Row],
+    pub rows: &'static [HelpRow],
 }
 
 /// A part of a help page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Row {
+pub enum HelpRow {
     /// A paragraph.
     Text(&'static str),
     /// A flag or keyword, its value placeholder, and its description. A flag begins with two dashes. The
     /// placeholders `DIR` and `FILE` mean paths, `a|b` lists literal choices, and an empty one means no value. An
     /// empty description means that of the server flag with the same name.
     Word(&'static str, &'static str, &'static str),
-    /// Like [`Row::Word`], for a flag whose values accumulate when it is repeated.
+    /// Like [`HelpRow::Word`], for a flag whose values accumulate when it is repeated.
     Repeatable(&'static str, &'static str, &'static str),
 }
 
-use Row::{Repeatable, Text, Word};
+use HelpRow::{Repeatable, Text, Word};
 
-impl Row {
+impl HelpRow {
     /// The name without dashes and the value placeholder, if this row describes a flag.
     pub fn flag(&self) -> Option<(&'static str, &'static str)> {
         match *self {
@@ -49,36 +49,36 @@ impl Row {
 }
 
 /// The paragraph before the flags of subcommands that connect to running servers.
-pub const REMOTE: Row = Text("These flags also work as environment variables, such as ETCDCTL_ENDPOINTS.");
+pub const REMOTE: HelpRow = Text("These flags also work as environment variables, such as ETCDCTL_ENDPOINTS.");
 /// The flag for a user with the role root.
-pub const USER: Row =
+pub const USER: HelpRow =
     Word("--user", "NAME[:PASSWORD]", "User with the root role, if authentication is enabled.");
 /// The flag for the user's password.
-pub const PASSWORD: Row = Word(
+pub const PASSWORD: HelpRow = Word(
     "--password",
     "PASSWORD",
     "Password for --user. If neither flag includes it, you are prompted for it.",
 );
 /// The flag for the CAs that verify the server.
-pub const CACERT: Row = Word("--cacert", "FILE", "CA bundle for verifying the server's certificate.");
+pub const CACERT: HelpRow = Word("--cacert", "FILE", "CA bundle for verifying the server's certificate.");
 /// The flag for the client certificate.
-pub const CERT: Row = Word("--cert", "FILE", "Client certificate to present to the server (mTLS).");
+pub const CERT: HelpRow = Word("--cert", "FILE", "Client certificate to present to the server (mTLS).");
 /// The flag for the client certificate's private key.
-pub const KEY: Row = Word("--key", "FILE", "Private key for --cert.");
+pub const KEY: HelpRow = Word("--key", "FILE", "Private key for --cert.");
 /// The flag that disables verification of the server certificate.
-pub const SKIP_VERIFY: Row =
+pub const SKIP_VERIFY: HelpRow =
     Word("--insecure-skip-tls-verify", "", "Do not verify the server's certificate.");
 /// The flag that enables TLS without naming a file.
-pub const INSECURE_TRANSPORT: Row =
+pub const INSECURE_TRANSPORT: HelpRow =
     Word("--insecure-transport", "", "Set to false to use TLS for endpoints without http:// or https://.");
 /// The flag for the connect timeout.
-pub const DIAL_TIMEOUT: Row =
+pub const DIAL_TIMEOUT: HelpRow =
     Word("--dial-timeout", "TIME", "How long to wait for a connection. The default is at most 5s.");
 /// The flag for the per-server request timeout.
-pub const TIMEOUT: Row =
+pub const TIMEOUT: HelpRow =
     Word("--command-timeout", "TIME", "How long to wait for each server. The default is 5s.");
 /// The last row of a command that etcdctl also has.
-pub const SEE_ETCDCTL: Row = Text(
+pub const SEE_ETCDCTL: HelpRow = Text(
     "etcd's own etcdctl has more flags and commands, covering ranges, leases, transactions, members and \
      users.",
 );

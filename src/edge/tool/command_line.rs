@@ -10,7 +10,7 @@ use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use crate::command::{Command, REMOTE, Row};
+use crate::command::{Command, REMOTE, HelpRow};
 
 /// The flags that have a short name.
 const SHORT: [(&str, &str); 3] = [("h", "help"), ("w", "write-out"), ("y", "yes")];
@@ -60,7 +60,7 @@ impl CommandLine {
     /// The single-valued flags that were repeated with different values.
     pub fn overridden(&self, command: &Command) -> impl Iterator<Item = &'static str> {
         command.rows.iter().filter_map(|row| {
-            let Row::Word(word, ..) = row else { return None };
+            let HelpRow::Word(word, ..) = row else { return None };
             let flag = word.strip_prefix("--")?;
             self.values(flag).any(|value| Some(value) != self.value(flag)).then_some(*word)
         })
@@ -161,7 +161,7 @@ fn name_and_value(flag: &[u8]) -> (String, Option<&OsStr>) {
 
 /// Looks up a flag in the command's table, and returns its name and value placeholder.
 fn find_flag(command: &Command, name: &str) -> Option<(&'static str, &'static str)> {
-    command.rows.iter().filter_map(Row::flag).find(|(flag, _)| *flag == name)
+    command.rows.iter().filter_map(HelpRow::flag).find(|(flag, _)| *flag == name)
 }
 
 /// True if a value that should be a path looks like a private key instead. No message may echo it.
@@ -199,7 +199,7 @@ pub fn warn_of_repetition(name: &str) {
 fn unknown(command: &Command, argument: &OsStr, name: &str) -> String {
     let argument = argument.to_string_lossy();
     let flag = argument.split('=').next().unwrap_or_default();
-    let known = command.rows.iter().filter_map(Row::flag).map(|(flag, _)| flag);
+    let known = command.rows.iter().filter_map(HelpRow::flag).map(|(flag, _)| flag);
     let hint = match nearest(name, known) {
         Some(known) => format!(" (did you mean --{known}?)"),
         None if !command.is_of_etcdctl() => String::new(),

@@ -37,7 +37,7 @@ pub struct DeleteRangeResponse {
 }
 
 #[derive(Message)]
-pub struct Event {
+pub struct WatchEvent {
     /// The field is an enumeration of PUT and DELETE.
     #[prost(bool, tag = "1")]
     pub is_delete: bool,
@@ -58,7 +58,7 @@ pub struct WatchResponse {
     #[prost(string, tag = "6")]
     pub cancel_reason: String,
     #[prost(message, repeated, tag = "11")]
-    pub events: Vec<Event>,
+    pub events: Vec<WatchEvent>,
 }
 
 #[derive(Message)]

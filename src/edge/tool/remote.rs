@@ -15,14 +15,14 @@ use termion::input::TermRead;
 use crate::command_line::{CommandLine, is_key_itself, is_true};
 use crate::messages::LeaseTimeToLiveResponse;
 use crate::spans;
-use etchd_platform::grpc_client::{Access, Connection, Login, OpenError, TOKEN};
-use etchd_platform::tls::{self, Mismatch};
-use etchd_protocol::wire::client::{CallResult, Rejection};
+use etchd_platform::grpc_client::{ClientOptions, AuthenticatedConnection, LoginCredentials, OpenError, TOKEN};
+use etchd_platform::tls::{self, TlsMismatch};
+use etchd_protocol::wire::client::{CallResult, GrpcError};
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::LeaseTimeToLiveRequest;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{Code, NOT_SUPPORTED_FOR_LEARNER};
-use etchd_state::credentials::pem::{Mistake, Wanted};
+use etchd_state::credentials::pem::{PemMismatch, ExpectedPem};
 use etchd_stdx::text::visible;
 use etchd_stdx::types::LeaseId;
 
@@ -97,7 +97,7 @@ fn read(
     line: &CommandLine,
     usual_timeout: Duration,
     variable: &dyn Fn(&str) -> Option<String>,
-) -> Result<(Vec<String>, Access), String> {
+) -> Result<(Vec<String>, ClientOptions), String> {
     let flag = |name: &str| setting_in(line, name, variable);
     let endpoints = endpoints_of(&flag("endpoints")?)?;
     let path = |name| match flag(name)? {
@@ -119,8 +119,8 @@ fn read(
     let user = flag("user")?;
     let password = flag("password")?;
     let login = match user.split_once(':') {
-        Some((user, own)) if password.is_empty() => Login { user: user.to_owned(), password: own.to_owned() },
-        _ => Login { user, password },
+        Some((user, own)) if password.is_empty() => LoginCredentials { user: user.to_owned(), password: own.to_owned() },
+        _ => LoginCredentials { user, password },
     };
     let timeout = match flag("command-timeout")?.as_str() {
         "" => usual_timeout,
@@ -136,7 +136,7 @@ fn read(
         "" => false,
         text => !is_true("insecure-transport", text)?,
     };
-    let access = Access {
+    let access = ClientOptions {
         dial_timeout,
         request_timeout: timeout,
         login: (!login.user.is_empty()).then_some(login),
@@ -147,35 +147,35 @@ fn read(
 }
 
 /// The outcome of connecting to one server.
-pub struct Attempt {
+pub struct ConnectAttempt {
     /// Its address, as it was given.
     pub endpoint: String,
-    /// The result of [`Servers::connect`].
-    pub connection: Result<Connection, String>,
+    /// The result of [`RemoteServers::connect`].
+    pub connection: Result<AuthenticatedConnection, String>,
 }
 
 /// The servers that a subcommand connects to.
 #[derive(Clone)]
-pub struct Servers {
+pub struct RemoteServers {
     /// Their addresses, as they were given.
     pub endpoints: Vec<String>,
-    access: Access,
-    tls: Arc<tls::Client>,
+    access: ClientOptions,
+    tls: Arc<tls::TlsClient>,
 }
 
-impl Servers {
+impl RemoteServers {
     /// The servers that the arguments name. Prompts for the password if only a user is given.
     ///
     /// # Errors
     /// An argument, or a file that one names, is invalid.
-    pub fn of(line: &CommandLine, usual_timeout: Duration) -> Result<Servers, String> {
+    pub fn of(line: &CommandLine, usual_timeout: Duration) -> Result<RemoteServers, String> {
         reject_variables(&["discovery-srv", "auth-jwt-token"])?;
         let (endpoints, mut access) = read(line, usual_timeout, &of_environment)?;
         if let Some(login) = access.login.as_mut().filter(|login| login.password.is_empty()) {
             login.password = prompt_for_password()?;
         }
-        let tls = tls::Client::new(&access.security).map_err(|why| with_flag(&why, &access.security))?;
-        Ok(Servers { endpoints, tls: Arc::new(tls), access })
+        let tls = tls::TlsClient::new(&access.security).map_err(|why| with_flag(&why, &access.security))?;
+        Ok(RemoteServers { endpoints, tls: Arc::new(tls), access })
     }
 
     /// The request timeout.
@@ -185,7 +185,7 @@ impl Servers {
 
     /// Connects to the servers lazily and in order. If one does not respond within `HEAD_START`, the next is tried
     /// in parallel. Only connecting and logging in overlap, so the caller alone decides where a request goes.
-    pub fn attempts(&self) -> impl Iterator<Item = Attempt> {
+    pub fn attempts(&self) -> impl Iterator<Item = ConnectAttempt> {
         let (sender, results) = mpsc::sync_channel(self.endpoints.len());
         let mut untried = self.endpoints.iter().cloned();
         let next = move || {
@@ -195,7 +195,7 @@ impl Servers {
                 std::thread::spawn(move || {
                     let connection = servers.connect(&endpoint);
                     // The receiver is dropped if another server has already handled the request.
-                    drop(sender.send(Attempt { endpoint, connection }));
+                    drop(sender.send(ConnectAttempt { endpoint, connection }));
                 });
                 if let Ok(attempt) = results.recv_timeout(HEAD_START) {
                     return Some(attempt);
@@ -220,12 +220,12 @@ impl Servers {
     /// Connects to one server, reusing the auth token of another connection, if any.
     ///
     /// # Errors
-    /// As for [`Servers::connect`].
-    pub fn connect_with_token(&self, endpoint: &str, token: Option<String>) -> Result<Connection, String> {
+    /// As for [`RemoteServers::connect`].
+    pub fn connect_with_token(&self, endpoint: &str, token: Option<String>) -> Result<AuthenticatedConnection, String> {
         if token.is_some() {
             self.check_way_of_credentials(endpoint)?;
         }
-        let mut connection = self.open(&Access { login: None, ..self.access.clone() }, endpoint)?;
+        let mut connection = self.open(&ClientOptions { login: None, ..self.access.clone() }, endpoint)?;
         connection.add_metadata(token.map(|token| (TOKEN.to_owned(), token)));
         Ok(connection)
     }
@@ -234,7 +234,7 @@ impl Servers {
     ///
     /// # Errors
     /// Why connecting failed, as text that is safe to print in a terminal.
-    pub fn connect(&self, endpoint: &str) -> Result<Connection, String> {
+    pub fn connect(&self, endpoint: &str) -> Result<AuthenticatedConnection, String> {
         match self.open(&self.access, endpoint) {
             // A learner rejects logins, but accepts tokens that a voter has issued.
             Err(why) if why == NOT_SUPPORTED_FOR_LEARNER.message => {
@@ -249,11 +249,11 @@ impl Servers {
         }
     }
 
-    fn open(&self, access: &Access, endpoint: &str) -> Result<Connection, String> {
+    fn open(&self, access: &ClientOptions, endpoint: &str) -> Result<AuthenticatedConnection, String> {
         if access.login.is_some() {
             self.check_way_of_credentials(endpoint)?;
         }
-        Connection::open(access, &self.tls, endpoint).map_err(|error| match error {
+        AuthenticatedConnection::open(access, &self.tls, endpoint).map_err(|error| match error {
             OpenError::LoginRejected(why) | OpenError::Failed(why) => visible(why),
             OpenError::Tls(mismatch, why) => {
                 visible(advice(&mismatch, &why, endpoint, &self.access.security))
@@ -276,7 +276,7 @@ pub enum CallError {
     /// The connection is no longer usable. The server may have executed the request.
     Failed(String),
     /// The server responded with an error.
-    Rejected(Rejection),
+    Rejected(GrpcError),
     /// The server does not implement the RPC.
     Unimplemented,
 }
@@ -292,7 +292,7 @@ impl fmt::Display for CallError {
     /// Writes text that is safe in a terminal.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            CallError::Failed(why) | CallError::Rejected(Rejection { text: why, .. }) => {
+            CallError::Failed(why) | CallError::Rejected(GrpcError { text: why, .. }) => {
                 formatter.write_str(&visible(why))
             }
             CallError::Unimplemented => formatter.write_str("the server does not implement this RPC"),
@@ -305,7 +305,7 @@ impl fmt::Display for CallError {
 /// # Errors
 /// Why the call failed.
 pub fn call<A: Message + Default>(
-    connection: &mut Connection,
+    connection: &mut AuthenticatedConnection,
     rpc: Rpc,
     request: &[u8],
 ) -> Result<A, CallError> {
@@ -329,7 +329,7 @@ pub fn decode<A: Message + Default>(response: Result<CallResult, String>) -> Res
 ///
 /// # Errors
 /// Why the call failed.
-pub fn granted_ttl(connection: &mut Connection, id: LeaseId) -> Result<Option<i64>, CallError> {
+pub fn granted_ttl(connection: &mut AuthenticatedConnection, id: LeaseId) -> Result<Option<i64>, CallError> {
     let response: LeaseTimeToLiveResponse =
         call(connection, Rpc::LeaseTimeToLive, &encode(&LeaseTimeToLiveRequest { id, keys: false }))?;
     Ok(Some(response.granted_ttl).filter(|ttl| *ttl > 0))
@@ -354,41 +354,41 @@ fn with_flag(why: &str, security: &tls::ClientSettings) -> String {
 }
 
 /// Describes a TLS mismatch, and the flag that fixes it. `why` is the connection's error.
-fn advice(mismatch: &Mismatch, why: &str, endpoint: &str, security: &tls::ClientSettings) -> String {
+fn advice(mismatch: &TlsMismatch, why: &str, endpoint: &str, security: &tls::ClientSettings) -> String {
     let (scheme, address) = endpoint.split_once("://").unwrap_or(("", endpoint));
     let plain = if scheme.starts_with("unix") { "unix" } else { "http" };
     match (mismatch, &security.authorities) {
-        (Mismatch::ServerIsPlain, _) => {
+        (TlsMismatch::ServerIsPlain, _) => {
             format!("the server is not using TLS: try --endpoints {plain}://{address}")
         }
-        (Mismatch::ServerIsEncrypted, authorities) => {
+        (TlsMismatch::ServerIsEncrypted, authorities) => {
             let more = if authorities.is_none() && !security.trusts_all { " --cacert FILE" } else { "" };
             format!("the server seems to expect TLS: try --endpoints {plain}s://{address}{more}")
         }
-        (Mismatch::UnknownAuthority, None) => {
+        (TlsMismatch::UnknownAuthority, None) => {
             "the server's certificate is signed by an unknown authority: pass the CA certificate with \
              --cacert"
                 .to_owned()
         }
-        (Mismatch::UnknownAuthority, Some(file)) => {
-            let cause = tls::read_again(file).and_then(|bytes| Mistake::find(&bytes, Wanted::Certificate));
+        (TlsMismatch::UnknownAuthority, Some(file)) => {
+            let cause = tls::read_again(file).and_then(|bytes| PemMismatch::find(&bytes, ExpectedPem::Certificate));
             let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
             format!("no CA in --cacert {} signed the server's certificate{cause}", file.display())
         }
-        (Mismatch::OtherHosts(hosts), _) if hosts.is_empty() => {
+        (TlsMismatch::OtherHosts(hosts), _) if hosts.is_empty() => {
             "the server's certificate lists no hosts: it needs the --endpoints host as a subjectAltName"
                 .to_owned()
         }
-        (Mismatch::OtherHosts(hosts), _) => {
+        (TlsMismatch::OtherHosts(hosts), _) => {
             format!(
                 "the server's certificate is valid only for {}: use a matching host in --endpoints",
                 hosts.join(", ")
             )
         }
-        (Mismatch::ClientRejected, _) if security.identity[0].as_os_str().is_empty() => {
+        (TlsMismatch::ClientRejected, _) if security.identity[0].as_os_str().is_empty() => {
             "the server requires a client certificate: add --cert and --key".to_owned()
         }
-        (Mismatch::ClientRejected, _) => format!(
+        (TlsMismatch::ClientRejected, _) => format!(
             "the server rejected --cert {} ({why}); see the server log for the reason",
             security.identity[0].display()
         ),
@@ -413,11 +413,11 @@ fn prompt_for_password() -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{CERT, Command, KEY, Row, TIMEOUT, USER};
+    use crate::command::{CERT, Command, KEY, HelpRow, TIMEOUT, USER};
 
-    fn parse(line: &str) -> Result<(Vec<String>, Access), String> {
+    fn parse(line: &str) -> Result<(Vec<String>, ClientOptions), String> {
         let variable = |name: &str| (name == "ETCDCTL_ENDPOINTS").then(|| "a:1, b:2".to_owned());
-        let rows = &[Row::Word("--endpoints", "LIST", ""), USER, CERT, KEY, TIMEOUT];
+        let rows = &[HelpRow::Word("--endpoints", "LIST", ""), USER, CERT, KEY, TIMEOUT];
         let command = Command { name: "", arguments: "", summary: "", examples: &[], rows };
         let words: Vec<_> = line.split(' ').map(Into::into).collect();
         read(&CommandLine::parse(&command, &words)?.unwrap(), Duration::from_secs(9), &variable)
@@ -427,7 +427,7 @@ mod tests {
     fn flags_come_before_variables() {
         let (endpoints, access) = parse("--user=root:x").unwrap();
         assert_eq!(endpoints, ["a:1", "b:2"]);
-        assert_eq!(access.login, Some(Login { user: "root".into(), password: "x".into() }));
+        assert_eq!(access.login, Some(LoginCredentials { user: "root".into(), password: "x".into() }));
         assert_eq!(parse("--endpoints c:3").unwrap().0, ["c:3"]);
         assert_eq!(parse("--endpoints \"c:3\",d:4,").unwrap().0, ["c:3", "d:4"]);
         assert_eq!(parse("--endpoints ,").unwrap_err(), "--endpoints contains no server address");

@@ -1,79 +1,79 @@
 //! Derives from the object names in backup storage what can be restored, and from which objects.
 
-use crate::clock::Steps;
-use crate::names::{ChainId, Kind, Object, Time};
+use crate::clock::ClockSteps;
+use crate::names::{ChainId, ObjectKind, BackupObject, BackupTime};
 use etchd_stdx::types::Revision;
 
 /// The objects in backup storage.
 #[derive(Clone, Debug, Default)]
-pub struct Catalogue(Vec<Object>);
+pub struct BackupCatalogue(Vec<BackupObject>);
 
 /// The objects of one chain, by kind and sorted.
 #[derive(Clone, Copy, Debug)]
 #[allow(missing_docs, reason = "`Kind` describes them")]
-pub struct Chain<'a> {
+pub struct BackupChain<'a> {
     pub id: ChainId,
-    pub bases: &'a [Object],
-    pub changes: &'a [Object],
-    pub notes: &'a [Object],
+    pub bases: &'a [BackupObject],
+    pub changes: &'a [BackupObject],
+    pub notes: &'a [BackupObject],
 }
 
 /// A revision and a time by which it was committed. Positions sort by revision first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
+pub struct BackupPosition {
     /// The revision.
     pub revision: Revision,
     /// Milliseconds of Unix time.
-    pub time: Time,
+    pub time: BackupTime,
 }
 
 /// A contiguous range of restorable revisions in one chain. Its times use the last setting of the system clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Span {
+pub struct RestorableSpan {
     /// The chain that holds the revisions.
     pub chain: ChainId,
     /// The revision and the time of its first base.
-    pub first: Position,
+    pub first: BackupPosition,
     /// The newest revision, and the latest time.
-    pub last: Position,
+    pub last: BackupPosition,
     /// The oldest revision in that base's history. The times of revisions before the base are unknown.
     pub oldest: Revision,
 }
 
 /// A period that no span of a cluster covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Gap {
+pub struct CoverageGap {
     /// The span before the gap.
-    pub before: Span,
+    pub before: RestorableSpan,
     /// The span after the gap.
-    pub after: Span,
+    pub after: RestorableSpan,
     /// True if the earlier chain has a `kept` note, so it may be the end of its history.
     is_noted: bool,
 }
 
 /// A restore point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Point {
+pub enum RestorePoint {
     /// The newest state.
     Newest,
     /// The state after this revision.
     Revision(Revision),
     /// The state after the last revision known to have been committed by this time.
-    Time(Time),
+    Time(BackupTime),
 }
 
 /// The objects that a restore reads.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan<'a> {
+pub struct RestorePlan<'a> {
     /// The snapshot to start from.
-    pub base: Object,
+    pub base: BackupObject,
     /// The contiguous change objects from the base on. The last one may extend past the restore point.
-    pub changes: &'a [Object],
+    pub changes: &'a [BackupObject],
 }
 
-impl Gap {
+impl CoverageGap {
     /// True if a wall-clock time falls within the gap.
-    pub fn has(&self, time: Time) -> bool {
+    pub fn has(&self, time: BackupTime) -> bool {
         self.before.last.time < time && time < self.after.first.time
     }
 
@@ -88,146 +88,146 @@ impl Gap {
     }
 }
 
-impl Span {
+impl RestorableSpan {
     /// True if the two spans overlap in time.
-    pub fn overlaps(&self, other: &Span) -> bool {
+    pub fn overlaps(&self, other: &RestorableSpan) -> bool {
         self.first.time <= other.last.time && other.first.time <= self.last.time
     }
 
     /// How far a point is outside of the span, in revisions or milliseconds.
-    pub(crate) fn distance(&self, point: Point) -> u64 {
+    pub(crate) fn distance(&self, point: RestorePoint) -> u64 {
         match point {
-            Point::Newest => 0,
-            Point::Revision(revision) => {
+            RestorePoint::Newest => 0,
+            RestorePoint::Revision(revision) => {
                 revision.abs_diff(revision.clamp(self.first.revision, self.last.revision))
             }
-            Point::Time(time) => time.abs_diff(time.clamp(self.first.time, self.last.time)),
+            RestorePoint::Time(time) => time.abs_diff(time.clamp(self.first.time, self.last.time)),
         }
     }
 }
 
-impl Catalogue {
+impl BackupCatalogue {
     /// The catalogue of these objects.
-    pub fn new(mut objects: Vec<Object>) -> Catalogue {
+    pub fn new(mut objects: Vec<BackupObject>) -> BackupCatalogue {
         objects.sort_unstable();
         objects.dedup();
-        Catalogue(objects)
+        BackupCatalogue(objects)
     }
 
     /// All objects, sorted.
-    pub fn objects(&self) -> &[Object] {
+    pub fn objects(&self) -> &[BackupObject] {
         &self.0
     }
 
     /// Removes the objects for which `is_kept` is false.
-    pub fn retain(&mut self, is_kept: impl FnMut(&Object) -> bool) {
+    pub fn retain(&mut self, is_kept: impl FnMut(&BackupObject) -> bool) {
         self.0.retain(is_kept);
     }
 
     /// The chains that have a base or changes, sorted by id.
-    pub fn chains(&self) -> impl Iterator<Item = Chain<'_>> {
+    pub fn chains(&self) -> impl Iterator<Item = BackupChain<'_>> {
         let all = self.0.chunk_by(|one, next| one.chain == next.chain);
-        all.filter(|objects| objects[0].kind <= Kind::Changes).map(|objects| self.chain(objects[0].chain))
+        all.filter(|objects| objects[0].kind <= ObjectKind::Changes).map(|objects| self.chain(objects[0].chain))
     }
 
     /// The objects of a chain. There may be none.
-    pub fn chain(&self, id: ChainId) -> Chain<'_> {
+    pub fn chain(&self, id: ChainId) -> BackupChain<'_> {
         let at = |kind| self.0.partition_point(|object| (object.chain, object.kind) < (id, kind));
         let end = self.0.partition_point(|object| object.chain <= id);
-        Chain {
+        BackupChain {
             id,
-            bases: &self.0[at(Kind::Base)..at(Kind::Changes)],
-            changes: &self.0[at(Kind::Changes)..at(Kind::History)],
-            notes: &self.0[at(Kind::History)..end],
+            bases: &self.0[at(ObjectKind::Base)..at(ObjectKind::Changes)],
+            changes: &self.0[at(ObjectKind::Changes)..at(ObjectKind::History)],
+            notes: &self.0[at(ObjectKind::History)..end],
         }
     }
 
     /// All restorable spans, sorted by cluster and then by start time.
-    pub fn spans(&self) -> Vec<Span> {
-        let mut spans: Vec<Span> = self.chains().flat_map(|chain| chain.spans()).collect();
+    pub fn spans(&self) -> Vec<RestorableSpan> {
+        let mut spans: Vec<RestorableSpan> = self.chains().flat_map(|chain| chain.spans()).collect();
         spans.sort_by_key(|span| (span.chain.cluster, span.first.time));
         spans
     }
 
     /// The gaps between the spans of each cluster.
-    pub fn gaps(&self) -> Vec<Gap> {
-        let mut reached: Option<Span> = None;
-        let gap_before = |after: Span| {
+    pub fn gaps(&self) -> Vec<CoverageGap> {
+        let mut reached: Option<RestorableSpan> = None;
+        let gap_before = |after: RestorableSpan| {
             let before = reached.filter(|before| before.chain.cluster == after.chain.cluster);
             reached = before.filter(|before| before.last.time > after.last.time).or(Some(after));
             let before = before.filter(|before| before.last.time < after.first.time)?;
-            Some(Gap { before, after, is_noted: self.chain(before.chain).is_kept() })
+            Some(CoverageGap { before, after, is_noted: self.chain(before.chain).is_kept() })
         };
         self.spans().into_iter().filter_map(gap_before).collect()
     }
 
     /// The start or end of a span that is closest to `point`, which no span covers.
-    pub fn nearest(&self, point: Point) -> Option<(ChainId, Position)> {
+    pub fn nearest(&self, point: RestorePoint) -> Option<(ChainId, BackupPosition)> {
         let spans = self.spans().into_iter().map(|span| match point {
-            Point::Revision(_) => Span { first: Position { revision: span.oldest, ..span.first }, ..span },
+            RestorePoint::Revision(_) => RestorableSpan { first: BackupPosition { revision: span.oldest, ..span.first }, ..span },
             _ => span,
         });
-        let span = spans.min_by_key(|span| (span.distance(point), Time::MAX - span.last.time))?;
+        let span = spans.min_by_key(|span| (span.distance(point), BackupTime::MAX - span.last.time))?;
         let is_before = match point {
-            Point::Newest => false,
-            Point::Revision(revision) => revision < span.first.revision,
-            Point::Time(time) => time < span.first.time,
+            RestorePoint::Newest => false,
+            RestorePoint::Revision(revision) => revision < span.first.revision,
+            RestorePoint::Time(time) => time < span.first.time,
         };
         Some((span.chain, if is_before { span.first } else { span.last }))
     }
 }
 
-impl<'a> Chain<'a> {
+impl<'a> BackupChain<'a> {
     /// The system clock steps recorded during this chain.
-    pub fn steps(&self) -> Steps {
-        Steps::of(self.id, self.notes)
+    pub fn steps(&self) -> ClockSteps {
+        ClockSteps::of(self.id, self.notes)
     }
 
     /// True if the chain has a `kept` note, so its last state never expires.
     pub fn is_kept(&self) -> bool {
-        self.notes.last().is_some_and(|note| note.kind == Kind::Kept)
+        self.notes.last().is_some_and(|note| note.kind == ObjectKind::Kept)
     }
 
     /// Its first and last revisions and times, whether or not they can be restored. `None` if it has only
     /// notes.
-    pub fn extent(&self) -> Option<Span> {
+    pub fn extent(&self) -> Option<RestorableSpan> {
         let ends = [self.bases, self.changes].map(|objects| [objects.first(), objects.last()]);
         let (ends, steps) = (|| ends.into_iter().flatten().flatten(), self.steps());
         let oldest = ends().map(|object| object.after).min()?;
         let time = steps.shown(ends().map(|it| it.time).max()?);
-        let first = Position { revision: oldest, time: steps.shown(self.id.began).min(time) };
-        let last = Position { revision: ends().map(|it| it.last).max()?, time };
-        Some(Span { chain: self.id, first, last, oldest })
+        let first = BackupPosition { revision: oldest, time: steps.shown(self.id.began).min(time) };
+        let last = BackupPosition { revision: ends().map(|it| it.last).max()?, time };
+        Some(RestorableSpan { chain: self.id, first, last, oldest })
     }
 
     /// The restorable spans, in revision order.
-    pub fn spans(&self) -> Vec<Span> {
-        let (mut spans, steps) = (Vec::<Span>::new(), self.steps());
+    pub fn spans(&self) -> Vec<RestorableSpan> {
+        let (mut spans, steps) = (Vec::<RestorableSpan>::new(), self.steps());
         for base in self.bases {
             let Some((end, _)) = self.reach(base) else { continue };
-            let first = Position { revision: base.last, time: steps.shown(base.time) };
-            let last = Position { time: steps.shown(end.time), ..end };
+            let first = BackupPosition { revision: base.last, time: steps.shown(base.time) };
+            let last = BackupPosition { time: steps.shown(end.time), ..end };
             match spans.last_mut().filter(|open| open.last.revision >= first.revision) {
                 Some(open) => {
                     open.last.revision = open.last.revision.max(last.revision);
                     open.last.time = open.last.time.max(last.time);
                 }
-                None => spans.push(Span { chain: self.id, first, last, oldest: self.oldest(base) }),
+                None => spans.push(RestorableSpan { chain: self.id, first, last, oldest: self.oldest(base) }),
             }
         }
         spans
     }
 
     /// The oldest revision that can be restored from a base.
-    pub fn oldest(&self, base: &Object) -> Revision {
-        let is_its = |it: &&Object| (it.kind, it.last, it.time) == (Kind::History, base.last, base.time);
+    pub fn oldest(&self, base: &BackupObject) -> Revision {
+        let is_its = |it: &&BackupObject| (it.kind, it.last, it.time) == (ObjectKind::History, base.last, base.time);
         self.notes.iter().find(is_its).map_or(base.last, |note| note.after)
     }
 
     /// The missing change objects, each range given as the objects before and after it.
-    pub fn missing(&self) -> Vec<[Object; 2]> {
+    pub fn missing(&self) -> Vec<[BackupObject; 2]> {
         let mut missing = Vec::new();
-        let mut before = self.bases.first().map(|base| Object { last: base.after, ..*base });
+        let mut before = self.bases.first().map(|base| BackupObject { last: base.after, ..*base });
         for object in self.changes {
             missing.extend(before.filter(|it| it.last < object.after).map(|it| [it, *object]));
             before = before.filter(|it| it.last > object.last).or(Some(*object));
@@ -237,11 +237,11 @@ impl<'a> Chain<'a> {
 
     /// The objects needed to restore a point, starting from the newest suitable base. A time refers to the chain's
     /// steady clock.
-    pub fn plan(&self, point: Point) -> Option<Plan<'a>> {
-        let fits = |base: &Object, Position { revision, time }: Position| match point {
-            Point::Newest => true,
-            Point::Revision(wanted) => (self.oldest(base)..=revision).contains(&wanted),
-            Point::Time(wanted) => (base.time..=time).contains(&wanted),
+    pub fn plan(&self, point: RestorePoint) -> Option<RestorePlan<'a>> {
+        let fits = |base: &BackupObject, BackupPosition { revision, time }: BackupPosition| match point {
+            RestorePoint::Newest => true,
+            RestorePoint::Revision(wanted) => (self.oldest(base)..=revision).contains(&wanted),
+            RestorePoint::Time(wanted) => (base.time..=time).contains(&wanted),
         };
         let (base, (_, following)) = self
             .bases
@@ -249,26 +249,26 @@ impl<'a> Chain<'a> {
             .rev()
             .find_map(|base| Some((*base, self.reach(base).filter(|(last, _)| fits(base, *last))?)))?;
         // The base needs all changes up to its upper bound, whatever their times are.
-        let needs = |object: &Object| match point {
-            Point::Revision(revision) => object.after < revision,
-            Point::Time(time) => object.after < base.last || object.time <= time,
-            Point::Newest => true,
+        let needs = |object: &BackupObject| match point {
+            RestorePoint::Revision(revision) => object.after < revision,
+            RestorePoint::Time(time) => object.after < base.last || object.time <= time,
+            RestorePoint::Newest => true,
         };
-        let count = following.partition_point(needs) + usize::from(matches!(point, Point::Time(_)));
-        Some(Plan { base, changes: &following[..count.min(following.len())] })
+        let count = following.partition_point(needs) + usize::from(matches!(point, RestorePoint::Time(_)));
+        Some(RestorePlan { base, changes: &following[..count.min(following.len())] })
     }
 
     /// The last revision and time restorable from a base, and the contiguous changes that follow it. `None` if
     /// changes up to the base's upper bound are missing.
-    pub(crate) fn reach(&self, base: &Object) -> Option<(Position, &'a [Object])> {
-        let is_before = |object: &Object| object.last <= base.after && object.after < base.after;
+    pub(crate) fn reach(&self, base: &BackupObject) -> Option<(BackupPosition, &'a [BackupObject])> {
+        let is_before = |object: &BackupObject| object.last <= base.after && object.after < base.after;
         let following = &self.changes[self.changes.partition_point(is_before)..];
-        let (mut last, mut count) = (Position { revision: base.after, time: base.time }, 0);
+        let (mut last, mut count) = (BackupPosition { revision: base.after, time: base.time }, 0);
         for object in following {
             if object.after > last.revision {
                 break;
             }
-            last = Position { revision: last.revision.max(object.last), time: last.time.max(object.time) };
+            last = BackupPosition { revision: last.revision.max(object.last), time: last.time.max(object.time) };
             count += 1;
         }
         // A later base can prove that nothing changed after the last change object.
@@ -284,18 +284,18 @@ pub(crate) mod tests {
     use super::*;
 
     /// Parses objects such as `b1:2-3@40`: a base of the chain that began at 1, with bounds 2 and 3 and time 40.
-    pub(crate) fn catalogue(text: &str) -> Catalogue {
+    pub(crate) fn catalogue(text: &str) -> BackupCatalogue {
         let object = |word: &str| {
             let numbers: Vec<u64> =
                 word[1..].split([':', '-', '@']).map(|digits| digits.parse().unwrap()).collect();
-            Object {
+            BackupObject {
                 chain: ChainId { began: numbers[0], cluster: 0, random: 0 },
                 kind: match &word[..1] {
-                    "b" => Kind::Base,
-                    "c" => Kind::Changes,
-                    "h" => Kind::History,
-                    "t" => Kind::Clock,
-                    _ => Kind::Kept,
+                    "b" => ObjectKind::Base,
+                    "c" => ObjectKind::Changes,
+                    "h" => ObjectKind::History,
+                    "t" => ObjectKind::Clock,
+                    _ => ObjectKind::Kept,
                 },
                 after: numbers[1].cast_signed(),
                 last: numbers[2].cast_signed(),
@@ -303,12 +303,12 @@ pub(crate) mod tests {
                 is_encrypted: false,
             }
         };
-        Catalogue::new(text.split_whitespace().map(object).collect())
+        BackupCatalogue::new(text.split_whitespace().map(object).collect())
     }
 
     const CHAIN: &str = "b1:2-3@10 c1:1-4@11 c1:4-4@20 c1:4-7@30 b1:6-8@31 c1:7-9@40 c1:9-9@50";
 
-    fn spans(catalogue: &Catalogue) -> Vec<[(Revision, Time); 2]> {
+    fn spans(catalogue: &BackupCatalogue) -> Vec<[(Revision, BackupTime); 2]> {
         catalogue
             .spans()
             .iter()
@@ -323,10 +323,10 @@ pub(crate) mod tests {
         let cut = catalogue(&CHAIN.replace("c1:4-7@30", "c1:5-7@30"));
         assert_eq!(spans(&cut), [[(3, 10), (4, 20)], [(8, 31), (9, 50)]]);
         let chain = cut.chains().next().unwrap();
-        assert!(chain.plan(Point::Revision(5)).is_none() && chain.plan(Point::Time(21)).is_none());
+        assert!(chain.plan(RestorePoint::Revision(5)).is_none() && chain.plan(RestorePoint::Time(21)).is_none());
         let [[before, after]] = chain.missing()[..] else { panic!("one is missing") };
         assert_eq!((before.last, after.after), (4, 5));
-        let nearest = [Point::Revision(5), Point::Revision(7), Point::Time(99)]
+        let nearest = [RestorePoint::Revision(5), RestorePoint::Revision(7), RestorePoint::Time(99)]
             .map(|point| cut.nearest(point).unwrap().1.revision);
         assert_eq!(nearest, [4, 8, 9]);
     }
@@ -335,14 +335,14 @@ pub(crate) mod tests {
     fn a_plan_begins_with_the_newest_base_that_fits() {
         let catalogue = catalogue(CHAIN);
         for (point, base, times) in [
-            (Point::Revision(3), 10, &[11][..]),
-            (Point::Revision(7), 10, &[11, 20, 30]),
-            (Point::Revision(9), 31, &[30, 40]),
-            (Point::Time(25), 10, &[11, 20, 30]),
-            (Point::Time(31), 31, &[30, 40, 50]),
+            (RestorePoint::Revision(3), 10, &[11][..]),
+            (RestorePoint::Revision(7), 10, &[11, 20, 30]),
+            (RestorePoint::Revision(9), 31, &[30, 40]),
+            (RestorePoint::Time(25), 10, &[11, 20, 30]),
+            (RestorePoint::Time(31), 31, &[30, 40, 50]),
         ] {
             let plan = catalogue.chains().next().unwrap().plan(point).unwrap();
-            let found: Vec<Time> = plan.changes.iter().map(|object| object.time).collect();
+            let found: Vec<BackupTime> = plan.changes.iter().map(|object| object.time).collect();
             assert_eq!((plan.base.time, &found[..]), (base, times), "{point:?}");
         }
     }

@@ -5,25 +5,25 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::names::{Object, Time};
-use etchd_sequencer::etcd::schema::{self, Change, Record};
-use etchd_sequencer::etcd::source::Source;
+use crate::names::{BackupObject, BackupTime};
+use etchd_sequencer::etcd::schema::{self, ChangeKind, KeyRecord};
+use etchd_sequencer::etcd::source::EtcdSource;
 pub use etchd_state::api::key_value::KeyValue;
 use etchd_stdx::crc;
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// Complete revisions, in order. Concatenating two encoded messages merges their contents.
 #[derive(Message)]
-pub struct Changes {
+pub struct ChangeBatch {
     /// The revisions, without a gap.
     #[prost(message, repeated, tag = "1")]
-    pub commits: Vec<Commit>,
+    pub commits: Vec<RevisionCommit>,
     /// Leases that these or earlier revisions have used.
     #[prost(message, repeated, tag = "2")]
-    pub leases: Vec<Lease>,
+    pub leases: Vec<LeaseTtl>,
     /// The chain has every revision committed before this time. Older releases do not record it.
     #[prost(uint64, optional, tag = "3")]
-    pub complete_until: Option<Time>,
+    pub complete_until: Option<BackupTime>,
     /// The number of system clock steps since the chain began. It reveals a missing `clock` note.
     #[prost(uint32, tag = "4")]
     pub clock_steps: u32,
@@ -36,7 +36,7 @@ pub struct Changes {
 /// A version of the users and roles, with the fields of etcd's `AuthStatusResponse`. Later versions are
 /// greater: enabling authentication keeps the revision, and every other change raises it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
-pub struct Users {
+pub struct AuthVersion {
     /// The auth revision.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
@@ -50,35 +50,35 @@ pub struct Users {
 pub struct UsersSeen {
     /// The response.
     #[prost(message, required, tag = "1")]
-    pub users: Users,
+    pub users: AuthVersion,
     /// The cluster had this revision before the request.
     #[prost(int64, tag = "2")]
     pub after_revision: Revision,
     /// When the request was sent, on the steady clock.
     #[prost(uint64, tag = "3")]
-    pub after_time: Time,
+    pub after_time: BackupTime,
 }
 
 /// All events of one revision. etcd stores no timestamps, so only bounds on the commit time are known.
 #[derive(Message)]
-pub struct Commit {
+pub struct RevisionCommit {
     /// The revision number.
     #[prost(int64, tag = "1")]
     pub revision: Revision,
     /// It was committed at or after this time.
     #[prost(uint64, tag = "2")]
-    pub earliest: Time,
+    pub earliest: BackupTime,
     /// It was committed at or before this time.
     #[prost(uint64, tag = "3")]
-    pub latest: Time,
+    pub latest: BackupTime,
     /// The events as the watch delivered them.
     #[prost(message, repeated, tag = "4")]
-    pub events: Vec<Event>,
+    pub events: Vec<KeyEvent>,
 }
 
-/// etcd's `Event`.
+/// etcd's `KeyEvent`.
 #[derive(Clone, Message)]
-pub struct Event {
+pub struct KeyEvent {
     /// The field is an enumeration of PUT and DELETE.
     #[prost(bool, tag = "1")]
     pub is_delete: bool,
@@ -89,7 +89,7 @@ pub struct Event {
 
 /// The granted TTL of a lease.
 #[derive(Clone, Copy, Message)]
-pub struct Lease {
+pub struct LeaseTtl {
     /// The id of the lease.
     #[prost(int64, tag = "1")]
     pub id: LeaseId,
@@ -101,23 +101,23 @@ pub struct Lease {
     pub read_after: Option<Revision>,
 }
 
-impl From<schema::Lease> for Lease {
-    fn from(schema::Lease { id, ttl, .. }: schema::Lease) -> Lease {
-        Lease { id, ttl, read_after: None }
+impl From<schema::StoredLease> for LeaseTtl {
+    fn from(schema::StoredLease { id, ttl, .. }: schema::StoredLease) -> LeaseTtl {
+        LeaseTtl { id, ttl, read_after: None }
     }
 }
 
 /// A summary of one revision's events, for comparing histories.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Digest {
+pub(crate) struct RevisionDigest {
     sum: u32,
     pub bytes: usize,
     pub has_put: bool,
 }
 
-impl Digest {
-    pub(crate) fn of(events: &[Event]) -> Digest {
-        Digest {
+impl RevisionDigest {
+    pub(crate) fn of(events: &[KeyEvent]) -> RevisionDigest {
+        RevisionDigest {
             sum: events
                 .iter()
                 .fold(0, |sum, event| crc::append(sum, &[&[u8::from(event.is_delete)], &event.kv])),
@@ -127,7 +127,7 @@ impl Digest {
     }
 }
 
-impl Event {
+impl KeyEvent {
     /// Decodes the key and value, which share the event's buffer.
     ///
     /// # Errors
@@ -137,14 +137,14 @@ impl Event {
     }
 }
 
-impl Changes {
+impl ChangeBatch {
     /// Decodes the contents of an object.
     ///
     /// # Errors
     /// They are corrupt, or the revisions do not match the object's name.
-    pub fn of(object: &Object, contents: Bytes) -> Result<Changes, String> {
+    pub fn of(object: &BackupObject, contents: Bytes) -> Result<ChangeBatch, String> {
         let changes =
-            Changes::decode(contents).map_err(|error| format!("its contents can't be read: {error}"))?;
+            ChangeBatch::decode(contents).map_err(|error| format!("its contents can't be read: {error}"))?;
         let is_whole =
             changes.commits.iter().map(|commit| commit.revision).eq(object.after + 1..=object.last);
         if is_whole { Ok(changes) } else { Err("its revisions do not match its name".to_owned()) }
@@ -157,22 +157,22 @@ impl Changes {
     pub fn in_base(
         database: &Bytes,
         revisions: RangeInclusive<Revision>,
-        (earliest, latest): (Time, Time),
-    ) -> Result<Changes, String> {
-        let mut records = Source::of_database(database).map_err(|error| error.to_string())?.records;
-        let mut commits: Vec<Commit> = Vec::new();
+        (earliest, latest): (BackupTime, BackupTime),
+    ) -> Result<ChangeBatch, String> {
+        let mut records = EtcdSource::of_database(database).map_err(|error| error.to_string())?.records;
+        let mut commits: Vec<RevisionCommit> = Vec::new();
         while let Some((place, record)) = records.next().map_err(|error| error.to_string())? {
-            let Record { main, change, .. } =
-                Record::decode(place, record).map_err(|error| error.to_string())?;
+            let KeyRecord { main, change, .. } =
+                KeyRecord::decode(place, record).map_err(|error| error.to_string())?;
             if !revisions.contains(&main) {
                 continue;
             }
-            let event = Event { is_delete: change == Change::Delete, kv: database.slice_ref(record) };
+            let event = KeyEvent { is_delete: change == ChangeKind::Delete, kv: database.slice_ref(record) };
             match commits.last_mut().filter(|commit| commit.revision == main) {
                 Some(commit) => commit.events.push(event),
-                None => commits.push(Commit { revision: main, earliest, latest, events: vec![event] }),
+                None => commits.push(RevisionCommit { revision: main, earliest, latest, events: vec![event] }),
             }
         }
-        Ok(Changes { commits, ..Changes::default() })
+        Ok(ChangeBatch { commits, ..ChangeBatch::default() })
     }
 }

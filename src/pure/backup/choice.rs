@@ -6,28 +6,28 @@
 
 use std::cmp::Reverse;
 
-use crate::catalogue::{Catalogue, Point, Span};
-use crate::changes::Changes;
-use crate::lineage::{Depth, Lineage};
-use crate::names::{ChainId, Object, Time};
-use crate::replay::{Problem, Source, State, replay};
+use crate::catalogue::{BackupCatalogue, RestorePoint, RestorableSpan};
+use crate::changes::ChangeBatch;
+use crate::lineage::{ComparisonDepth, Lineage};
+use crate::names::{ChainId, BackupObject, BackupTime};
+use crate::replay::{ReadError, ObjectSource, ReplayedState, replay};
 use etchd_stdx::types::Revision;
 
 /// The tolerated skew in milliseconds between two clocks, or two settings of one. Within it, the earlier state is
 /// returned and marked as uncertain.
-const SKEW_MAX: Time = 2_000;
+const SKEW_MAX: BackupTime = 2_000;
 /// How far in the future a chain may end, in milliseconds, before its clock is considered wrong.
-const AHEAD_MAX: Time = 60_000;
+const AHEAD_MAX: BackupTime = 60_000;
 /// How many of a chain's last objects are tried in order to find a readable one.
 const LAST_OBJECTS: usize = 4;
 
 /// Why no state can be returned.
 #[derive(Debug)]
-pub enum Rejection {
+pub enum NoStateError {
     /// No chain covers this point, possibly because of this problem with an object.
-    Absent(Point, Option<Problem>),
+    Absent(RestorePoint, Option<ReadError>),
     /// The user has to choose among these spans.
-    Ambiguous(Doubt, Vec<Span>),
+    Ambiguous(LineageProblem, Vec<RestorableSpan>),
     /// This chain's system clock was stepped, so the time could mean roughly any of these revisions.
     ClockSet(ChainId, Vec<Revision>),
     /// Backup storage or the local machine failed.
@@ -36,7 +36,7 @@ pub enum Rejection {
 
 /// Why chains do not count as one history.
 #[derive(Debug)]
-pub enum Doubt {
+pub enum LineageProblem {
     /// They have different cluster ids.
     Clusters,
     /// They have different keys at the same revision.
@@ -46,47 +46,47 @@ pub enum Doubt {
     /// The latest one ends at a lower revision than another, as after a data loss.
     Rewound,
     /// One of them can't be compared.
-    Unreadable(Problem),
+    Unreadable(ReadError),
 }
 
 /// A caveat about a returned state.
 #[derive(Debug)]
-pub enum Warning {
+pub enum RestoreWarning {
     /// An object was unusable, but other objects produced the same state.
-    Bypassed(Problem),
+    Bypassed(ReadError),
     /// This chain might have covered the point, but lacks its base or some changes.
-    Broken(Span),
+    Broken(RestorableSpan),
     /// This chain may belong to a different history.
-    Other(Span),
+    Other(RestorableSpan),
     /// This chain has later times, but the chosen one continues it.
-    Overtaken(Span),
+    Overtaken(RestorableSpan),
 }
 
 /// The search for one state.
-pub struct Choice<'a, S> {
+pub struct StateSearch<'a, S> {
     /// The objects. Those found to be corrupt are removed.
-    pub catalogue: &'a mut Catalogue,
+    pub catalogue: &'a mut BackupCatalogue,
     /// Their contents.
     pub source: &'a S,
     /// The caller's wall-clock time.
-    pub now: Time,
+    pub now: BackupTime,
     /// The warnings collected so far.
-    pub warnings: Vec<Warning>,
+    pub warnings: Vec<RestoreWarning>,
 }
 
-impl<S: Source> Choice<'_, S> {
-    /// The state at a point. [`State::next`] is set only if the next revision may have been committed before the
+impl<S: ObjectSource> StateSearch<'_, S> {
+    /// The state at a point. [`ReplayedState::next`] is set only if the next revision may have been committed before the
     /// point.
     ///
     /// # Errors
     /// There is no such state, or more than one.
-    pub fn state_at(&mut self, point: Point) -> Result<State, Rejection> {
+    pub fn state_at(&mut self, point: RestorePoint) -> Result<ReplayedState, NoStateError> {
         let mut spans = self.catalogue.spans();
         spans.sort_by_key(|span| Reverse((span.last.time, span.chain)));
         let (span, state) = match point {
-            Point::Newest => self.newest(&spans)?,
-            Point::Revision(revision) => self.at_revision(&spans, revision)?,
-            Point::Time(time) => self.at_time(&spans, time)?,
+            RestorePoint::Newest => self.newest(&spans)?,
+            RestorePoint::Revision(revision) => self.at_revision(&spans, revision)?,
+            RestorePoint::Time(time) => self.at_time(&spans, time)?,
         };
         self.check_twins(&spans, &span, &state)?;
         self.warn_of_breaks(&spans, &span, point);
@@ -94,8 +94,8 @@ impl<S: Source> Choice<'_, S> {
         Ok(state)
     }
 
-    fn newest(&mut self, spans: &[Span]) -> Result<(Span, State), Rejection> {
-        let latest = *spans.first().ok_or(Rejection::Absent(Point::Newest, None))?;
+    fn newest(&mut self, spans: &[RestorableSpan]) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
+        let latest = *spans.first().ok_or(NoStateError::Absent(RestorePoint::Newest, None))?;
         require_one_id(spans.iter().filter(|it| it.overlaps(&latest)))?;
         let of_cluster = spans.iter().rev().filter(|it| it.chain.cluster == latest.chain.cluster);
         let highest = *of_cluster.max_by_key(|it| it.last.revision).expect("the latest is one");
@@ -107,28 +107,28 @@ impl<S: Source> Choice<'_, S> {
             && self.compare(&latest, None, &highest).is_ok()
         {
             // Only a wrong clock explains this. A restored cluster would not have repeated the same changes.
-            self.warnings.push(Warning::Overtaken(latest));
+            self.warnings.push(RestoreWarning::Overtaken(latest));
             span = highest;
         } else if latest.last.time > self.now.saturating_add(AHEAD_MAX) {
-            return Err(Rejection::Ambiguous(Doubt::Times, vec![latest, highest]));
+            return Err(NoStateError::Ambiguous(LineageProblem::Times, vec![latest, highest]));
         }
         let chain = self.catalogue.chain(span.chain);
         if let Some([_, later]) = chain.missing().last().filter(|[_, later]| later.last > span.last.revision)
         {
             let last = chain.changes.last().unwrap_or(later).last;
-            return Err(Rejection::Absent(Point::Revision(last), None));
+            return Err(NoStateError::Absent(RestorePoint::Revision(last), None));
         }
         // The latest state may be from a cluster that lost its data and restarted empty.
         if let Some(higher) = spans.iter().find(|it| it.last.revision > span.last.revision) {
-            return Err(Rejection::Ambiguous(Doubt::Rewound, vec![span, *higher]));
+            return Err(NoStateError::Ambiguous(LineageProblem::Rewound, vec![span, *higher]));
         }
-        let is_other = |it: &&Span| it.chain.cluster != span.chain.cluster;
-        self.warnings.extend(spans.iter().find(is_other).copied().map(Warning::Other));
-        Ok((span, self.read(span.chain, Point::Revision(span.last.revision))?))
+        let is_other = |it: &&RestorableSpan| it.chain.cluster != span.chain.cluster;
+        self.warnings.extend(spans.iter().find(is_other).copied().map(RestoreWarning::Other));
+        Ok((span, self.read(span.chain, RestorePoint::Revision(span.last.revision))?))
     }
 
-    fn at_revision(&mut self, spans: &[Span], revision: Revision) -> Result<(Span, State), Rejection> {
-        let point = Point::Revision(revision);
+    fn at_revision(&mut self, spans: &[RestorableSpan], revision: Revision) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
+        let point = RestorePoint::Revision(revision);
         let having = require_one_id(spans.iter().filter(|span| span.distance(point) == 0))?;
         let Some((span, others)) = having.split_first() else { return self.in_history(spans, revision) };
         let state = self.read(span.chain, point)?;
@@ -139,11 +139,11 @@ impl<S: Source> Choice<'_, S> {
     }
 
     /// Looks in the history of a later base for a revision that no run watched.
-    fn in_history(&mut self, spans: &[Span], revision: Revision) -> Result<(Span, State), Rejection> {
+    fn in_history(&mut self, spans: &[RestorableSpan], revision: Revision) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
         let having =
             require_one_id(spans.iter().filter(|it| (it.oldest..it.first.revision).contains(&revision)))?;
-        let point = Point::Revision(revision);
-        let span = *having.iter().min_by_key(|it| it.first).ok_or(Rejection::Absent(point, None))?;
+        let point = RestorePoint::Revision(revision);
+        let span = *having.iter().min_by_key(|it| it.first).ok_or(NoStateError::Absent(point, None))?;
         let state = self.read(span.chain, point)?;
         let earlier = spans.iter().filter(|it| {
             it.chain.cluster == span.chain.cluster && (span.oldest..revision).contains(&it.last.revision)
@@ -158,10 +158,10 @@ impl<S: Source> Choice<'_, S> {
         Ok((span, state))
     }
 
-    fn at_time(&mut self, spans: &[Span], time: Time) -> Result<(Span, State), Rejection> {
+    fn at_time(&mut self, spans: &[RestorableSpan], time: BackupTime) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
         let having = require_one_id(spans.iter().filter(|span| {
             let steps = self.catalogue.chain(span.chain).steps();
-            steps.moments(time).into_iter().any(|at| span.distance(Point::Time(steps.shown(at))) == 0)
+            steps.moments(time).into_iter().any(|at| span.distance(RestorePoint::Time(steps.shown(at))) == 0)
         }))?;
         let mut found = Vec::new();
         for span in &having {
@@ -175,10 +175,10 @@ impl<S: Source> Choice<'_, S> {
         {
             // Another run had already seen the next revision by then.
             if state.next.is_some_and(|(earliest, _)| earliest > latest.saturating_add(SKEW_MAX)) {
-                return Err(Rejection::Ambiguous(Doubt::Times, having));
+                return Err(NoStateError::Ambiguous(LineageProblem::Times, having));
             }
             state.next = state.next.or(Some((latest, latest)));
-            latest = Time::MAX;
+            latest = BackupTime::MAX;
         }
         for (other, _) in found {
             self.compare_at(state.table.reached().revision.max(other.oldest), &span, Some(&state), &other)?;
@@ -188,24 +188,24 @@ impl<S: Source> Choice<'_, S> {
     }
 
     /// The state of a span at the earliest steady time that `time` may mean, and the latest such steady time.
-    fn read_time(&mut self, span: &Span, time: Time) -> Result<(State, Time), Rejection> {
+    fn read_time(&mut self, span: &RestorableSpan, time: BackupTime) -> Result<(ReplayedState, BackupTime), NoStateError> {
         let chain = self.catalogue.chain(span.chain);
         let moments = chain.steps().moments(time);
         let (earliest, latest) = (moments[0], moments[moments.len() - 1]);
-        let revision_at = |at: &Time| {
+        let revision_at = |at: &BackupTime| {
             let before = chain.changes.iter().take_while(|object| object.time <= *at).last();
-            chain.plan(Point::Time(*at)).map(|plan| before.map_or(0, |it| it.last).max(plan.base.last))
+            chain.plan(RestorePoint::Time(*at)).map(|plan| before.map_or(0, |it| it.last).max(plan.base.last))
         };
         let mut revisions: Vec<Revision> = moments.iter().filter_map(revision_at).collect();
         let is_unknown = self.lacks_notes(span.chain) || revisions.len() < moments.len();
         revisions.dedup();
         let is_far = latest - earliest > SKEW_MAX;
         if is_unknown || is_far && revisions.len() > 1 {
-            return Err(Rejection::ClockSet(span.chain, revisions));
+            return Err(NoStateError::ClockSet(span.chain, revisions));
         }
-        let mut state = self.read(span.chain, Point::Time(earliest))?;
+        let mut state = self.read(span.chain, RestorePoint::Time(earliest))?;
         let shows_no_change =
-            |base: &Object| base.time >= latest && base.last == state.table.reached().revision;
+            |base: &BackupObject| base.time >= latest && base.last == state.table.reached().revision;
         state.next.take_if(|_| self.catalogue.chain(span.chain).bases.iter().any(shows_no_change));
         Ok((state, latest))
     }
@@ -218,30 +218,30 @@ impl<S: Source> Choice<'_, S> {
 
     /// True if the run that wrote `span` ended so far behind that `later` may continue it, although their times
     /// overlap.
-    fn lags_behind(&self, span: &Span, later: &Span) -> bool {
+    fn lags_behind(&self, span: &RestorableSpan, later: &RestorableSpan) -> bool {
         let complete_until = self.last_changes(span.chain).and_then(|last| last.complete_until);
         let steps = self.catalogue.chain(span.chain).steps();
         let is_before = complete_until.is_some_and(|time| steps.shown(time) < later.first.time);
         is_before && span.last.revision < later.oldest && span.overlaps(later)
     }
 
-    fn last_changes(&self, chain: ChainId) -> Option<Changes> {
+    fn last_changes(&self, chain: ChainId) -> Option<ChangeBatch> {
         let mut last = self.catalogue.chain(chain).changes.rchunks(1).take(LAST_OBJECTS);
         last.find_map(|object| self.source.changes(object).next()?.ok())
     }
 
     /// The commit times of revisions in a gap are unknown, so any time in the gap yields the state before them,
     /// marked as uncertain.
-    fn in_gap(&mut self, time: Time) -> Result<(Span, State), Rejection> {
+    fn in_gap(&mut self, time: BackupTime) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
         let mut gaps = self.catalogue.gaps();
         gaps.retain(|gap| gap.has(time));
         require_one_id(gaps.iter().map(|gap| &gap.before))?;
         let gap =
-            gaps.pop().filter(|gap| gap.is_filled()).ok_or(Rejection::Absent(Point::Time(time), None))?;
+            gaps.pop().filter(|gap| gap.is_filled()).ok_or(NoStateError::Absent(RestorePoint::Time(time), None))?;
         if self.lacks_notes(gap.before.chain) {
-            return Err(Rejection::ClockSet(gap.before.chain, vec![gap.before.last.revision]));
+            return Err(NoStateError::ClockSet(gap.before.chain, vec![gap.before.last.revision]));
         }
-        let mut state = self.read(gap.before.chain, Point::Revision(gap.before.last.revision))?;
+        let mut state = self.read(gap.before.chain, RestorePoint::Revision(gap.before.last.revision))?;
         self.compare(&gap.before, Some(&state), &gap.after)?;
         let steps = self.catalogue.chain(gap.before.chain).steps();
         state.next = Some((steps.steady(gap.before.last.time), steps.steady(gap.after.first.time)));
@@ -250,8 +250,8 @@ impl<S: Source> Choice<'_, S> {
 
     /// Chains written concurrently share a history only if their contents match. A mismatch with the chosen chain
     /// is an error, and one between other chains is a warning.
-    fn check_twins(&mut self, spans: &[Span], span: &Span, state: &State) -> Result<(), Rejection> {
-        let spans: Vec<&Span> = spans.iter().filter(|it| it.chain.cluster == span.chain.cluster).collect();
+    fn check_twins(&mut self, spans: &[RestorableSpan], span: &RestorableSpan, state: &ReplayedState) -> Result<(), NoStateError> {
+        let spans: Vec<&RestorableSpan> = spans.iter().filter(|it| it.chain.cluster == span.chain.cluster).collect();
         let extents: Vec<_> = spans.iter().map(|it| self.catalogue.chain(it.chain).extent()).collect();
         let mut is_compared = false;
         for (one, other) in (0..spans.len()).flat_map(|one| (0..one).map(move |other| (other, one))) {
@@ -261,15 +261,15 @@ impl<S: Source> Choice<'_, S> {
             let Some(both) = overlapping.filter(|_| one.chain != other.chain) else { continue };
             let lineage = |depth| Lineage::of(self.catalogue, both.into(), depth);
             let is_beside = one == span && one.overlaps(other);
-            match lineage(Depth::Events(self.source)) {
+            match lineage(ComparisonDepth::Events(self.source)) {
                 Lineage::Different(_) if one == span => {
-                    return Err(Rejection::Ambiguous(Doubt::Keys, vec![*one, *other]));
+                    return Err(NoStateError::Ambiguous(LineageProblem::Keys, vec![*one, *other]));
                 }
                 // Twin clusters may receive the same writes for a while. Comparing all keys costs a restore, so
                 // when the events match it is done only once.
                 Lineage::Same if !is_beside || is_compared => {}
                 _ if is_beside => is_compared = self.compare(span, Some(state), other).map(|()| true)?,
-                Lineage::Unknown if lineage(Depth::Keys(self.source)) == Lineage::Same => {}
+                Lineage::Unknown if lineage(ComparisonDepth::Keys(self.source)) == Lineage::Same => {}
                 _ => self.warn_of_other(other),
             }
         }
@@ -283,9 +283,9 @@ impl<S: Source> Choice<'_, S> {
 
     /// Warns if a chain of the cluster does not continue an earlier one. `spans` are sorted by their ends,
     /// latest first.
-    fn warn_of_breaks(&mut self, spans: &[Span], chosen: &Span, point: Point) {
+    fn warn_of_breaks(&mut self, spans: &[RestorableSpan], chosen: &RestorableSpan, point: RestorePoint) {
         let spans = || spans.iter().filter(|it| it.chain.cluster == chosen.chain.cluster);
-        let precedes = |earlier: &Span, later: &Span| {
+        let precedes = |earlier: &RestorableSpan, later: &RestorableSpan| {
             earlier.chain != later.chain && earlier.last.time < later.first.time
         };
         let predecessor = spans().find(|it| precedes(it, chosen));
@@ -294,10 +294,10 @@ impl<S: Source> Choice<'_, S> {
             .filter(|(earlier, later)| precedes(earlier, later));
         let found = pairs.find(|&(earlier, later)| {
             // Comparing keys costs two more restores. Only the runner-up for the newest state is worth that.
-            let is_rival = point == Point::Newest && later == chosen && Some(earlier) == predecessor;
-            let depth = if is_rival { Depth::Keys(self.source) } else { Depth::Names };
+            let is_rival = point == RestorePoint::Newest && later == chosen && Some(earlier) == predecessor;
+            let depth = if is_rival { ComparisonDepth::Keys(self.source) } else { ComparisonDepth::Names };
             let is_explained =
-                self.warnings.iter().any(|it| matches!(it, Warning::Overtaken(span) if span == later));
+                self.warnings.iter().any(|it| matches!(it, RestoreWarning::Overtaken(span) if span == later));
             !is_explained && Lineage::of(self.catalogue, [*earlier, *later], depth).is_different()
         });
         if let Some((earlier, later)) = found {
@@ -306,31 +306,31 @@ impl<S: Source> Choice<'_, S> {
         }
     }
 
-    /// Adds at most one [`Warning::Other`] per cluster id.
-    fn warn_of_other(&mut self, other: &Span) {
+    /// Adds at most one [`RestoreWarning::Other`] per cluster id.
+    fn warn_of_other(&mut self, other: &RestorableSpan) {
         let cluster = other.chain.cluster;
-        if !self.warnings.iter().any(|it| matches!(it, Warning::Other(span) if span.chain.cluster == cluster))
+        if !self.warnings.iter().any(|it| matches!(it, RestoreWarning::Other(span) if span.chain.cluster == cluster))
         {
-            self.warnings.push(Warning::Other(*other));
+            self.warnings.push(RestoreWarning::Other(*other));
         }
     }
 
     /// Warns of a chain whose objects cover the point, but which cannot restore it.
-    fn warn_of_broken(&mut self, span: &Span, point: Point) {
+    fn warn_of_broken(&mut self, span: &RestorableSpan, point: RestorePoint) {
         let broken = self.catalogue.chains().filter(|it| it.id != span.chain).find_map(|chain| {
-            let covers = |it: &Span| match point {
-                Point::Newest => it.last.time > span.last.time && it.last.revision != span.last.revision,
+            let covers = |it: &RestorableSpan| match point {
+                RestorePoint::Newest => it.last.time > span.last.time && it.last.revision != span.last.revision,
                 _ => it.distance(point) == 0,
             };
             let is_broken =
-                || chain.bases.is_empty() || !chain.missing().is_empty() || point == Point::Newest;
+                || chain.bases.is_empty() || !chain.missing().is_empty() || point == RestorePoint::Newest;
             chain.extent().filter(|it| covers(it) && is_broken() && !chain.spans().iter().any(covers))
         });
-        self.warnings.extend(broken.map(Warning::Broken));
+        self.warnings.extend(broken.map(RestoreWarning::Broken));
     }
 
     /// Requires the same keys at the last revision that two spans have in common.
-    fn compare(&mut self, span: &Span, known: Option<&State>, other: &Span) -> Result<(), Rejection> {
+    fn compare(&mut self, span: &RestorableSpan, known: Option<&ReplayedState>, other: &RestorableSpan) -> Result<(), NoStateError> {
         self.compare_at(span.last.revision.min(other.last.revision), span, known, other)
     }
 
@@ -339,57 +339,57 @@ impl<S: Source> Choice<'_, S> {
     fn compare_at(
         &mut self,
         revision: Revision,
-        span: &Span,
-        known: Option<&State>,
-        other: &Span,
-    ) -> Result<(), Rejection> {
+        span: &RestorableSpan,
+        known: Option<&ReplayedState>,
+        other: &RestorableSpan,
+    ) -> Result<(), NoStateError> {
         let both = [*span, *other];
         if both.iter().any(|it| !(it.oldest..=it.last.revision).contains(&revision)) {
             if !self.lags_behind(span, other) && !self.lags_behind(other, span) {
-                return Err(Rejection::Ambiguous(Doubt::Times, both.to_vec()));
+                return Err(NoStateError::Ambiguous(LineageProblem::Times, both.to_vec()));
             }
             self.warn_of_other(other);
             return Ok(());
         }
         let mut read =
-            |it: &Span| self.read(it.chain, Point::Revision(revision)).map_err(|why| among(why, &both));
+            |it: &RestorableSpan| self.read(it.chain, RestorePoint::Revision(revision)).map_err(|why| among(why, &both));
         let own = match known.filter(|known| known.table.reached().revision == revision) {
             Some(known) => known,
             None => &read(span)?,
         };
         match read(other)?.table.difference(&own.table) {
             None => Ok(()),
-            Some(_) => Err(Rejection::Ambiguous(Doubt::Keys, both.to_vec())),
+            Some(_) => Err(NoStateError::Ambiguous(LineageProblem::Keys, both.to_vec())),
         }
     }
 
     /// Replays a chain up to a revision or a steady time. If a base is corrupt, an earlier one is used.
-    fn read(&mut self, chain: ChainId, point: Point) -> Result<State, Rejection> {
+    fn read(&mut self, chain: ChainId, point: RestorePoint) -> Result<ReplayedState, NoStateError> {
         let (steps, mut cause) = (self.catalogue.chain(chain).steps(), None);
         while let Some(plan) = self.catalogue.chain(chain).plan(point) {
-            self.warnings.extend(cause.take().map(Warning::Bypassed));
+            self.warnings.extend(cause.take().map(RestoreWarning::Bypassed));
             match replay(self.source, plan, point) {
                 Ok(state) => return Ok(state),
-                Err(Problem::Other(why)) => return Err(Rejection::Failed(why)),
+                Err(ReadError::Other(why)) => return Err(NoStateError::Failed(why)),
                 Err(problem) => cause.insert(problem).remove_from(self.catalogue),
             }
         }
-        let point = if let Point::Time(time) = point { Point::Time(steps.shown(time)) } else { point };
-        Err(Rejection::Absent(point, cause))
+        let point = if let RestorePoint::Time(time) = point { RestorePoint::Time(steps.shown(time)) } else { point };
+        Err(NoStateError::Absent(point, cause))
     }
 }
 
-fn require_one_id<'a>(spans: impl Iterator<Item = &'a Span>) -> Result<Vec<Span>, Rejection> {
-    let spans: Vec<Span> = spans.copied().collect();
+fn require_one_id<'a>(spans: impl Iterator<Item = &'a RestorableSpan>) -> Result<Vec<RestorableSpan>, NoStateError> {
+    let spans: Vec<RestorableSpan> = spans.copied().collect();
     let is_one = spans.iter().all(|span| span.chain.cluster == spans[0].chain.cluster);
-    if is_one { Ok(spans) } else { Err(Rejection::Ambiguous(Doubt::Clusters, spans)) }
+    if is_one { Ok(spans) } else { Err(NoStateError::Ambiguous(LineageProblem::Clusters, spans)) }
 }
 
 /// If one of several spans can't be read, the user may still choose another one.
-fn among(rejection: Rejection, spans: &[Span]) -> Rejection {
+fn among(rejection: NoStateError, spans: &[RestorableSpan]) -> NoStateError {
     match rejection {
-        Rejection::Absent(_, Some(problem)) if spans.len() > 1 => {
-            Rejection::Ambiguous(Doubt::Unreadable(problem), spans.to_vec())
+        NoStateError::Absent(_, Some(problem)) if spans.len() > 1 => {
+            NoStateError::Ambiguous(LineageProblem::Unreadable(problem), spans.to_vec())
         }
         other => other,
     }
@@ -397,28 +397,28 @@ fn among(rejection: Rejection, spans: &[Span]) -> Rejection {
 
 #[cfg(test)]
 mod tests {
-    use super::Point::{Newest, Revision, Time};
-    use super::{Choice, Point, Rejection, Warning};
+    use super::RestorePoint::{Newest, Revision, Time};
+    use super::{StateSearch, RestorePoint, NoStateError, RestoreWarning};
     use crate::catalogue::tests::catalogue;
     use crate::replay::tests::Storage;
 
     /// Describes the result as `chain:revision` with its warnings, for chain 1 and some more objects.
-    fn choose(more: &str, source: &Storage, point: Point) -> String {
+    fn choose(more: &str, source: &Storage, point: RestorePoint) -> String {
         let catalogue = &mut catalogue(&format!("b1:2-2@10 c1:2-5@20 c1:5-9@40 {more}"));
-        let mut choice = Choice { catalogue, source, now: 1_000, warnings: Vec::new() };
+        let mut choice = StateSearch { catalogue, source, now: 1_000, warnings: Vec::new() };
         let state = match choice.state_at(point) {
             Ok(state) => state,
-            Err(Rejection::Absent(..)) => return "absent".to_owned(),
-            Err(Rejection::Ambiguous(doubt, _)) => return format!("ambiguous {doubt:?}"),
+            Err(NoStateError::Absent(..)) => return "absent".to_owned(),
+            Err(NoStateError::Ambiguous(doubt, _)) => return format!("ambiguous {doubt:?}"),
             Err(other) => panic!("{other:?}"),
         };
         let mut text = format!("{}:{}", state.chain.began, state.table.reached().revision);
         text.extend(state.next.map(|_| " unsure"));
         text.extend(choice.warnings.iter().map(|warning| match warning {
-            Warning::Bypassed(_) => " bypassed".to_owned(),
-            Warning::Broken(span) => format!(" broken {}", span.chain.began),
-            Warning::Other(span) => format!(" other {}", span.chain.began),
-            Warning::Overtaken(span) => format!(" overtaken {}", span.chain.began),
+            RestoreWarning::Bypassed(_) => " bypassed".to_owned(),
+            RestoreWarning::Broken(span) => format!(" broken {}", span.chain.began),
+            RestoreWarning::Other(span) => format!(" other {}", span.chain.began),
+            RestoreWarning::Overtaken(span) => format!(" overtaken {}", span.chain.began),
         }));
         text
     }

@@ -4,7 +4,7 @@
 //! revisions, and the intervals between them are correct. Each step is recorded in a `clock` note, from which a
 //! reader reconstructs what the system clock showed.
 
-use crate::names::{ChainId, Kind, Object, Time};
+use crate::names::{ChainId, ObjectKind, BackupObject, BackupTime};
 use etchd_stdx::time::Monotonic;
 
 /// The largest step, in milliseconds, that is not recorded. Both clocks are slewed together, so only steps move
@@ -13,16 +13,16 @@ const UNNOTED_MAX: u64 = 100;
 
 /// The current time on both clocks.
 #[derive(Clone, Copy, Debug)]
-pub struct Now {
+pub struct ClockReading {
     /// The monotonic time, used for all timers.
     pub monotonic: Monotonic,
     /// The wall-clock time.
-    pub unix: Time,
+    pub unix: BackupTime,
 }
 
-impl Now {
+impl ClockReading {
     /// The wall-clock time at a later instant, assuming that the clock is not stepped meanwhile.
-    pub fn at(&self, later: Monotonic) -> Time {
+    pub fn at(&self, later: Monotonic) -> BackupTime {
         self.unix + later.0.saturating_sub(self.monotonic.0).div_ceil(1_000_000)
     }
 }
@@ -30,15 +30,15 @@ impl Now {
 /// The clock of a run.
 #[derive(Default)]
 pub(crate) struct SteadyClock {
-    start: Option<Now>,
+    start: Option<ClockReading>,
     /// How far the system clock is ahead of this one, in milliseconds.
     shift: i64,
-    last: Time,
+    last: BackupTime,
 }
 
 impl SteadyClock {
     /// Returns the steady time of `now`, and the system clock's step since the last call in milliseconds, if any.
-    pub(crate) fn read(&mut self, now: Now) -> (Time, Option<i64>) {
+    pub(crate) fn read(&mut self, now: ClockReading) -> (BackupTime, Option<i64>) {
         let shift = now.unix.wrapping_sub(self.start.get_or_insert(now).at(now.monotonic)).cast_signed();
         let step = Some(shift - self.shift).filter(|step| step.unsigned_abs() > UNNOTED_MAX);
         self.shift += step.unwrap_or(0);
@@ -48,27 +48,27 @@ impl SteadyClock {
     }
 
     /// Converts a steady time to the system clock's current setting.
-    pub(crate) fn shown(&self, time: Time) -> Time {
+    pub(crate) fn shown(&self, time: BackupTime) -> BackupTime {
         time.saturating_add_signed(self.shift)
     }
 
     /// The note that records the system clock's setting from a steady time on.
-    pub(crate) fn note(&self, chain: ChainId, time: Time, is_encrypted: bool) -> Object {
+    pub(crate) fn note(&self, chain: ChainId, time: BackupTime, is_encrypted: bool) -> BackupObject {
         let shown = self.shown(time).cast_signed();
-        Object { chain, kind: Kind::Clock, after: shown, last: shown, time, is_encrypted }
+        BackupObject { chain, kind: ObjectKind::Clock, after: shown, last: shown, time, is_encrypted }
     }
 }
 
 /// The settings of the system clock during a chain: the steady time at which each took effect, and its offset.
-pub struct Steps(Vec<(Time, i64)>);
+pub struct ClockSteps(Vec<(BackupTime, i64)>);
 
-impl Steps {
-    pub(crate) fn of(chain: ChainId, notes: &[Object]) -> Steps {
-        let notes = notes.iter().filter(|note| note.kind == Kind::Clock);
+impl ClockSteps {
+    pub(crate) fn of(chain: ChainId, notes: &[BackupObject]) -> ClockSteps {
+        let notes = notes.iter().filter(|note| note.kind == ObjectKind::Clock);
         let mut steps = vec![(chain.began, 0)];
         steps.extend(notes.map(|note| (note.time, note.last - note.time.cast_signed())));
         steps.sort_by_key(|(time, _)| *time);
-        Steps(steps)
+        ClockSteps(steps)
     }
 
     /// The number of clock steps.
@@ -77,26 +77,26 @@ impl Steps {
     }
 
     /// Converts a steady time to the system clock's last setting.
-    pub fn shown(&self, time: Time) -> Time {
+    pub fn shown(&self, time: BackupTime) -> BackupTime {
         time.saturating_add_signed(self.0[self.count()].1)
     }
 
     /// Converts a steady time to what the system clock showed at that moment.
-    pub fn shown_then(&self, time: Time) -> Time {
+    pub fn shown_then(&self, time: BackupTime) -> BackupTime {
         time.saturating_add_signed(
             self.0.iter().rfind(|(from, _)| *from <= time).map_or(0, |(_, shift)| *shift),
         )
     }
 
-    /// The inverse of [`Steps::shown`].
-    pub fn steady(&self, time: Time) -> Time {
+    /// The inverse of [`ClockSteps::shown`].
+    pub fn steady(&self, time: BackupTime) -> BackupTime {
         time.saturating_add_signed(-self.0[self.count()].1)
     }
 
     /// The steady times that a wall-clock time may mean, sorted. The last setting is assumed to be correct. An
     /// earlier one may also have been correct while in effect, because the steady clock stops while a machine is
     /// suspended.
-    pub fn moments(&self, time: Time) -> Vec<Time> {
+    pub fn moments(&self, time: BackupTime) -> Vec<BackupTime> {
         let mut moments = vec![self.steady(time)];
         for pair in self.0.windows(2) {
             let (held, own) = (pair[0].0..pair[1].0, time.saturating_add_signed(-pair[0].1));
@@ -119,11 +119,11 @@ mod tests {
         let mut notes = Vec::new();
         // The clock is five seconds slow from 18 s to 19 s.
         for (time, unix) in [(10_000, 10_000), (18_000, 13_000), (18_500, 13_500), (19_000, 19_000)] {
-            let (steady, step) = clock.read(Now { monotonic: Monotonic(time * 1_000_000), unix });
+            let (steady, step) = clock.read(ClockReading { monotonic: Monotonic(time * 1_000_000), unix });
             assert_eq!(steady, time);
             notes.extend(step.map(|_| clock.note(chain, steady, false)));
         }
-        let ends = |time| Steps::of(chain, &notes).moments(time).into_iter().max();
+        let ends = |time| ClockSteps::of(chain, &notes).moments(time).into_iter().max();
         assert_eq!([12_000, 13_500, 18_500, 20_000].map(ends), [12_000, 18_500, 23_500, 20_000].map(Some));
     }
 }

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::catalogue::{Catalogue, Chain, Point, Span};
-use crate::changes::Digest;
-use crate::replay::{Source, replay};
+use crate::catalogue::{BackupCatalogue, BackupChain, RestorePoint, RestorableSpan};
+use crate::changes::RevisionDigest;
+use crate::replay::{ObjectSource, replay};
 use etchd_stdx::types::Revision;
 
 /// The most revisions whose events are compared between two chains.
@@ -21,14 +21,14 @@ pub enum Lineage {
     /// Their contents match.
     Same,
     /// Neither may be treated as a continuation of the other.
-    Different(Evidence),
+    Different(DivergenceEvidence),
     /// The object names show no difference, and the contents were not or could not be compared.
     Unknown,
 }
 
 /// What shows that two histories differ, in order of precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Evidence {
+pub enum DivergenceEvidence {
     /// The later chain starts below the last revision of the earlier one.
     Rollback,
     /// The keys differ at the last common revision.
@@ -41,19 +41,19 @@ pub enum Evidence {
 
 /// How much a comparison may read.
 #[derive(Clone, Copy)]
-pub enum Depth<'a> {
+pub enum ComparisonDepth<'a> {
     /// Only object names, which never prove [`Lineage::Same`].
     Names,
     /// Also the latest common events.
-    Events(&'a dyn Contents),
+    Events(&'a dyn ObjectContents),
     /// Also all keys, which costs two restores. Falls back to events if the keys can't be loaded.
-    Keys(&'a dyn Contents),
+    Keys(&'a dyn ObjectContents),
 }
 
 impl Lineage {
     /// Compares two spans or chain extents with the same cluster id, given in any order. Unreadable objects
     /// count as missing evidence.
-    pub fn of(catalogue: &Catalogue, mut spans: [Span; 2], depth: Depth<'_>) -> Lineage {
+    pub fn of(catalogue: &BackupCatalogue, mut spans: [RestorableSpan; 2], depth: ComparisonDepth<'_>) -> Lineage {
         spans.sort_by_key(|span| span.first.time);
         let ([earlier, later], chains) = (spans, spans.map(|span| catalogue.chain(span.chain)));
         let is_sequential = earlier.last.time < later.first.time;
@@ -62,20 +62,20 @@ impl Lineage {
         if is_sequential
             && starts.any(|it| it.time > earlier.last.time && it.revision < earlier.last.revision)
         {
-            return Lineage::Different(Evidence::Rollback);
+            return Lineage::Different(DivergenceEvidence::Rollback);
         }
-        let events = |contents: &dyn Contents| contents.have_same_events(chains).zip(Some(Evidence::Events));
+        let events = |contents: &dyn ObjectContents| contents.have_same_events(chains).zip(Some(DivergenceEvidence::Events));
         let compared = match depth {
-            Depth::Names => None,
-            Depth::Events(contents) => events(contents),
-            Depth::Keys(contents) => {
-                contents.have_same_keys(chains).zip(Some(Evidence::Keys)).or_else(|| events(contents))
+            ComparisonDepth::Names => None,
+            ComparisonDepth::Events(contents) => events(contents),
+            ComparisonDepth::Keys(contents) => {
+                contents.have_same_keys(chains).zip(Some(DivergenceEvidence::Keys)).or_else(|| events(contents))
             }
         };
         match compared {
             Some((true, _)) => Lineage::Same,
             Some((false, evidence)) => Lineage::Different(evidence),
-            None if is_sequential && chains[0].is_kept() => Lineage::Different(Evidence::Note),
+            None if is_sequential && chains[0].is_kept() => Lineage::Different(DivergenceEvidence::Note),
             None => Lineage::Unknown,
         }
     }
@@ -86,20 +86,20 @@ impl Lineage {
     }
 }
 
-/// The comparisons that read objects. Every [`Source`] provides them.
-pub trait Contents {
+/// The comparisons that read objects. Every [`ObjectSource`] provides them.
+pub trait ObjectContents {
     /// Whether two chains have the same keys at the lower of their last revisions. `None` if either can't restore
     /// that state.
-    fn have_same_keys(&self, chains: [Chain<'_>; 2]) -> Option<bool>;
+    fn have_same_keys(&self, chains: [BackupChain<'_>; 2]) -> Option<bool>;
 
     /// Whether the last common revisions of two chains have the same events. `None` if they can't be read, or are
     /// inconclusive because none of them has a put.
-    fn have_same_events(&self, chains: [Chain<'_>; 2]) -> Option<bool>;
+    fn have_same_events(&self, chains: [BackupChain<'_>; 2]) -> Option<bool>;
 }
 
-impl<S: Source> Contents for S {
-    fn have_same_keys(&self, chains: [Chain<'_>; 2]) -> Option<bool> {
-        let point = Point::Revision(
+impl<S: ObjectSource> ObjectContents for S {
+    fn have_same_keys(&self, chains: [BackupChain<'_>; 2]) -> Option<bool> {
+        let point = RestorePoint::Revision(
             chains[0].spans().pop()?.last.revision.min(chains[1].spans().pop()?.last.revision),
         );
         let plans = [chains[0].plan(point)?, chains[1].plan(point)?];
@@ -107,18 +107,18 @@ impl<S: Source> Contents for S {
         Some(table(plans[0])?.difference(&table(plans[1])?).is_none())
     }
 
-    fn have_same_events(&self, chains: [Chain<'_>; 2]) -> Option<bool> {
+    fn have_same_events(&self, chains: [BackupChain<'_>; 2]) -> Option<bool> {
         let last = chains[0].changes.last()?.last.min(chains[1].changes.last()?.last);
         let first =
             chains[0].changes[0].after.max(chains[1].changes[0].after).max(last - COMPARED_REVISIONS_MAX);
-        let digests = |chain: Chain<'_>| {
+        let digests = |chain: BackupChain<'_>| {
             let mut digests = BTreeMap::new();
             let objects = chain.changes.iter().rev().filter(|it| it.after.max(first) < it.last.min(last));
             // Reading one object at a time limits the memory use of a run.
             for object in objects.take(COMPARED_OBJECTS_MAX) {
                 let changes = self.changes(std::slice::from_ref(object)).next()?.ok()?;
                 let commits = changes.commits.iter().filter(|it| first < it.revision && it.revision <= last);
-                digests.extend(commits.map(|commit| (commit.revision, Digest::of(&commit.events))));
+                digests.extend(commits.map(|commit| (commit.revision, RevisionDigest::of(&commit.events))));
             }
             Some(digests)
         };
@@ -133,7 +133,7 @@ impl<S: Source> Contents for S {
 
 #[cfg(test)]
 mod tests {
-    use super::Evidence::{Events, Keys, Note, Rollback};
+    use super::DivergenceEvidence::{Events, Keys, Note, Rollback};
     use super::Lineage::{Different, Same, Unknown};
     use super::*;
     use crate::catalogue::tests::catalogue;
@@ -146,7 +146,7 @@ mod tests {
         const NOTED: &str = "k1:2-2@10 b50:9-9@51";
         let (same, forked) = (Storage::default(), Storage::forked_at(7));
         let large = |storage| Storage { is_too_large: true, ..storage };
-        // The expected results for `Depth::Names`, `Depth::Events` and `Depth::Keys`.
+        // The expected results for `ComparisonDepth::Names`, `ComparisonDepth::Events` and `ComparisonDepth::Keys`.
         for (other, storage, expected) in [
             (OVERLAPS, same, [Unknown, Same, Same]),
             (OVERLAPS, forked, [Unknown, Different(Events), Different(Keys)]),
@@ -164,7 +164,7 @@ mod tests {
             let all = catalogue(&format!("b1:2-2@10 c1:2-9@40 {other}"));
             let [first, second] = all.spans()[..] else { panic!("{other}") };
             for spans in [[first, second], [second, first]] {
-                let depths = [Depth::Names, Depth::Events(&storage), Depth::Keys(&storage)];
+                let depths = [ComparisonDepth::Names, ComparisonDepth::Events(&storage), ComparisonDepth::Keys(&storage)];
                 assert_eq!(
                     depths.map(|depth| Lineage::of(&all, spans, depth)),
                     expected,

@@ -5,7 +5,7 @@ use std::fmt;
 use etchd_stdx::types::Revision;
 
 /// Milliseconds of Unix time. Objects and their names use the run's [steady clock](crate::clock).
-pub type Time = u64;
+pub type BackupTime = u64;
 
 /// Revisions and times in names are below this, so that adding one cannot overflow.
 const NUMBER_END: u64 = i64::MAX as u64;
@@ -14,7 +14,7 @@ const NUMBER_END: u64 = i64::MAX as u64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChainId {
     /// When it began.
-    pub began: Time,
+    pub began: BackupTime,
     /// The id of the cluster.
     pub cluster: u64,
     /// Distinguishes chains that began at the same time.
@@ -29,7 +29,7 @@ impl fmt::Display for ChainId {
 
 /// What an object holds. A note is an empty object whose name carries all its information.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum ObjectKind {
     /// A snapshot, whose exact revision is unknown. Applying the changes between the two bounds yields the state
     /// at the upper bound.
     Base,
@@ -45,8 +45,8 @@ pub enum Kind {
     Kept,
 }
 
-impl Kind {
-    const ALL: [Kind; 5] = [Kind::Base, Kind::Changes, Kind::History, Kind::Clock, Kind::Kept];
+impl ObjectKind {
+    const ALL: [ObjectKind; 5] = [ObjectKind::Base, ObjectKind::Changes, ObjectKind::History, ObjectKind::Clock, ObjectKind::Kept];
 
     fn word(self) -> &'static str {
         ["base", "changes", "history", "clock", "kept"][self as usize]
@@ -55,43 +55,43 @@ impl Kind {
 
 /// A file in a backup. Objects sort by chain, then by kind, then by revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Object {
+pub struct BackupObject {
     /// The chain that it belongs to.
     pub chain: ChainId,
     /// What it holds.
-    pub kind: Kind,
-    /// The lower bound of its revisions, which [`Kind`] explains.
+    pub kind: ObjectKind,
+    /// The lower bound of its revisions, which [`ObjectKind`] explains.
     pub after: Revision,
     /// The upper bound.
     pub last: Revision,
     /// Revision `last` was committed at or before this time.
-    pub time: Time,
+    pub time: BackupTime,
     /// True if it is encrypted with age.
     pub is_encrypted: bool,
 }
 
-impl fmt::Display for Object {
+impl fmt::Display for BackupObject {
     /// Writes its path in backup storage.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Object { chain, kind, after, last, time, is_encrypted } = self;
+        let BackupObject { chain, kind, after, last, time, is_encrypted } = self;
         let kind = kind.word();
         let age = if *is_encrypted { ".age" } else { "" };
         write!(formatter, "{chain}/{kind}-{after:019}-{last:019}-{time:013}.gz{age}")
     }
 }
 
-impl Object {
+impl BackupObject {
     /// Parses a path. Returns `None` unless it is exactly what a run would have written.
-    pub fn parse(path: &str) -> Option<Object> {
+    pub fn parse(path: &str) -> Option<BackupObject> {
         let mut parts = path.split(['/', '-', '.']);
         let [cluster, began, random, kind, after, last, time] =
             [(); 7].map(|()| parts.next().unwrap_or_default());
         let number = |digits: &str| digits.parse::<u64>().ok().filter(|number| *number < NUMBER_END);
         let (cluster, random) =
             (u64::from_str_radix(cluster, 16).ok()?, u32::from_str_radix(random, 16).ok()?);
-        let object = Object {
+        let object = BackupObject {
             chain: ChainId { began: number(began)?, cluster, random },
-            kind: Kind::ALL.into_iter().find(|it| it.word() == kind)?,
+            kind: ObjectKind::ALL.into_iter().find(|it| it.word() == kind)?,
             after: number(after)?.cast_signed(),
             last: number(last)?.cast_signed(),
             time: number(time)?,
@@ -108,8 +108,8 @@ mod tests {
     #[test]
     fn only_the_names_of_a_run_are_objects() {
         let path = "00000000000000ab/1798500000000-0000cdef/base-0000000000000000007-0000000000000000009-1798500000123.gz.age";
-        let object = Object::parse(path).expect("it is one");
-        assert_eq!((object.chain.cluster, object.kind, object.after, object.last), (0xab, Kind::Base, 7, 9));
+        let object = BackupObject::parse(path).expect("it is one");
+        assert_eq!((object.chain.cluster, object.kind, object.after, object.last), (0xab, ObjectKind::Base, 7, 9));
         for (good, bad) in [
             ("base", "bass"),
             (".age", ".age#1"),
@@ -118,7 +118,7 @@ mod tests {
             ("-000000", "-990000"),
             (".gz", ""),
         ] {
-            assert_eq!(Object::parse(&path.replace(good, bad)), None, "{bad}");
+            assert_eq!(BackupObject::parse(&path.replace(good, bad)), None, "{bad}");
         }
     }
 }

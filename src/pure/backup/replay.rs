@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::catalogue::{Catalogue, Plan, Point};
-use crate::changes::{Changes, Lease};
-use crate::names::{ChainId, Object, Time};
-use crate::table::Table;
+use crate::catalogue::{BackupCatalogue, RestorePlan, RestorePoint};
+use crate::changes::{ChangeBatch, LeaseTtl};
+use crate::names::{ChainId, BackupObject, BackupTime};
+use crate::table::ReplayTable;
 use etchd_sequencer::etcd::source;
 
 /// The search for TTLs stops after this many consecutive objects without a wanted one. A lease that ended
@@ -14,85 +14,85 @@ const FRUITLESS_OBJECTS: usize = 300;
 
 /// Why something could not be read.
 #[derive(Clone, Debug)]
-pub enum Problem {
+pub enum ReadError {
     /// An object is unusable. The text follows its name in messages, and `true` means that its whole chain is
     /// affected.
-    Object(Object, String, bool),
+    Object(BackupObject, String, bool),
     /// Backup storage or the local machine failed.
     Other(String),
 }
 
-impl Problem {
+impl ReadError {
     /// Returns a function that builds the problem for a corrupt object.
-    pub fn corrupt(object: &Object) -> impl Fn(String) -> Problem {
-        move |why| Problem::Object(*object, format!("is corrupt: {why}"), false)
+    pub fn corrupt(object: &BackupObject) -> impl Fn(String) -> ReadError {
+        move |why| ReadError::Object(*object, format!("is corrupt: {why}"), false)
     }
 
     /// The error message.
     pub fn text(&self) -> String {
         match self {
-            Problem::Object(object, why, _) => format!("{object} {why}"),
-            Problem::Other(why) => why.clone(),
+            ReadError::Object(object, why, _) => format!("{object} {why}"),
+            ReadError::Other(why) => why.clone(),
         }
     }
 
     /// Removes the affected objects from a catalogue.
-    pub fn remove_from(&self, catalogue: &mut Catalogue) {
-        if let Problem::Object(bad, _, is_of_chain) = self {
+    pub fn remove_from(&self, catalogue: &mut BackupCatalogue) {
+        if let ReadError::Object(bad, _, is_of_chain) = self {
             catalogue.retain(|object| object != bad && !(*is_of_chain && object.chain == bad.chain));
         }
     }
 }
 
 /// Provides the contents of objects.
-pub trait Source {
+pub trait ObjectSource {
     /// Loads the database of a base, and the contents of change objects. Together they may exceed memory.
     ///
     /// # Errors
     /// The first object that can't be read.
-    fn load(&self, base: &Object, changes: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem>;
+    fn load(&self, base: &BackupObject, changes: &[BackupObject]) -> Result<(Bytes, Vec<Bytes>), ReadError>;
 
     /// Reads change objects one at a time.
-    fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>>;
+    fn changes(&self, objects: &[BackupObject]) -> impl Iterator<Item = Result<ChangeBatch, ReadError>>;
 }
 
 /// The keys at a point.
-pub struct State {
+pub struct ReplayedState {
     /// The chain that they were restored from.
     pub chain: ChainId,
     /// The base, which supplies the users.
-    pub base: Object,
+    pub base: BackupObject,
     /// The keys.
-    pub table: Table,
-    /// For a [`Point::Time`]: bounds on the steady time of the next revision. If the objects hold no next
+    pub table: ReplayTable,
+    /// For a [`RestorePoint::Time`]: bounds on the steady time of the next revision. If the objects hold no next
     /// revision, the upper bound is the requested time itself.
-    pub next: Option<(Time, Time)>,
+    pub next: Option<(BackupTime, BackupTime)>,
 }
 
 /// Applies the objects of a plan up to a point.
 ///
 /// # Errors
 /// One of them can't be read.
-pub fn replay(source: &impl Source, plan: Plan<'_>, point: Point) -> Result<State, Problem> {
+pub fn replay(source: &impl ObjectSource, plan: RestorePlan<'_>, point: RestorePoint) -> Result<ReplayedState, ReadError> {
     let (database, contents) = source.load(&plan.base, plan.changes)?;
-    let mut table = Table::new(&plan.base, &database, point).map_err(Problem::corrupt(&plan.base))?;
+    let mut table = ReplayTable::new(&plan.base, &database, point).map_err(ReadError::corrupt(&plan.base))?;
     let (mut next, mut complete_until) = (None, None);
     for (object, contents) in plan.changes.iter().zip(contents) {
-        let changes = Changes::of(object, contents).map_err(Problem::corrupt(object))?;
-        next = next.or(table.apply_until(&changes, point).map_err(Problem::corrupt(object))?);
+        let changes = ChangeBatch::of(object, contents).map_err(ReadError::corrupt(object))?;
+        next = next.or(table.apply_until(&changes, point).map_err(ReadError::corrupt(object))?);
         complete_until = changes.complete_until;
     }
     let next = match point {
-        Point::Time(time) => next.or(complete_until.map(|until| (until, until.max(time)))),
+        RestorePoint::Time(time) => next.or(complete_until.map(|until| (until, until.max(time)))),
         _ => None,
     };
-    Ok(State { chain: plan.base.chain, base: plan.base, table, next })
+    Ok(ReplayedState { chain: plan.base.chain, base: plan.base, table, next })
 }
 
-impl State {
+impl ReplayedState {
     /// Searches later objects for TTLs that the run learned afterwards, and the next base for those that it had no
     /// time to query. TTLs in unreadable objects stay unknown.
-    pub fn find_ttls(&mut self, source: &impl Source, catalogue: &Catalogue) {
+    pub fn find_ttls(&mut self, source: &impl ObjectSource, catalogue: &BackupCatalogue) {
         let (revision, changes) = (self.table.reached().revision, catalogue.chain(self.chain).changes);
         let mut later = source.changes(&changes[changes.partition_point(|object| object.after < revision)..]);
         let mut fruitless = 0;
@@ -110,19 +110,19 @@ impl State {
         }
     }
 
-    fn ttls_of_next_base(&self, source: &impl Source, catalogue: &Catalogue) -> Option<Vec<Lease>> {
+    fn ttls_of_next_base(&self, source: &impl ObjectSource, catalogue: &BackupCatalogue) -> Option<Vec<LeaseTtl>> {
         let gap =
             catalogue.gaps().into_iter().find(|gap| gap.before.chain == self.chain && gap.is_filled())?;
         let (database, _) = source.load(catalogue.chain(gap.after.chain).bases.first()?, &[]).ok()?;
-        let leases = source::Source::of_database(&database).ok()?.tables.leases;
-        Some(leases.into_iter().map(Lease::from).collect())
+        let leases = source::EtcdSource::of_database(&database).ok()?.tables.leases;
+        Some(leases.into_iter().map(LeaseTtl::from).collect())
     }
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::changes::{Commit, KeyValue};
+    use crate::changes::{RevisionCommit, KeyValue};
     use crate::table::tests::{commit, database};
     use etchd_stdx::types::Revision;
     use prost::Message;
@@ -134,7 +134,7 @@ pub(crate) mod tests {
         pub fork: Option<Revision>,
         pub is_too_large: bool,
         /// The time in the name of a corrupt base.
-        pub corrupt: Option<Time>,
+        pub corrupt: Option<BackupTime>,
     }
 
     impl Storage {
@@ -142,7 +142,7 @@ pub(crate) mod tests {
             Storage { fork: Some(revision), ..Storage::default() }
         }
 
-        fn contents(&self, object: &Object) -> Changes {
+        fn contents(&self, object: &BackupObject) -> ChangeBatch {
             let put = |revision| {
                 let writer = self.fork.filter(|fork| *fork <= revision).map_or(0, |_| object.chain.began);
                 let pair = KeyValue {
@@ -153,25 +153,25 @@ pub(crate) mod tests {
                     version: revision - 1,
                     lease: 0,
                 };
-                Commit { earliest: object.time, latest: object.time, ..commit(pair) }
+                RevisionCommit { earliest: object.time, latest: object.time, ..commit(pair) }
             };
-            Changes { commits: (object.after + 1..=object.last).map(put).collect(), ..Changes::default() }
+            ChangeBatch { commits: (object.after + 1..=object.last).map(put).collect(), ..ChangeBatch::default() }
         }
     }
 
-    impl Source for Storage {
-        fn load(&self, base: &Object, changes: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
+    impl ObjectSource for Storage {
+        fn load(&self, base: &BackupObject, changes: &[BackupObject]) -> Result<(Bytes, Vec<Bytes>), ReadError> {
             if self.is_too_large {
-                return Err(Problem::Other("too large".to_owned()));
+                return Err(ReadError::Other("too large".to_owned()));
             }
             if self.corrupt == Some(base.time) {
-                return Err(Problem::corrupt(base)("bad checksum".to_owned()));
+                return Err(ReadError::corrupt(base)("bad checksum".to_owned()));
             }
             let changes = changes.iter().map(|it| self.contents(it).encode_to_vec().into()).collect();
-            Ok((database(&self.contents(&Object { after: 1, ..*base }).commits, None), changes))
+            Ok((database(&self.contents(&BackupObject { after: 1, ..*base }).commits, None), changes))
         }
 
-        fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {
+        fn changes(&self, objects: &[BackupObject]) -> impl Iterator<Item = Result<ChangeBatch, ReadError>> {
             objects.iter().map(|object| Ok(self.contents(object)))
         }
     }

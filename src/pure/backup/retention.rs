@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::catalogue::{Catalogue, Chain, Position, Span};
-use crate::lineage::{Depth, Lineage};
-use crate::names::{ChainId, Kind, Object, Time};
-use crate::replay::Source;
+use crate::catalogue::{BackupCatalogue, BackupChain, BackupPosition, RestorableSpan};
+use crate::lineage::{ComparisonDepth, Lineage};
+use crate::names::{ChainId, ObjectKind, BackupObject, BackupTime};
+use crate::replay::ObjectSource;
 use etchd_stdx::time::Monotonic;
 
 /// A chain without a new object for this long has ended. A run stores one every minute.
@@ -23,8 +23,8 @@ const DOUBTED_PAUSES: usize = 3;
 /// What a run remembers from one pass to the next.
 pub struct Retention {
     /// Milliseconds for which every state is kept.
-    keep: Time,
-    ends: BTreeMap<ChainId, End>,
+    keep: BackupTime,
+    ends: BTreeMap<ChainId, ChainEnd>,
     /// When the last pass ran.
     passed_at: Option<Monotonic>,
     /// The injected bug that treats all chains with the same cluster id as one history.
@@ -34,8 +34,8 @@ pub struct Retention {
 
 /// The last base and the last change object of a chain.
 #[derive(Clone, Copy)]
-struct End {
-    objects: [Option<Object>; 2],
+struct ChainEnd {
+    objects: [Option<BackupObject>; 2],
     /// The last pass that did not see them, and the first one that did.
     unseen_at: Option<Monotonic>,
     seen_at: Monotonic,
@@ -43,34 +43,34 @@ struct End {
 
 /// The result of one pass.
 #[derive(Debug, Default)]
-pub struct Expired {
+pub struct RetentionResult {
     /// The objects to remove, in this order.
-    pub objects: Vec<Object>,
+    pub objects: Vec<BackupObject>,
     /// The notes to store after the removals have freed space.
-    pub notes: Vec<Object>,
+    pub notes: Vec<BackupObject>,
 }
 
 /// A chain, with the facts derived from its object names.
-struct Entry<'a> {
-    chain: Chain<'a>,
-    extent: Span,
+struct ChainSummary<'a> {
+    chain: BackupChain<'a>,
+    extent: RestorableSpan,
     /// Its last span, if it has any.
-    span: Option<Span>,
+    span: Option<RestorableSpan>,
     /// The age of its end.
-    age: Age,
+    age: MinimumAge,
 }
 
 /// A lower bound on an age.
 #[derive(Clone, Copy)]
-struct Age {
-    millis: Time,
+struct MinimumAge {
+    millis: BackupTime,
     /// The pauses between runs that `millis` excludes, in milliseconds, longest first.
-    excluded_pauses: [Time; DOUBTED_PAUSES],
+    excluded_pauses: [BackupTime; DOUBTED_PAUSES],
 }
 
 /// What a pass does with a chain.
 #[derive(Clone, Copy, PartialEq)]
-enum Disposition {
+enum RetentionAction {
     Keep,
     /// Its expired states are removed, but not its last one.
     Trimmed,
@@ -83,7 +83,7 @@ impl Retention {
     /// Creates the state before the first pass.
     pub fn new(keep: Duration) -> Retention {
         Retention {
-            keep: keep.as_millis().try_into().unwrap_or(Time::MAX),
+            keep: keep.as_millis().try_into().unwrap_or(BackupTime::MAX),
             ends: BTreeMap::new(),
             passed_at: None,
             #[cfg(feature = "testing")]
@@ -95,65 +95,65 @@ impl Retention {
     /// zero-length objects, and `catalogue` the others.
     pub fn expired(
         &mut self,
-        (catalogue, empty): (&Catalogue, &[Object]),
-        source: &impl Source,
+        (catalogue, empty): (&BackupCatalogue, &[BackupObject]),
+        source: &impl ObjectSource,
         own: ChainId,
         now: Monotonic,
-    ) -> Expired {
+    ) -> RetentionResult {
         let (entries, mut expired, mut cuts) =
-            (self.entries(catalogue, own, now), Expired::default(), BTreeMap::new());
+            (self.entries(catalogue, own, now), RetentionResult::default(), BTreeMap::new());
         for entry in &entries {
-            let Entry { chain, .. } = entry;
+            let ChainSummary { chain, .. } = entry;
             let outcome = if chain.id == own {
-                Disposition::Trimmed
+                RetentionAction::Trimmed
             } else {
                 self.outcome(entry, &entries, catalogue, source)
             };
             match outcome {
-                Disposition::Keep => {}
-                Disposition::Delete => drop(cuts.insert(chain.id, None)),
+                RetentionAction::Keep => {}
+                RetentionAction::Delete => drop(cuts.insert(chain.id, None)),
                 outcome => {
                     cuts.extend(self.first_needed(entry).map(|base| (chain.id, Some(base))));
-                    if outcome == Disposition::Noted {
-                        expired.notes.extend(chain.bases.last().map(|it| Object { kind: Kind::Kept, ..*it }));
+                    if outcome == RetentionAction::Noted {
+                        expired.notes.extend(chain.bases.last().map(|it| BackupObject { kind: ObjectKind::Kept, ..*it }));
                     }
                 }
             }
         }
         // The evidence for the notes must remain until they are stored. Meanwhile, removing old bases frees space.
         let is_free = expired.notes.is_empty();
-        let is_expired = |object: &&Object| match (cuts.get(&object.chain), object.kind) {
-            (None, _) | (Some(Some(_)), Kind::Clock | Kind::Kept) => false,
+        let is_expired = |object: &&BackupObject| match (cuts.get(&object.chain), object.kind) {
+            (None, _) | (Some(Some(_)), ObjectKind::Clock | ObjectKind::Kept) => false,
             (Some(None), _) => is_free,
-            (Some(Some(first)), Kind::Base | Kind::History) => object.time < first.time,
-            (Some(Some(first)), Kind::Changes) => is_free && object.last < first.after,
+            (Some(Some(first)), ObjectKind::Base | ObjectKind::History) => object.time < first.time,
+            (Some(Some(first)), ObjectKind::Changes) => is_free && object.last < first.after,
         };
         expired.objects = empty.iter().chain(catalogue.objects()).filter(is_expired).copied().collect();
         expired
     }
 
     /// The chains with their ages, sorted by end time, latest first.
-    fn entries<'a>(&mut self, catalogue: &'a Catalogue, own: ChainId, now: Monotonic) -> Vec<Entry<'a>> {
+    fn entries<'a>(&mut self, catalogue: &'a BackupCatalogue, own: ChainId, now: Monotonic) -> Vec<ChainSummary<'a>> {
         let (before, unseen_at) = (std::mem::take(&mut self.ends), self.passed_at.replace(now));
-        let since = |at: Monotonic| now.since(at).as_millis() as Time;
+        let since = |at: Monotonic| now.since(at).as_millis() as BackupTime;
         let mut entries = Vec::new();
         for (chain, extent) in catalogue.chains().filter_map(|chain| Some((chain, chain.extent()?))) {
             let objects = [chain.bases, chain.changes].map(|objects| objects.last().copied());
             let known = before.get(&chain.id).copied().filter(|end| end.objects == objects);
-            let end = known.unwrap_or(End { objects, unseen_at, seen_at: now });
+            let end = known.unwrap_or(ChainEnd { objects, unseen_at, seen_at: now });
             self.ends.insert(chain.id, end);
-            let age = Age { millis: since(end.seen_at), excluded_pauses: [0; DOUBTED_PAUSES] };
-            entries.push(Entry { chain, extent, span: chain.spans().pop(), age });
+            let age = MinimumAge { millis: since(end.seen_at), excluded_pauses: [0; DOUBTED_PAUSES] };
+            entries.push(ChainSummary { chain, extent, span: chain.spans().pop(), age });
         }
         entries.sort_by_key(|entry| std::cmp::Reverse((entry.extent.last.time, entry.chain.id)));
         for at in 0..entries.len() {
             let ages = entries[..at].iter().filter_map(|later| later.age_of(&entries[at].extent));
             // On a tie, prefer the age derived from the nearest chain, which has excluded the least time.
-            let older = |one: Age, next: Age| if next.millis >= one.millis { next } else { one };
+            let older = |one: MinimumAge, next: MinimumAge| if next.millis >= one.millis { next } else { one };
             let (id, age) = (entries[at].chain.id, ages.fold(entries[at].age, older));
             // Whatever a chain's clock says, an object that this run saw appear is no older than its appearance.
             let arrival = if id == own { Some(self.ends[&id].seen_at) } else { self.ends[&id].unseen_at };
-            entries[at].age = Age { millis: age.millis.min(arrival.map_or(Time::MAX, since)), ..age };
+            entries[at].age = MinimumAge { millis: age.millis.min(arrival.map_or(BackupTime::MAX, since)), ..age };
         }
         entries
     }
@@ -161,78 +161,78 @@ impl Retention {
     /// The disposition of a chain other than the run's own.
     fn outcome(
         &self,
-        entry: &Entry<'_>,
-        all: &[Entry<'_>],
-        catalogue: &Catalogue,
-        source: &impl Source,
-    ) -> Disposition {
+        entry: &ChainSummary<'_>,
+        all: &[ChainSummary<'_>],
+        catalogue: &BackupCatalogue,
+        source: &impl ObjectSource,
+    ) -> RetentionAction {
         let (extent, age) = (entry.extent, entry.age.millis);
         let others = || all.iter().filter(|it| it.chain.id != entry.chain.id);
         let later = || others().filter(|it| it.extent.first.time > extent.last.time);
         let next = later().filter(|it| it.span.is_some()).min_by_key(|it| it.extent.first.time);
         let is_replaced = age >= self.keep && next.is_some_and(|next| next.age_of_start() >= self.keep);
         let Some(span) = entry.span else {
-            return if is_replaced { Disposition::Delete } else { Disposition::Keep };
+            return if is_replaced { RetentionAction::Delete } else { RetentionAction::Keep };
         };
         #[cfg(feature = "testing")]
         if self.trusts_ids && age >= self.keep {
-            return Disposition::Delete;
+            return RetentionAction::Delete;
         }
         let mut following =
             later().filter(|it| next.is_none_or(|next| it.extent.first.time <= next.extent.first.time));
         let differs =
-            |other: &Entry<'_>, depth| Lineage::of(catalogue, [span, other.extent], depth).is_different();
-        if !entry.chain.is_kept() && following.any(|it| differs(it, Depth::Names)) {
-            return Disposition::Noted;
+            |other: &ChainSummary<'_>, depth| Lineage::of(catalogue, [span, other.extent], depth).is_different();
+        if !entry.chain.is_kept() && following.any(|it| differs(it, ComparisonDepth::Names)) {
+            return RetentionAction::Noted;
         }
         let mut beside = others().filter(|it| it.extent.overlaps(&extent)).peekable();
         if age < self.keep {
             // A run that is still active may have a longer retention period.
             let has_ended = beside.peek().is_none() && Duration::from_millis(age) >= SILENCE_OF_ENDED;
-            return if has_ended { Disposition::Trimmed } else { Disposition::Keep };
+            return if has_ended { RetentionAction::Trimmed } else { RetentionAction::Keep };
         }
         if entry.chain.is_kept() {
-            return Disposition::Trimmed;
+            return RetentionAction::Trimmed;
         }
         let mut outcome = if is_replaced && let Some(next) = next {
-            if differs(next, Depth::Keys(source)) { Disposition::Noted } else { Disposition::Delete }
+            if differs(next, ComparisonDepth::Keys(source)) { RetentionAction::Noted } else { RetentionAction::Delete }
         } else {
-            Disposition::Trimmed
+            RetentionAction::Trimmed
         };
         for other in beside {
-            if Lineage::of(catalogue, [extent, other.extent], Depth::Keys(source)) != Lineage::Same {
-                outcome = Disposition::Noted;
+            if Lineage::of(catalogue, [extent, other.extent], ComparisonDepth::Keys(source)) != Lineage::Same {
+                outcome = RetentionAction::Noted;
             } else if other.span.is_some_and(|it| (it.last, it.chain) > (span.last, span.chain)) {
-                return Disposition::Delete;
+                return RetentionAction::Delete;
             }
         }
         outcome
     }
 
     /// The newest base from which a chain can restore all its unexpired states and its last state.
-    fn first_needed(&self, Entry { chain, extent, span, age }: &Entry<'_>) -> Option<Object> {
+    fn first_needed(&self, ChainSummary { chain, extent, span, age }: &ChainSummary<'_>) -> Option<BackupObject> {
         let (steps, last) = (chain.steps(), span.as_ref()?.last.time);
         let limit = steps.steady(extent.last.time).saturating_add(age.millis).checked_sub(self.keep)?;
-        let reaches = |base: &&Object| {
+        let reaches = |base: &&BackupObject| {
             chain.reach(base).is_some_and(|(end, _)| end.time >= limit.min(steps.steady(last)))
         };
         chain.bases.iter().rev().filter(|base| base.time <= limit).find(reaches).copied()
     }
 }
 
-impl Entry<'_> {
+impl ChainSummary<'_> {
     /// A lower bound on the age of its first base.
-    fn age_of_start(&self) -> Time {
-        let began = self.chain.bases.first().map_or(Time::MAX, |base| self.chain.steps().shown(base.time));
+    fn age_of_start(&self) -> BackupTime {
+        let began = self.chain.bases.first().map_or(BackupTime::MAX, |base| self.chain.steps().shown(base.time));
         self.age.millis.saturating_add(self.extent.last.time.saturating_sub(began))
     }
 
     /// A lower bound on the age of an earlier chain's end, counted from where this chain passed it in both
     /// revision and time.
-    fn age_of(&self, earlier: &Span) -> Option<Age> {
-        let Position { revision, time } = earlier.last;
-        let first_beyond = |objects: &[Object]| {
-            let is_before = |it: &Object| self.extent.first.revision < revision && it.last <= revision;
+    fn age_of(&self, earlier: &RestorableSpan) -> Option<MinimumAge> {
+        let BackupPosition { revision, time } = earlier.last;
+        let first_beyond = |objects: &[BackupObject]| {
+            let is_before = |it: &BackupObject| self.extent.first.revision < revision && it.last <= revision;
             objects.get(objects.partition_point(is_before)).map(|object| object.time)
         };
         let passed = [self.chain.bases, self.chain.changes].into_iter().filter_map(first_beyond).min()?;
@@ -241,7 +241,7 @@ impl Entry<'_> {
         for longer in &mut age.excluded_pauses {
             (*longer, pause) = (pause.max(*longer), pause.min(*longer));
         }
-        Some(Age { millis: age.millis.saturating_add(run).saturating_add(pause), ..age })
+        Some(MinimumAge { millis: age.millis.saturating_add(run).saturating_add(pause), ..age })
     }
 }
 
@@ -249,19 +249,19 @@ impl Entry<'_> {
 mod tests {
     use super::*;
     use crate::catalogue::tests::catalogue;
-    use crate::changes::Changes;
-    use crate::replay::Problem;
+    use crate::changes::ChangeBatch;
+    use crate::replay::ReadError;
     use bytes::Bytes;
 
     struct Encrypted;
 
-    impl Source for Encrypted {
-        fn load(&self, _: &Object, _: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
-            Err(Problem::Other(String::new()))
+    impl ObjectSource for Encrypted {
+        fn load(&self, _: &BackupObject, _: &[BackupObject]) -> Result<(Bytes, Vec<Bytes>), ReadError> {
+            Err(ReadError::Other(String::new()))
         }
 
-        fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {
-            objects.iter().map(|_| Err(Problem::Other(String::new())))
+        fn changes(&self, objects: &[BackupObject]) -> impl Iterator<Item = Result<ChangeBatch, ReadError>> {
+            objects.iter().map(|_| Err(ReadError::Other(String::new())))
         }
     }
 
@@ -283,7 +283,7 @@ mod tests {
             let (own, mut retention) =
                 (all.chains().last().unwrap().id, Retention::new(Duration::from_millis(100)));
             let expired = retention.expired((&all, &[]), &Encrypted, own, Monotonic(0));
-            let times: Vec<Time> = expired.objects.iter().map(|object| object.time).collect();
+            let times: Vec<BackupTime> = expired.objects.iter().map(|object| object.time).collect();
             assert_eq!((&times[..], expired.notes.len()), (gone, notes), "{what}");
         }
     }

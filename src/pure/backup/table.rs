@@ -5,14 +5,14 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use prost::Message;
 
-use crate::catalogue::{Point, Position};
-use crate::changes::Users;
-use crate::changes::{Changes, KeyValue};
-use crate::names::{Object, Time};
-use crate::ttls::Ttls;
-use etchd_sequencer::etcd::bolt::{Plan, Writer};
-use etchd_sequencer::etcd::schema::{BUCKETS, Change, Lease, Record, RevisionKey, Tables};
-use etchd_sequencer::etcd::source::Source;
+use crate::catalogue::{RestorePoint, BackupPosition};
+use crate::changes::AuthVersion;
+use crate::changes::{ChangeBatch, KeyValue};
+use crate::names::{BackupObject, BackupTime};
+use crate::ttls::LeaseTtls;
+use etchd_sequencer::etcd::bolt::{LayoutPlan, BoltWriter};
+use etchd_sequencer::etcd::schema::{BUCKETS, ChangeKind, StoredLease, KeyRecord, RevisionKey, EtcdTables};
+use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
 
@@ -20,13 +20,13 @@ use etchd_stdx::types::{LeaseId, Revision};
 pub const UNKNOWN_TTL: i64 = 60;
 
 /// The newest version of each key. Keys and values share the buffers of the base and the changes.
-pub struct Table {
+pub struct ReplayTable {
     /// Everything except keys and leases, unchanged from the base.
-    tables: Tables,
-    keys: HashMap<Bytes, Version, FixedState>,
-    pub(crate) ttls: Ttls,
+    tables: EtcdTables,
+    keys: HashMap<Bytes, ReplayedVersion, FixedState>,
+    pub(crate) ttls: LeaseTtls,
     /// The last applied revision, and a time by which it was committed.
-    reached: Position,
+    reached: BackupPosition,
     /// The upper bound of the base.
     base_last: Revision,
     /// The revision at which the base's snapshot was taken. Changes up to it are already in the keys.
@@ -35,7 +35,7 @@ pub struct Table {
     tombstone: (Revision, Bytes),
 }
 
-struct Version {
+struct ReplayedVersion {
     /// The main revision and the sub-revision.
     place: (Revision, i64),
     create_revision: Revision,
@@ -45,17 +45,17 @@ struct Version {
     record: Bytes,
 }
 
-impl Table {
+impl ReplayTable {
     /// Loads the database of a base. The table is correct once the changes up to the base's upper bound are
     /// applied. If `point` is a revision below that bound, later records are skipped.
     ///
     /// # Errors
     /// The database is corrupt, or is compacted beyond that revision.
-    pub fn new(base: &Object, database: &Bytes, point: Point) -> Result<Table, String> {
-        let Source { mut tables, mut records, .. } =
-            Source::of_database(database).map_err(|error| error.to_string())?;
+    pub fn new(base: &BackupObject, database: &Bytes, point: RestorePoint) -> Result<ReplayTable, String> {
+        let EtcdSource { mut tables, mut records, .. } =
+            EtcdSource::of_database(database).map_err(|error| error.to_string())?;
         let until = match point {
-            Point::Revision(revision) if revision < base.last => revision,
+            RestorePoint::Revision(revision) if revision < base.last => revision,
             _ => Revision::MAX,
         };
         let compaction = tables.scheduled_compaction.max(tables.finished_compaction);
@@ -63,18 +63,18 @@ impl Table {
             return Err(format!("it is compacted beyond revision {until}"));
         }
         let leases = std::mem::take(&mut tables.leases);
-        let mut table = Table {
+        let mut table = ReplayTable {
             tables,
             keys: HashMap::default(),
-            ttls: Ttls::default(),
-            reached: Position { revision: base.after.min(until), time: base.time },
+            ttls: LeaseTtls::default(),
+            reached: BackupPosition { revision: base.after.min(until), time: base.time },
             base_last: base.last,
             // A compaction can remove all records of the last revisions.
             snapshot_revision: compaction.unwrap_or(0),
             tombstone: (0, Bytes::new()),
         };
         while let Some((place, encoded)) = records.next().map_err(|error| error.to_string())? {
-            let record = Record::decode(place, encoded).map_err(|error| error.to_string())?;
+            let record = KeyRecord::decode(place, encoded).map_err(|error| error.to_string())?;
             table.snapshot_revision = table.snapshot_revision.max(record.main);
             if record.main <= until {
                 table.insert(&record, &database.slice_ref(encoded));
@@ -85,11 +85,11 @@ impl Table {
     }
 
     /// Fails unless an event can follow the current version of its key.
-    fn check(&self, &Record { main, key, change, .. }: &Record<'_>) -> Result<(), String> {
+    fn check(&self, &KeyRecord { main, key, change, .. }: &KeyRecord<'_>) -> Result<(), String> {
         let follows = match (change, self.keys.get(key)) {
-            (Change::Delete, current) => current.is_some(),
-            (Change::Put { create, version, .. }, None) => create == main && version == 1,
-            (Change::Put { create, version, .. }, Some(current)) => {
+            (ChangeKind::Delete, current) => current.is_some(),
+            (ChangeKind::Put { create, version, .. }, None) => create == main && version == 1,
+            (ChangeKind::Put { create, version, .. }, Some(current)) => {
                 create == current.create_revision && version - 1 == current.version
             }
         };
@@ -103,19 +103,19 @@ impl Table {
         ))
     }
 
-    fn insert(&mut self, &Record { main, sub, key, change }: &Record<'_>, record: &Bytes) {
+    fn insert(&mut self, &KeyRecord { main, sub, key, change }: &KeyRecord<'_>, record: &Bytes) {
         match change {
             // etcdutl bumps the revision with a record that has no key.
             _ if key.is_empty() => {}
-            Change::Delete => {
+            ChangeKind::Delete => {
                 let former = self.keys.remove(key);
                 self.ttls.move_key(former.map_or(0, |it| it.lease), 0, main);
                 self.tombstone = (main, record.slice_ref(key));
             }
-            Change::Put { create, version, lease, .. } => {
+            ChangeKind::Put { create, version, lease, .. } => {
                 let former = self.keys.insert(
                     record.slice_ref(key),
-                    Version {
+                    ReplayedVersion {
                         place: (main, sub),
                         create_revision: create,
                         version,
@@ -133,23 +133,23 @@ impl Table {
     ///
     /// # Errors
     /// An event is malformed, or contradicts the state of its key.
-    pub fn apply_until(&mut self, changes: &Changes, point: Point) -> Result<Option<(Time, Time)>, String> {
+    pub fn apply_until(&mut self, changes: &ChangeBatch, point: RestorePoint) -> Result<Option<(BackupTime, BackupTime)>, String> {
         let (applied, mut next) = (self.reached.revision, None);
         for commit in changes.commits.iter().filter(|commit| commit.revision > applied) {
             let is_beyond = match point {
-                Point::Newest => false,
-                Point::Revision(revision) => commit.revision > revision,
-                Point::Time(time) => commit.latest > time && commit.revision > self.base_last,
+                RestorePoint::Newest => false,
+                RestorePoint::Revision(revision) => commit.revision > revision,
+                RestorePoint::Time(time) => commit.latest > time && commit.revision > self.base_last,
             };
             if is_beyond {
                 next = Some((commit.earliest, commit.latest));
                 break;
             }
-            self.reached = Position { revision: commit.revision, time: commit.latest };
+            self.reached = BackupPosition { revision: commit.revision, time: commit.latest };
             for (event, sub) in commit.events.iter().zip(0..) {
                 let place = RevisionKey::new(commit.revision, sub, event.is_delete);
                 let record =
-                    Record::decode(place.as_bytes(), &event.kv).map_err(|error| error.to_string())?;
+                    KeyRecord::decode(place.as_bytes(), &event.kv).map_err(|error| error.to_string())?;
                 if commit.revision > self.snapshot_revision {
                     self.check(&record)?;
                     self.insert(&record, &event.kv);
@@ -163,12 +163,12 @@ impl Table {
     }
 
     /// The version of the users and roles in the base.
-    pub fn users(&self) -> Users {
-        Users { revision: self.tables.auth.revision.max(1), enabled: self.tables.auth.is_enabled }
+    pub fn users(&self) -> AuthVersion {
+        AuthVersion { revision: self.tables.auth.revision.max(1), enabled: self.tables.auth.is_enabled }
     }
 
     /// The revision of the table, and a time by which it was committed.
-    pub fn reached(&self) -> Position {
+    pub fn reached(&self) -> BackupPosition {
         self.reached
     }
 
@@ -186,8 +186,8 @@ impl Table {
     }
 
     /// A key that differs between the two tables, if any.
-    pub fn difference(&self, other: &Table) -> Option<Bytes> {
-        let differs = |(key, own): &(&Bytes, &Version)| {
+    pub fn difference(&self, other: &ReplayTable) -> Option<Bytes> {
+        let differs = |(key, own): &(&Bytes, &ReplayedVersion)| {
             other.keys.get(*key).is_none_or(|it| it.key_value() != own.key_value())
         };
         let is_missing = |key: &&Bytes| !self.keys.contains_key(*key);
@@ -218,7 +218,7 @@ impl Table {
         const PART_BYTES: usize = 1 << 20;
         // A cluster that was never written to is at revision 1, and has not been compacted.
         let compaction = Some(revision).filter(|revision| *revision > 1);
-        let tables = Tables {
+        let tables = EtcdTables {
             scheduled_compaction: compaction,
             finished_compaction: compaction,
             alarms: Vec::new(),
@@ -235,7 +235,7 @@ impl Table {
             KeyValue { key: deleted.clone().unwrap_or_default(), ..KeyValue::default() }.encode_to_vec();
         records.extend(lacks_last.then_some(((revision, 0), &last[..])));
         let lease = |(id, ttl): (LeaseId, Option<i64>)| {
-            Lease { id, ttl: ttl.unwrap_or(UNKNOWN_TTL), remaining_ttl: 0 }.encode()
+            StoredLease { id, ttl: ttl.unwrap_or(UNKNOWN_TTL), remaining_ttl: 0 }.encode()
         };
         let small = BUCKETS.map(|name| match name {
             "key" => Vec::new(),
@@ -245,7 +245,7 @@ impl Table {
         let records_of = |name| if name == "key" { &records[..] } else { &[] };
         let key = |(main, sub)| RevisionKey::new(main, sub, main == revision && deleted.is_some());
 
-        let mut plan = Plan::default();
+        let mut plan = LayoutPlan::default();
         for (name, pairs) in BUCKETS.into_iter().zip(&small) {
             pairs.iter().for_each(|(key, value)| plan.pair(key.len(), value.len()));
             records_of(name)
@@ -254,8 +254,8 @@ impl Table {
             plan.end_bucket(name.as_bytes());
         }
         let layout = plan.finish();
-        let (mut writer, mut part) = (Writer::<&[u8]>::new(layout), Vec::new());
-        let mut drain = |writer: &mut Writer<&[u8]>| {
+        let (mut writer, mut part) = (BoltWriter::<&[u8]>::new(layout), Vec::new());
+        let mut drain = |writer: &mut BoltWriter<&[u8]>| {
             while !writer.is_empty() {
                 writer.take(&mut part, PART_BYTES);
                 if part.len() >= PART_BYTES || writer.is_done() {
@@ -278,7 +278,7 @@ impl Table {
     }
 }
 
-impl Version {
+impl ReplayedVersion {
     fn key_value(&self) -> KeyValue {
         KeyValue::decode(self.record.clone()).expect("it was checked")
     }
@@ -288,30 +288,30 @@ impl Version {
 pub(crate) mod tests {
     use super::*;
     use crate::catalogue::tests::catalogue;
-    use crate::changes::{Commit, Event};
+    use crate::changes::{RevisionCommit, KeyEvent};
 
     /// A revision with one event. Version 0 makes it a delete.
-    pub(crate) fn commit(pair: KeyValue) -> Commit {
-        let event = Event { is_delete: pair.version == 0, kv: pair.encode_to_vec().into() };
-        Commit { revision: pair.mod_revision, events: vec![event], ..Commit::default() }
+    pub(crate) fn commit(pair: KeyValue) -> RevisionCommit {
+        let event = KeyEvent { is_delete: pair.version == 0, kv: pair.encode_to_vec().into() };
+        RevisionCommit { revision: pair.mod_revision, events: vec![event], ..RevisionCommit::default() }
     }
 
     /// A base's database with the records of these single-event revisions.
-    pub(crate) fn database(commits: &[Commit], compaction: Option<Revision>) -> Bytes {
-        let record = |Commit { revision, events, .. }: &Commit| {
+    pub(crate) fn database(commits: &[RevisionCommit], compaction: Option<Revision>) -> Bytes {
+        let record = |RevisionCommit { revision, events, .. }: &RevisionCommit| {
             (RevisionKey::new(*revision, 0, events[0].is_delete).as_bytes().to_vec(), events[0].kv.to_vec())
         };
         let buckets = BUCKETS.map(|name| match name {
             "key" => (name, commits.iter().map(record).collect()),
-            "meta" => (name, Tables { scheduled_compaction: compaction, ..Tables::default() }.pairs(name)),
+            "meta" => (name, EtcdTables { scheduled_compaction: compaction, ..EtcdTables::default() }.pairs(name)),
             _ => (name, Vec::new()),
         });
-        let mut plan = Plan::default();
+        let mut plan = LayoutPlan::default();
         for (name, pairs) in &buckets {
             pairs.iter().for_each(|(key, value)| plan.pair(key.len(), value.len()));
             plan.end_bucket(name.as_bytes());
         }
-        let (mut writer, mut file) = (Writer::new(plan.finish()), Vec::new());
+        let (mut writer, mut file) = (BoltWriter::new(plan.finish()), Vec::new());
         for (name, pairs) in &buckets {
             pairs.iter().for_each(|(key, value)| writer.pair(key, value));
             writer.end_bucket(name.as_bytes());
@@ -322,7 +322,7 @@ pub(crate) mod tests {
     }
 
     /// Revisions from 2 on, each given as key, create revision and version.
-    fn history(events: &[(&'static str, Revision, i64)]) -> Vec<Commit> {
+    fn history(events: &[(&'static str, Revision, i64)]) -> Vec<RevisionCommit> {
         let pair = |(&(key, create_revision, version), mod_revision)| KeyValue {
             key: Bytes::from(key),
             create_revision,
@@ -333,9 +333,9 @@ pub(crate) mod tests {
         events.iter().zip(2..).map(pair).map(commit).collect()
     }
 
-    fn apply(base: &str, database: &Bytes, commits: Vec<Commit>) -> Result<Table, String> {
-        let mut table = Table::new(&catalogue(base).objects()[0], database, Point::Newest)?;
-        table.apply_until(&Changes { commits, ..Changes::default() }, Point::Newest).map(|_| table)
+    fn apply(base: &str, database: &Bytes, commits: Vec<RevisionCommit>) -> Result<ReplayTable, String> {
+        let mut table = ReplayTable::new(&catalogue(base).objects()[0], database, RestorePoint::Newest)?;
+        table.apply_until(&ChangeBatch { commits, ..ChangeBatch::default() }, RestorePoint::Newest).map(|_| table)
     }
 
     #[test]

@@ -5,19 +5,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::changes::Lease;
+use crate::changes::LeaseTtl;
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The leases of a replay.
 #[derive(Default)]
-pub(crate) struct Ttls {
-    leases: BTreeMap<LeaseId, Usage>,
+pub(crate) struct LeaseTtls {
+    leases: BTreeMap<LeaseId, LeaseUsage>,
     /// The leases with keys whose TTL is unknown, or may be that of an earlier grant.
     unconfirmed: BTreeSet<LeaseId>,
 }
 
 #[derive(Default)]
-struct Usage {
+struct LeaseUsage {
     keys: usize,
     /// It has had keys ever since this revision.
     since: Revision,
@@ -25,7 +25,7 @@ struct Usage {
     ttl: Option<i64>,
 }
 
-impl Ttls {
+impl LeaseTtls {
     /// Records that a key moves between leases at a revision. The id 0 means no lease or no key.
     pub(crate) fn move_key(&mut self, from: LeaseId, to: LeaseId, revision: Revision) {
         if to != 0 {
@@ -46,7 +46,7 @@ impl Ttls {
     }
 
     /// Records a TTL. Call it in the order in which TTLs were read. One without a revision counts as current.
-    pub(crate) fn learn(&mut self, Lease { id, ttl, read_after }: Lease) {
+    pub(crate) fn learn(&mut self, LeaseTtl { id, ttl, read_after }: LeaseTtl) {
         let usage = self.leases.entry(id).or_default();
         if usage.keys == 0 || self.unconfirmed.contains(&id) {
             usage.ttl = Some(ttl);
@@ -82,13 +82,13 @@ mod tests {
             (&[(50, Some(5)), (60, Some(9))], 50, 0),
             (&[(50, None)], 50, 0),
         ] {
-            let mut ttls = Ttls::default();
+            let mut ttls = LeaseTtls::default();
             ttls.move_key(0, 7, 2);
-            ttls.learn(Lease { id: 7, ttl: 30, read_after: Some(2) });
+            ttls.learn(LeaseTtl { id: 7, ttl: 30, read_after: Some(2) });
             for (from, to, revision) in [(7, 0, 3), (0, 7, 5), (7, 7, 6)] {
                 ttls.move_key(from, to, revision);
             }
-            reads.iter().for_each(|&(ttl, read_after)| ttls.learn(Lease { id: 7, ttl, read_after }));
+            reads.iter().for_each(|&(ttl, read_after)| ttls.learn(LeaseTtl { id: 7, ttl, read_after }));
             assert_eq!(
                 (ttls.in_use(), ttls.unconfirmed()),
                 (vec![(7, Some(expected))], unconfirmed),

@@ -3,10 +3,10 @@
 //! Only a base snapshot has users, and snapshots are rate-limited. So a chain also records what its backup process
 //! saw of them, and a restore checks that the target does not follow a change that its base lacks.
 
-use crate::catalogue::{Catalogue, Point};
+use crate::catalogue::{BackupCatalogue, RestorePoint};
 use crate::changes::UsersSeen;
-use crate::names::Object;
-use crate::replay::{Source, State};
+use crate::names::BackupObject;
+use crate::replay::{ObjectSource, ReplayedState};
 use etchd_stdx::types::Revision;
 
 /// How many objects are tried in order to find a readable one.
@@ -18,17 +18,17 @@ pub struct StaleUsers {
     /// The last revision that is known to precede the change.
     pub before: Revision,
     /// The next base snapshot of the chain, if there is one.
-    pub next_base: Option<Object>,
+    pub next_base: Option<BackupObject>,
 }
 
-impl State {
+impl ReplayedState {
     /// Checks the users of this state, which was chosen for `point`. A change that the backup process never
     /// saw cannot be found, nor can any in a chain of release 0.6 or earlier.
     pub fn stale_users(
         &self,
-        source: &impl Source,
-        catalogue: &Catalogue,
-        point: Point,
+        source: &impl ObjectSource,
+        catalogue: &BackupCatalogue,
+        point: RestorePoint,
     ) -> Option<StaleUsers> {
         let (chain, own) = (catalogue.chain(self.chain), self.table.users());
         // Each object ends with the newest observation so far, so these are in ascending order.
@@ -49,9 +49,9 @@ impl State {
         let unchanged = seen.iter().rfind(|seen| seen.users <= own);
         let before = unchanged.map_or(0, |seen| seen.after_revision).max(self.base.after);
         let is_before = match point {
-            Point::Newest => false,
-            Point::Revision(revision) => revision <= before,
-            Point::Time(time) => {
+            RestorePoint::Newest => false,
+            RestorePoint::Revision(revision) => revision <= before,
+            RestorePoint::Time(time) => {
                 let latest = chain.steps().moments(time).pop();
                 unchanged.zip(latest).is_some_and(|(seen, latest)| latest <= seen.after_time)
             }

@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 use serde_json::{Value as Json, json};
 
 use crate::cluster::{Member, context};
-use crate::raft::{self, Floor, MemberId};
-use crate::wal::{self, Identity};
+use crate::raft::{self, VoteFloor, MemberId};
+use crate::wal::{self, WalIdentity};
 use etchd_stdx::types::{LogIndex, Term};
 
 /// A repair that has begun or is about to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RepairMarker {
     /// The member keeps its IDs.
-    pub identity: Identity,
+    pub identity: WalIdentity,
     /// `None` if the end of the old WAL is unknown, until the peers have reported their terms.
-    pub floor: Option<Floor>,
+    pub floor: Option<VoteFloor>,
     /// The members, as listed by the peers. Until they have responded, all possible peers.
     pub members: Vec<Member>,
     /// What is corrupt, for the operator.
@@ -51,7 +51,7 @@ const STAGES: [(RepairStage, &str); 3] = [
 
 /// Why a repair cannot begin yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Blocked {
+pub enum RepairBlocker {
     /// No peer has responded.
     NoPeer,
     /// The peers that have responded do not list this member. It was removed, or they are behind.
@@ -70,7 +70,7 @@ impl RepairMarker {
         let body = json!({
             "cluster_id": self.identity.cluster_id,
             "member_id": self.identity.member_id,
-            "floor": self.floor.map(|Floor { term, last }| [term.0, last.0.0, last.1.0]),
+            "floor": self.floor.map(|VoteFloor { term, last }| [term.0, last.0.0, last.1.0]),
             "members": self.members.iter().map(member).collect::<Json>(),
             "reason": self.reason,
             "file": self.file,
@@ -93,9 +93,9 @@ impl RepairMarker {
         let floor: Option<[u64; 3]> = serde_json::from_value(body.get("floor")?.clone()).ok()?;
         let number = |name| body.get(name)?.as_u64();
         Some(RepairMarker {
-            identity: Identity { cluster_id: number("cluster_id")?, member_id: number("member_id")? },
+            identity: WalIdentity { cluster_id: number("cluster_id")?, member_id: number("member_id")? },
             floor: floor
-                .map(|[term, of, index]| Floor { term: Term(term), last: (Term(of), LogIndex(index)) }),
+                .map(|[term, of, index]| VoteFloor { term: Term(term), last: (Term(of), LogIndex(index)) }),
             members: context::decode_list(body.get("members")?.to_string().as_bytes())?,
             reason: body.get("reason")?.as_str()?.to_owned(),
             file: body.get("file")?.as_str().map(str::to_owned),
@@ -105,8 +105,8 @@ impl RepairMarker {
     }
 
     /// The part of the repair that Raft carries out.
-    pub fn for_raft(&self) -> raft::Repair {
-        raft::Repair::new(self.floor, self.other_voters().map(|voter| MemberId(voter.id)))
+    pub fn for_raft(&self) -> raft::RepairState {
+        raft::RepairState::new(self.floor, self.other_voters().map(|voter| MemberId(voter.id)))
     }
 
     /// The members besides this one.
@@ -128,7 +128,7 @@ impl RepairMarker {
     ///
     /// # Errors
     /// The repair could not finish now, so nothing should be changed.
-    pub fn confirm(&self, mut list_at: impl FnMut(&str) -> Option<Vec<Member>>) -> Result<Self, Blocked> {
+    pub fn confirm(&self, mut list_at: impl FnMut(&str) -> Option<Vec<Member>>) -> Result<Self, RepairBlocker> {
         let own = self.identity.member_id;
         let (mut responses, mut listed) = (BTreeMap::<String, bool>::new(), BTreeMap::<u64, Member>::new());
         // With a floor, one peer is enough. Otherwise any voter may know of further voters, whose addition its
@@ -144,19 +144,19 @@ impl RepairMarker {
                 listed.entry(member.id).or_insert(member).is_learner &= is_learner;
             }
         }
-        let absence = if responses.values().any(|it| *it) { Blocked::NotListed } else { Blocked::NoPeer };
+        let absence = if responses.values().any(|it| *it) { RepairBlocker::NotListed } else { RepairBlocker::NoPeer };
         let is_voter = !listed.get(&own).ok_or(absence)?.is_learner;
         let confirmed = RepairMarker { members: listed.into_values().collect(), ..self.clone() };
-        let abstains = self.floor.is_none_or(Floor::blocks_next_election);
+        let abstains = self.floor.is_none_or(VoteFloor::blocks_next_election);
         if confirmed.other_voters().count() <= usize::from(is_voter && abstains) {
-            return Err(Blocked::TooFewVoters);
+            return Err(RepairBlocker::TooFewVoters);
         }
         let has_responded =
             |voter: &Member| voter.peer_urls.iter().any(|url| responses.get(url) == Some(&true));
         let silent = confirmed.other_voters().filter(|voter| self.floor.is_none() && !has_responded(voter));
         match silent.cloned().collect::<Vec<_>>() {
             silent if silent.is_empty() => Ok(confirmed),
-            silent => Err(Blocked::SilentVoters(silent)),
+            silent => Err(RepairBlocker::SilentVoters(silent)),
         }
     }
 }
@@ -165,7 +165,7 @@ impl RepairMarker {
 mod tests {
     use super::*;
 
-    const KNOWN: Option<Floor> = Some(Floor { term: Term(4), last: (Term(3), LogIndex(u64::MAX)) });
+    const KNOWN: Option<VoteFloor> = Some(VoteFloor { term: Term(4), last: (Term(3), LogIndex(u64::MAX)) });
 
     fn members(ids: &[u64]) -> Vec<Member> {
         ids.iter()
@@ -173,9 +173,9 @@ mod tests {
             .collect()
     }
 
-    fn marker(floor: Option<Floor>) -> RepairMarker {
+    fn marker(floor: Option<VoteFloor>) -> RepairMarker {
         RepairMarker {
-            identity: Identity { cluster_id: u64::MAX, member_id: 1 },
+            identity: WalIdentity { cluster_id: u64::MAX, member_id: 1 },
             floor,
             members: members(&[1, 2, 3]),
             reason: "two\nlines".to_owned(),
@@ -205,15 +205,15 @@ mod tests {
             marker(floor).confirm(list_at).map(|confirmed| confirmed.members)
         };
         let (three, four): (&[u64], &[u64]) = (&[1, 2, 3], &[1, 2, 3, 4]);
-        assert_eq!(confirm(KNOWN, &[]), Err(Blocked::NoPeer));
-        assert_eq!(confirm(KNOWN, &[("2", &[2, 3])]), Err(Blocked::NotListed));
+        assert_eq!(confirm(KNOWN, &[]), Err(RepairBlocker::NoPeer));
+        assert_eq!(confirm(KNOWN, &[("2", &[2, 3])]), Err(RepairBlocker::NotListed));
         assert_eq!(confirm(KNOWN, &[("3", three)]), Ok(members(three)));
-        assert_eq!(confirm(None, &[("3", three)]), Err(Blocked::SilentVoters(members(&[2]))));
-        assert_eq!(confirm(None, &[("2", three), ("3", four)]), Err(Blocked::SilentVoters(members(&[4]))));
+        assert_eq!(confirm(None, &[("3", three)]), Err(RepairBlocker::SilentVoters(members(&[2]))));
+        assert_eq!(confirm(None, &[("2", three), ("3", four)]), Err(RepairBlocker::SilentVoters(members(&[4]))));
         assert_eq!(confirm(None, &[("2", three), ("3", four), ("4", four)]), Ok(members(four)));
         assert_eq!(confirm(KNOWN, &[("2", &[1, 2])]), Ok(members(&[1, 2])));
-        for floor in [None, Some(Floor::above(Term(4)))] {
-            assert_eq!(confirm(floor, &[("2", &[1, 2])]), Err(Blocked::TooFewVoters));
+        for floor in [None, Some(VoteFloor::above(Term(4)))] {
+            assert_eq!(confirm(floor, &[("2", &[1, 2])]), Err(RepairBlocker::TooFewVoters));
         }
     }
 }

@@ -55,10 +55,10 @@
 //!
 //! | step | what happens | where |
 //! |---|---|---|
-//! | 1 | There is no space for a new WAL segment or a checkpoint file. WAL writes themselves cannot run out of space, because segments are preallocated. | `edge/platform/disk` reports it to `Node::handle_file_done` |
+//! | 1 | There is no space for a new WAL segment or a checkpoint file. WAL writes themselves cannot run out of space, because segments are preallocated. | `edge/platform/disk` reports it to `SequencerNode::handle_file_done` |
 //! | 2 | The node releases the reserve, a 24 MiB file kept for this purpose, and retries immediately. | `node/storage/reserve.rs` |
 //! | 3 | The node rejects requests that add data. A single member returns `mvcc: database space exceeded`. A member of a larger cluster returns `Unavailable`, so that its clients fail over. Reads, deletes and compactions still work. | `node/storage/mod.rs`, `may_write` |
-//! | 4 | A log message and a metric alert the operator. The member's status, alarm list and `/health` show a local `NOSPACE` alarm, which is not replicated. | `Report::DiskFull`, `View::shown_alarms` |
+//! | 4 | A log message and a metric alert the operator. The member's status, alarm list and `/health` show a local `NOSPACE` alarm, which is not replicated. | `NodeReport::DiskFull`, `View::shown_alarms` |
 //! | 5 | A follower without space for the next entry or a snapshot cannot follow the leader. After a while it cancels its watches, and it rejects new watches and reads. | `is_left_behind` in `node/storage/mod.rs`, `pure/clients/front/leaderless.rs` |
 //! | 6 | Once deletes and a compaction have made files obsolete, a checkpoint removes them. Rewritten segments are written in steps that fit the free space. | `node/storage/checkpoints.rs`, `pure/state/checkpoint/writer.rs`, `pure/store/mvcc/origin.rs` |
 //! | 7 | When nothing is waiting for space and the reserve is restored, the node accepts all writes again. | `node/storage/reserve.rs` |
@@ -87,7 +87,7 @@
 //! 5. A thread converts a stored database, replaces the checkpoint and loads it (`install_received`,
 //!    `edge/member/import/received.rs`). If memory or disk is too small for both states, the node first drops
 //!    the old one and publishes views without data.
-//! 6. The node swaps the state (`Node::replace_state`). Each shard moves its reads, watchers and lock waiters
+//! 6. The node swaps the state (`SequencerNode::replace_state`). Each shard moves its reads, watchers and lock waiters
 //!    to the new store (`pure/clients/front/generations.rs`).
 //!
 //! Killing the process at any step leaves either the old state or the new one, and loses no vote or

@@ -14,7 +14,7 @@ const VERSION: u64 = 1;
 
 /// The results of all comparisons so far. Times are Unix seconds, and 0 means never.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Verdict {
+pub struct ShadowVerdict {
     #[prost(uint64, tag = "1")]
     pub equal: u64,
     #[prost(uint64, tag = "2")]
@@ -39,12 +39,12 @@ pub struct Verdict {
     pub disputed_revision: u64,
 }
 
-impl Verdict {
+impl ShadowVerdict {
     /// The verdict after the leader's snapshot has replaced the data at `time`. The new data is a copy, so
     /// earlier agreement says nothing about it. A difference stays.
-    pub fn after_snapshot(self, time: u64) -> Verdict {
+    pub fn after_snapshot(self, time: u64) -> ShadowVerdict {
         let snapshot_time = if self.equal > 0 { time } else { self.snapshot_time };
-        Verdict {
+        ShadowVerdict {
             equal: 0,
             equal_revision: 0,
             equal_revisions: 0,
@@ -84,10 +84,10 @@ impl Verdict {
     }
 
     /// Parses the file. Returns `None` if it is corrupt, or of a later version.
-    pub fn parse(text: &str) -> Option<Verdict> {
+    pub fn parse(text: &str) -> Option<ShadowVerdict> {
         let object =
             serde_json::from_str::<Value>(text).ok().filter(|object| object["version"] == VERSION)?;
-        let mut verdict = Verdict::default();
+        let mut verdict = ShadowVerdict::default();
         for (name, number) in verdict.fields() {
             *number = object[name].as_i64().and_then(|number| u64::try_from(number).ok())?;
         }
@@ -99,7 +99,7 @@ impl Verdict {
 #[derive(Clone, PartialEq, Message)]
 pub struct ShadowReport {
     #[prost(message, optional, tag = "1")]
-    pub verdict: Option<Verdict>,
+    pub verdict: Option<ShadowVerdict>,
     #[prost(uint64, tag = "2")]
     pub keys: u64,
     #[prost(uint64, tag = "3")]
@@ -125,26 +125,26 @@ mod tests {
 
     #[test]
     fn the_file_is_read_whole_or_not_at_all() {
-        let mut verdict = Verdict::parse(WRITTEN).expect("it is of version 1");
+        let mut verdict = ShadowVerdict::parse(WRITTEN).expect("it is of version 1");
         assert!(verdict.fields().into_iter().map(|(_, number)| *number).eq(1..=11));
         let text = verdict.text();
-        assert_eq!(Verdict::parse(&text), Some(verdict));
-        assert!((0..text.trim_end().len()).all(|end| Verdict::parse(&text[..end]).is_none()));
+        assert_eq!(ShadowVerdict::parse(&text), Some(verdict));
+        assert!((0..text.trim_end().len()).all(|end| ShadowVerdict::parse(&text[..end]).is_none()));
         for (good, bad) in [("\"version\": 1", "\"version\": 2"), ("\"different\"", "\"other\""), ("3", "-3")]
         {
-            assert_eq!(Verdict::parse(&WRITTEN.replace(good, bad)), None, "{bad}");
+            assert_eq!(ShadowVerdict::parse(&WRITTEN.replace(good, bad)), None, "{bad}");
         }
-        assert_eq!(Verdict::parse("[1]"), None);
+        assert_eq!(ShadowVerdict::parse("[1]"), None);
     }
 
     #[test]
     fn a_snapshot_ends_the_agreement_and_not_a_difference() {
-        let after = Verdict::parse(WRITTEN).unwrap().after_snapshot(50);
+        let after = ShadowVerdict::parse(WRITTEN).unwrap().after_snapshot(50);
         assert_eq!((after.equal, after.equal_milliseconds, after.snapshot_time), (0, 0, 50));
         assert_eq!((after.different, after.different_revision), (2, 9));
         assert_eq!(
-            Verdict::default().after_snapshot(50),
-            Verdict::default(),
+            ShadowVerdict::default().after_snapshot(50),
+            ShadowVerdict::default(),
             "the first one replaces nothing"
         );
     }

@@ -86,36 +86,36 @@ impl fmt::Display for StoredFile {
 }
 
 /// A function that encodes the content of a file. It runs on the thread that writes the file.
-pub type Encode = Box<dyn FnOnce() -> Vec<u8> + Send>;
+pub type FileEncoder = Box<dyn FnOnce() -> Vec<u8> + Send>;
 
 /// The content of a file that is to be written.
-pub enum Content {
+pub enum FileContent {
     /// The memory of a segment, as it is now.
     Image(Arc<AppendBuf>),
     /// The memory of a segment whose file is unlikely to be read, and so bypasses the page cache.
     Uncached(Arc<AppendBuf>),
     /// Bytes that are encoded only when the file is written.
-    Encoded(Encode),
+    Encoded(FileEncoder),
 }
 
-impl Content {
+impl FileContent {
     /// Passes the bytes to `write`.
     pub fn with_bytes<T>(self, write: impl FnOnce(&[u8]) -> T) -> T {
         match self {
-            Content::Image(image) | Content::Uncached(image) => write(image.bytes()),
-            Content::Encoded(encode) => write(&encode()),
+            FileContent::Image(image) | FileContent::Uncached(image) => write(image.bytes()),
+            FileContent::Encoded(encode) => write(&encode()),
         }
     }
 }
 
 /// Files that are synced together.
-pub type Batch = Vec<(FileName, Content)>;
+pub type SyncBatch = Vec<(FileName, FileContent)>;
 
 /// Takes the next batch from `files`. It is empty only if no file is left.
-pub fn next_batch(files: impl Iterator<Item = (FileName, Content)>) -> Batch {
+pub fn next_batch(files: impl Iterator<Item = (FileName, FileContent)>) -> SyncBatch {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for (name, content) in files.take(BATCH_FILES_MAX) {
-        if let Content::Image(image) | Content::Uncached(image) = &content {
+        if let FileContent::Image(image) | FileContent::Uncached(image) = &content {
             bytes += image.len();
         }
         batch.push((name, content));
@@ -126,11 +126,11 @@ pub fn next_batch(files: impl Iterator<Item = (FileName, Content)>) -> Batch {
     batch
 }
 
-impl fmt::Debug for Content {
+impl fmt::Debug for FileContent {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Content::Image(image) | Content::Uncached(image) => write!(formatter, "{} bytes", image.len()),
-            Content::Encoded(_) => formatter.write_str("bytes to be made"),
+            FileContent::Image(image) | FileContent::Uncached(image) => write!(formatter, "{} bytes", image.len()),
+            FileContent::Encoded(_) => formatter.write_str("bytes to be made"),
         }
     }
 }
@@ -205,7 +205,7 @@ pub enum FileJob {
     /// their names may not be. If it fails, none of them may be used.
     Write {
         /// The names and contents.
-        files: Batch,
+        files: SyncBatch,
         /// True if the job must not be throttled.
         is_urgent: bool,
     },

@@ -25,7 +25,7 @@ const SCRUB_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Statistics on recent WAL writes.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Pacing {
+pub struct WritePacing {
     baseline: Option<Duration>,
     throttled_until: Monotonic,
     /// The WAL counts as idle from this time on.
@@ -37,17 +37,17 @@ pub struct Pacing {
 
 /// How to perform the next step of background work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pace {
+pub struct BackgroundPace {
     /// A power of two up to [`WRITE_BYTES_MAX`].
     pub chunk_bytes: usize,
     pause_factor: u32,
 }
 
-impl Pace {
+impl BackgroundPace {
     /// Large chunks without pauses.
-    const FULL: Pace = Pace { chunk_bytes: WRITE_BYTES_MAX, pause_factor: 0 };
+    const FULL: BackgroundPace = BackgroundPace { chunk_bytes: WRITE_BYTES_MAX, pause_factor: 0 };
     /// Small chunks, with the disk left idle for half of the time.
-    const THROTTLED: Pace = Pace { chunk_bytes: WRITE_BYTES, pause_factor: 1 };
+    const THROTTLED: BackgroundPace = BackgroundPace { chunk_bytes: WRITE_BYTES, pause_factor: 1 };
 
     /// The pause after a step that `took` this long.
     pub fn pause(self, took: Duration) -> Duration {
@@ -55,7 +55,7 @@ impl Pace {
     }
 }
 
-impl Pacing {
+impl WritePacing {
     /// Records a WAL write that has just become durable.
     pub fn note_wal_write(&mut self, bytes: usize, took: Duration, now: Monotonic) {
         self.wal_bytes += bytes as u64;
@@ -81,17 +81,17 @@ impl Pacing {
         match self.baseline.filter(|_| now < self.idle_at) {
             // A write overlaps the read if it begins during the read, or less than its own duration earlier.
             Some(write) => ((took + write) * SCRUB_BUSY_FACTOR).min(SCRUB_PAUSE_MAX),
-            None => Pace { chunk_bytes: WRITE_BYTES, pause_factor: SCRUB_IDLE_FACTOR }.pause(took),
+            None => BackgroundPace { chunk_bytes: WRITE_BYTES, pause_factor: SCRUB_IDLE_FACTOR }.pause(took),
         }
     }
 
-    /// The pace of a job that becomes urgent when [`Pacing::wal_bytes`] reaches `urgent_at`.
-    pub fn pace(&self, urgent_at: u64, now: Monotonic) -> Pace {
+    /// The pace of a job that becomes urgent when [`WritePacing::wal_bytes`] reaches `urgent_at`.
+    pub fn pace(&self, urgent_at: u64, now: Monotonic) -> BackgroundPace {
         if now >= self.throttled_until || self.wal_bytes >= urgent_at {
-            return Pace::FULL;
+            return BackgroundPace::FULL;
         }
         // Small chunks protect small WAL writes. Next to large ones they only cost CPU time and IOPS.
-        Pace { chunk_bytes: self.write_bytes.next_power_of_two().max(WRITE_BYTES), ..Pace::THROTTLED }
+        BackgroundPace { chunk_bytes: self.write_bytes.next_power_of_two().max(WRITE_BYTES), ..BackgroundPace::THROTTLED }
     }
 }
 
@@ -102,10 +102,10 @@ mod tests {
     const NEVER: u64 = u64::MAX;
 
     #[derive(Default)]
-    struct Wal(Pacing, Monotonic);
+    struct Wal(WritePacing, Monotonic);
 
     impl Wal {
-        fn write(&mut self, times: u32, bytes: usize, microseconds: u64) -> Pace {
+        fn write(&mut self, times: u32, bytes: usize, microseconds: u64) -> BackgroundPace {
             for _ in 0..times {
                 self.1 = self.1 + Duration::from_micros(microseconds);
                 self.0.note_wal_write(bytes, Duration::from_micros(microseconds), self.1);
@@ -127,9 +127,9 @@ mod tests {
     fn only_a_slowdown_throttles_on_fast_and_slow_disks() {
         for usual in [100, 2_000, 20_000] {
             let mut wal = Wal::default();
-            assert_eq!(wal.write(100, 4_096, usual), Pace::FULL);
-            assert_eq!(wal.write(1, 4_096, 3 * usual), Pace::THROTTLED);
-            assert_eq!(wal.0.pace(NEVER, wal.1 + THROTTLE_PERIOD), Pace::FULL, "the WAL is idle");
+            assert_eq!(wal.write(100, 4_096, usual), BackgroundPace::FULL);
+            assert_eq!(wal.write(1, 4_096, 3 * usual), BackgroundPace::THROTTLED);
+            assert_eq!(wal.0.pace(NEVER, wal.1 + THROTTLE_PERIOD), BackgroundPace::FULL, "the WAL is idle");
         }
     }
 
@@ -138,9 +138,9 @@ mod tests {
         let mut wal = Wal::default();
         for _ in 0..2_000 {
             wal.write(1, 4_096, 2_000);
-            assert_eq!(wal.write(1, 4_096, 6_000), Pace::THROTTLED);
+            assert_eq!(wal.write(1, 4_096, 6_000), BackgroundPace::THROTTLED);
         }
-        assert_eq!(wal.write(500, 4_096, 6_000), Pace::FULL);
+        assert_eq!(wal.write(500, 4_096, 6_000), BackgroundPace::FULL);
     }
 
     #[test]
@@ -148,7 +148,7 @@ mod tests {
         let mut wal = Wal::default();
         wal.write(1, 4_096, 100);
         wal.write(1, 4_096, 900);
-        assert_eq!([8_192, 8_193].map(|at| wal.0.pace(at, wal.1)), [Pace::FULL, Pace::THROTTLED]);
+        assert_eq!([8_192, 8_193].map(|at| wal.0.pace(at, wal.1)), [BackgroundPace::FULL, BackgroundPace::THROTTLED]);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::mem::MaybeUninit;
 use std::sync::Arc;
 
 use crate::prefetch;
-use crate::sync::{AtomicUsize, Cell, Ordering, owned_number};
+use crate::sync::{AtomicUsize, SyncCell, Ordering, owned_number};
 
 /// How many slots ahead each end prefetches.
 const PREFETCH_DISTANCE: usize = 8;
@@ -14,50 +14,50 @@ const PREFETCH_DISTANCE: usize = 8;
 ///
 /// Always true: `head <= tail <= head + capacity`. The slots `head..tail` are initialised and belong to the
 /// receiver, and the others belong to the sender.
-struct Ring<T> {
-    slots: Box<[Cell<MaybeUninit<T>>]>,
+struct MailboxRing<T> {
+    slots: Box<[SyncCell<MaybeUninit<T>>]>,
     /// The next position to receive, which the receiver writes.
-    head: Padded,
+    head: CachePadded,
     /// The next position to send, which the sender writes.
-    tail: Padded,
+    tail: CachePadded,
 }
 
 /// Keeps the two positions on different cache lines.
 #[repr(align(128))]
-struct Padded(AtomicUsize);
+struct CachePadded(AtomicUsize);
 
-// SAFETY: only one side uses a slot at a time, by the invariant of `Ring`. Values move between threads, so
+// SAFETY: only one side uses a slot at a time, by the invariant of `MailboxRing`. Values move between threads, so
 // they have to be `Send`.
-unsafe impl<T: Send> Sync for Ring<T> {}
+unsafe impl<T: Send> Sync for MailboxRing<T> {}
 // SAFETY: the ring owns its values, which are `Send`.
-unsafe impl<T: Send> Send for Ring<T> {}
+unsafe impl<T: Send> Send for MailboxRing<T> {}
 
 /// The sending end of a mailbox.
-pub struct Sender<T> {
-    ring: Arc<Ring<T>>,
+pub struct MailboxSender<T> {
+    ring: Arc<MailboxRing<T>>,
     /// The slot of the ring's `tail`, cached because a division would cost more than the rest of a send.
     slot: usize,
 }
 
 /// The receiving end of a mailbox.
-pub struct Receiver<T> {
-    ring: Arc<Ring<T>>,
+pub struct MailboxReceiver<T> {
+    ring: Arc<MailboxRing<T>>,
     /// The slot of the ring's `head`.
     slot: usize,
 }
 
 /// Creates a mailbox for at most `capacity` values at a time.
-pub fn mailbox<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
+pub fn mailbox<T>(capacity: usize) -> (MailboxSender<T>, MailboxReceiver<T>) {
     assert!(capacity > 0, "a mailbox holds something");
-    let slots = (0..capacity).map(|_| Cell::new(MaybeUninit::uninit())).collect();
-    let ring = Ring { slots, head: Padded(AtomicUsize::new(0)), tail: Padded(AtomicUsize::new(0)) };
+    let slots = (0..capacity).map(|_| SyncCell::new(MaybeUninit::uninit())).collect();
+    let ring = MailboxRing { slots, head: CachePadded(AtomicUsize::new(0)), tail: CachePadded(AtomicUsize::new(0)) };
     let ring = Arc::new(ring);
-    (Sender { ring: Arc::clone(&ring), slot: 0 }, Receiver { ring, slot: 0 })
+    (MailboxSender { ring: Arc::clone(&ring), slot: 0 }, MailboxReceiver { ring, slot: 0 })
 }
 
-impl<T> Ring<T> {
+impl<T> MailboxRing<T> {
     /// Returns the slot with this number, and advances the number to the next slot.
-    fn advance(&self, number: &mut usize) -> &Cell<MaybeUninit<T>> {
+    fn advance(&self, number: &mut usize) -> &SyncCell<MaybeUninit<T>> {
         let slot = &self.slots[*number];
         // In a large ring, a slot is evicted from the CPU cache before it is used again.
         prefetch::lines(std::ptr::from_ref(slot).wrapping_add(PREFETCH_DISTANCE), size_of::<T>());
@@ -66,7 +66,7 @@ impl<T> Ring<T> {
     }
 }
 
-impl<T> Sender<T> {
+impl<T> MailboxSender<T> {
     /// The number of values that can be sent now. The receiver can only increase it.
     pub fn spare_capacity(&self) -> usize {
         let tail = self.ring.tail.0.load(Ordering::Relaxed);
@@ -93,7 +93,7 @@ impl<T> Sender<T> {
     }
 }
 
-impl<T> Receiver<T> {
+impl<T> MailboxReceiver<T> {
     /// Takes the oldest value, if there is one.
     pub fn receive(&mut self) -> Option<T> {
         let head = self.ring.head.0.load(Ordering::Relaxed);
@@ -115,7 +115,7 @@ impl<T> Receiver<T> {
     }
 }
 
-impl<T> Drop for Ring<T> {
+impl<T> Drop for MailboxRing<T> {
     fn drop(&mut self) {
         let (head, tail) = (owned_number(&mut self.head.0), owned_number(&mut self.tail.0));
         for position in head..tail {

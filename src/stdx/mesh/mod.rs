@@ -15,6 +15,6 @@ mod loom {
     mod tests;
 }
 
-pub use mailbox::{Receiver, Sender, mailbox};
-pub use published::{Guard, Publisher, Reader, published};
-pub use sleep::{Sleep, notice};
+pub use mailbox::{MailboxReceiver, MailboxSender, mailbox};
+pub use published::{EpochGuard, Publisher, EpochReader, published};
+pub use sleep::{SleepState, notice};

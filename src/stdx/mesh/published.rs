@@ -17,47 +17,47 @@ use crate::sync::{AtomicPtr, AtomicU64, Ordering, fence, owned};
 /// The slot of a reader that uses no value.
 const OFFLINE: u64 = u64::MAX;
 
-struct Shared<T> {
+struct PublishedCell<T> {
     current: AtomicPtr<T>,
     epoch: AtomicU64,
-    slots: Box<[Slot]>,
+    slots: Box<[EpochSlot]>,
 }
 
 #[repr(align(128))]
-struct Slot(AtomicU64);
+struct EpochSlot(AtomicU64);
 
 /// The side that replaces the value. `G` is other memory that readers of the value may use.
 pub struct Publisher<T, G> {
-    shared: Arc<Shared<T>>,
+    shared: Arc<PublishedCell<T>>,
     /// The values that were replaced, each with the epoch of that moment, in ascending order.
-    retired: VecDeque<(u64, Garbage<T, G>)>,
+    retired: VecDeque<(u64, RetiredValue<T, G>)>,
 }
 
-enum Garbage<T, G> {
+enum RetiredValue<T, G> {
     Value(*mut T),
     Other(G),
 }
 
 /// One core's handle for reading the value.
-pub struct Reader<T> {
-    shared: Arc<Shared<T>>,
+pub struct EpochReader<T> {
+    shared: Arc<PublishedCell<T>>,
     slot: usize,
 }
 
 /// While this exists, everything that was loaded through it stays valid.
-pub struct Guard<'a, T> {
-    reader: &'a Reader<T>,
+pub struct EpochGuard<'a, T> {
+    reader: &'a EpochReader<T>,
 }
 
 // SAFETY: the publisher owns the values behind its pointers, and moving it moves this ownership.
 unsafe impl<T: Send + Sync, G: Send> Send for Publisher<T, G> {}
 
 /// Publishes `first` and creates this many readers.
-pub fn published<T: Send + Sync, G>(first: T, readers: usize) -> (Publisher<T, G>, Vec<Reader<T>>) {
-    let slots = (0..readers).map(|_| Slot(AtomicU64::new(OFFLINE))).collect();
+pub fn published<T: Send + Sync, G>(first: T, readers: usize) -> (Publisher<T, G>, Vec<EpochReader<T>>) {
+    let slots = (0..readers).map(|_| EpochSlot(AtomicU64::new(OFFLINE))).collect();
     let current = AtomicPtr::new(Box::into_raw(Box::new(first)));
-    let shared = Arc::new(Shared { current, epoch: AtomicU64::new(0), slots });
-    let readers = (0..readers).map(|slot| Reader { shared: Arc::clone(&shared), slot }).collect();
+    let shared = Arc::new(PublishedCell { current, epoch: AtomicU64::new(0), slots });
+    let readers = (0..readers).map(|slot| EpochReader { shared: Arc::clone(&shared), slot }).collect();
     (Publisher { shared, retired: VecDeque::new() }, readers)
 }
 
@@ -65,15 +65,15 @@ impl<T, G> Publisher<T, G> {
     /// Replaces the value. Readers that enter or load after this see the new one.
     pub fn publish(&mut self, value: T) {
         let old = self.shared.current.swap(Box::into_raw(Box::new(value)), Ordering::AcqRel);
-        self.retire_at_new_epoch(Garbage::Value(old));
+        self.retire_at_new_epoch(RetiredValue::Value(old));
     }
 
     /// Keeps `garbage` until every reader has left the current epoch.
     pub fn retire(&mut self, garbage: G) {
-        self.retire_at_new_epoch(Garbage::Other(garbage));
+        self.retire_at_new_epoch(RetiredValue::Other(garbage));
     }
 
-    fn retire_at_new_epoch(&mut self, garbage: Garbage<T, G>) {
+    fn retire_at_new_epoch(&mut self, garbage: RetiredValue<T, G>) {
         let epoch = self.shared.epoch.fetch_add(1, Ordering::AcqRel);
         self.retired.push_back((epoch, garbage));
     }
@@ -114,13 +114,13 @@ impl<T, G> Publisher<T, G> {
     }
 }
 
-impl<T, G> Garbage<T, G> {
+impl<T, G> RetiredValue<T, G> {
     fn free(self) {
         match self {
             // SAFETY: the pointer was made by `Box::into_raw` and is no longer published. No reader that
             // could have loaded it is still inside; `collect` has checked this, or both sides are gone.
-            Garbage::Value(old) => drop(unsafe { Box::from_raw(old) }),
-            Garbage::Other(other) => drop(other),
+            RetiredValue::Value(old) => drop(unsafe { Box::from_raw(old) }),
+            RetiredValue::Other(other) => drop(other),
         }
     }
 }
@@ -141,7 +141,7 @@ impl<T, G> Drop for Publisher<T, G> {
     }
 }
 
-impl<T> Drop for Shared<T> {
+impl<T> Drop for PublishedCell<T> {
     fn drop(&mut self) {
         // SAFETY: the last owner is gone. The pointer was made by `Box::into_raw`, and the current value is
         // never freed elsewhere.
@@ -149,18 +149,18 @@ impl<T> Drop for Shared<T> {
     }
 }
 
-impl<T> Reader<T> {
+impl<T> EpochReader<T> {
     /// Enters an epoch. Until the guard is dropped, everything that is loaded through it stays valid. Calls
     /// must not be nested.
-    pub fn enter(&mut self) -> Guard<'_, T> {
+    pub fn enter(&mut self) -> EpochGuard<'_, T> {
         let slot = &self.shared.slots[self.slot].0;
         slot.store(self.shared.epoch.load(Ordering::Acquire), Ordering::Release);
         fence(Ordering::SeqCst);
-        Guard { reader: self }
+        EpochGuard { reader: self }
     }
 }
 
-impl<T> Guard<'_, T> {
+impl<T> EpochGuard<'_, T> {
     /// The current value. Load it after the bytes of a request were received, because an older value may be stale
     /// for that request.
     pub fn load(&self) -> &T {
@@ -170,7 +170,7 @@ impl<T> Guard<'_, T> {
     }
 }
 
-impl<T> Deref for Guard<'_, T> {
+impl<T> Deref for EpochGuard<'_, T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -178,7 +178,7 @@ impl<T> Deref for Guard<'_, T> {
     }
 }
 
-impl<T> Drop for Guard<'_, T> {
+impl<T> Drop for EpochGuard<'_, T> {
     fn drop(&mut self) {
         self.reader.shared.slots[self.reader.slot].0.store(OFFLINE, Ordering::Release);
     }

@@ -21,13 +21,13 @@ pub mod notice {
 /// read-modify-write operations on one atomic, so there is no third order. Acquire and release also make the
 /// content of the mailboxes visible.
 #[derive(Debug)]
-pub struct Sleep(AtomicU8);
+pub struct SleepState(AtomicU8);
 
-impl Sleep {
+impl SleepState {
     /// The state of a loop that is awake.
     #[allow(clippy::new_without_default, reason = "a loop has one")]
-    pub fn new() -> Sleep {
-        Sleep(AtomicU8::new(0))
+    pub fn new() -> SleepState {
+        SleepState(AtomicU8::new(0))
     }
 
     /// Marks the loop as sleeping, as the last step before it sleeps. False if there was a notice, in which

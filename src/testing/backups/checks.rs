@@ -13,32 +13,32 @@
 
 use prost::Message;
 
-use super::{BEGIN, KEEP, SLOW, STEP, World};
+use super::{BEGIN, KEEP, SLOW, STEP, BackupWorld};
 use crate::history::Violation;
-use etchd_backup_core::catalogue::{Catalogue, Chain, Point};
+use etchd_backup_core::catalogue::{BackupCatalogue, BackupChain, RestorePoint};
 use etchd_backup_core::changes::KeyValue;
-use etchd_backup_core::choice::{Choice, Warning};
-use etchd_backup_core::names::{ChainId, Kind, Object, Time};
-use etchd_backup_core::replay::{Source, State, replay};
+use etchd_backup_core::choice::{StateSearch, RestoreWarning};
+use etchd_backup_core::names::{ChainId, ObjectKind, BackupObject, BackupTime};
+use etchd_backup_core::replay::{ObjectSource, ReplayedState, replay};
 use etchd_stdx::types::Revision;
 
 /// How many random revisions, and how many random times, one check requests.
 const QUERIES: usize = 6;
 
 /// A revision with its keys.
-type Keys = (Revision, Vec<KeyValue>);
+type ExpectedKeys = (Revision, Vec<KeyValue>);
 
-fn keys(state: &State) -> Keys {
+fn keys(state: &ReplayedState) -> ExpectedKeys {
     (state.table.reached().revision, state.table.with_prefix(b""))
 }
 
-impl World {
+impl BackupWorld {
     pub(super) fn violation(&mut self, text: String) {
         self.violations.push(Violation::new("C19", format!("at {}: {text}", self.now)));
     }
 
     /// The true time of a base, or of the last revision in an object of changes. It is 0 for other objects.
-    pub(super) fn time_of(&self, object: &Object) -> Time {
+    pub(super) fn time_of(&self, object: &BackupObject) -> BackupTime {
         let of_changes = || {
             let commit = self.storage.changes(&[*object]).next()?.ok()?.commits.pop()?;
             let histories = &self.clusters[self.chains[&object.chain].cluster].histories;
@@ -49,7 +49,7 @@ impl World {
     }
 
     /// True if storage has an object of the chain that was created after its clock was last wrong.
-    fn knows_clock(&self, chain: Chain<'_>) -> bool {
+    fn knows_clock(&self, chain: BackupChain<'_>) -> bool {
         let wrong_at = self.chains[&chain.id].wrong_at;
         wrong_at == 0 || chain.changes.iter().rev().any(|object| self.time_of(object) > wrong_at)
     }
@@ -60,11 +60,11 @@ impl World {
     }
 
     /// When the cluster of a chain first had a state.
-    fn made(&self, chain: ChainId, (revision, keys): &Keys) -> Option<Time> {
+    fn made(&self, chain: ChainId, (revision, keys): &ExpectedKeys) -> Option<BackupTime> {
         self.clusters[self.chains[&chain].cluster].histories.iter().find_map(|it| it.made(*revision, keys))
     }
 
-    fn restore(&self, chain: Chain<'_>, point: Point) -> Option<Keys> {
+    fn restore(&self, chain: BackupChain<'_>, point: RestorePoint) -> Option<ExpectedKeys> {
         replay(&self.storage, chain.plan(point)?, point).ok().as_ref().map(keys)
     }
 
@@ -73,7 +73,7 @@ impl World {
         let catalogue = self.storage.catalogue();
         for span in catalogue.spans() {
             for revision in span.oldest..=span.last.revision {
-                let found = self.restore(catalogue.chain(span.chain), Point::Revision(revision));
+                let found = self.restore(catalogue.chain(span.chain), RestorePoint::Revision(revision));
                 if found.as_ref().is_none_or(|it| it.0 != revision || self.made(span.chain, it).is_none()) {
                     return self.violation(format!("revision {revision} of {span:?} gives {found:?}"));
                 }
@@ -85,7 +85,7 @@ impl World {
     /// has to fail if the changes update a key of the base.
     pub(super) fn check_namespaced(&mut self) {
         let (catalogue, mut storage) = (self.storage.catalogue(), self.storage.clone());
-        for plan in catalogue.chains().filter_map(|chain| chain.plan(Point::Newest)) {
+        for plan in catalogue.chains().filter_map(|chain| chain.plan(RestorePoint::Newest)) {
             let mut updates_base = false;
             for (object, changes) in plan.changes.iter().zip(self.storage.changes(plan.changes)) {
                 let mut changes = changes.expect("the catalogue has only readable objects");
@@ -101,7 +101,7 @@ impl World {
             }
             if updates_base {
                 self.count("namespaced replays");
-                if replay(&storage, plan, Point::Newest).is_ok() {
+                if replay(&storage, plan, RestorePoint::Newest).is_ok() {
                     self.violation(format!("{} accepts changes of another namespace", plan.base));
                 }
             }
@@ -110,27 +110,27 @@ impl World {
 
     /// Requests restores of random points, as a user would.
     pub(super) fn check_choices(&mut self) {
-        let mut points = vec![Point::Newest];
+        let mut points = vec![RestorePoint::Newest];
         for _ in 0..QUERIES {
             points
-                .push(Point::Revision(1 + self.prng.below(self.clusters[0].revision() as u64).cast_signed()));
-            points.push(Point::Time(BEGIN + self.prng.below(self.now - BEGIN)));
+                .push(RestorePoint::Revision(1 + self.prng.below(self.clusters[0].revision() as u64).cast_signed()));
+            points.push(RestorePoint::Time(BEGIN + self.prng.below(self.now - BEGIN)));
         }
         let whole = self.storage.catalogue();
         for point in points {
-            let mut catalogue = Catalogue::new(self.storage.objects.keys().copied().collect());
-            let mut choice = Choice {
+            let mut catalogue = BackupCatalogue::new(self.storage.objects.keys().copied().collect());
+            let mut choice = StateSearch {
                 catalogue: &mut catalogue,
                 source: &self.storage,
                 now: self.now,
                 warnings: Vec::new(),
             };
             let found = choice.state_at(point);
-            let is_warned = choice.warnings.iter().any(|it| !matches!(it, Warning::Bypassed(_)));
+            let is_warned = choice.warnings.iter().any(|it| !matches!(it, RestoreWarning::Bypassed(_)));
             let is_offered = whole.spans().iter().any(|span| match point {
-                Point::Newest => true,
-                Point::Revision(revision) => (span.oldest..=span.last.revision).contains(&revision),
-                Point::Time(time) => (span.first.time..=span.last.time).contains(&time),
+                RestorePoint::Newest => true,
+                RestorePoint::Revision(revision) => (span.oldest..=span.last.revision).contains(&revision),
+                RestorePoint::Time(time) => (span.first.time..=span.last.time).contains(&time),
             });
             if let Ok(state) = &found {
                 self.check_users(&catalogue, state, point);
@@ -152,9 +152,9 @@ impl World {
     /// Describes the problem with the chosen state, if it has one.
     fn check_state(
         &self,
-        catalogue: &Catalogue,
-        state: &State,
-        point: Point,
+        catalogue: &BackupCatalogue,
+        state: &ReplayedState,
+        point: RestorePoint,
         is_warned: bool,
     ) -> Option<String> {
         let (found, truth, chain) = (keys(state), &self.chains[&state.chain], catalogue.chain(state.chain));
@@ -163,7 +163,7 @@ impl World {
         let cluster = &self.clusters[truth.cluster];
         let has_rival = catalogue.spans().iter().any(|other| {
             let revisions = other.first.revision..=other.last.revision;
-            let has_it = matches!(point, Point::Revision(it) if revisions.contains(&it));
+            let has_it = matches!(point, RestorePoint::Revision(it) if revisions.contains(&it));
             self.are_twins(state.chain, other.chain)
                 || has_it && self.restore(catalogue.chain(other.chain), point).as_ref() != Some(&found)
         });
@@ -176,12 +176,12 @@ impl World {
             _ if went_back && !is_warned => {
                 wrong("is chosen without a warning, although the cluster went back")
             }
-            Point::Revision(wanted) if wanted != found.0 => wrong("is another one"),
-            Point::Newest if self.clusters.len() == 1 && !self.plan.restores && !is_warned => {
+            RestorePoint::Revision(wanted) if wanted != found.0 => wrong("is another one"),
+            RestorePoint::Newest if self.clusters.len() == 1 && !self.plan.restores && !is_warned => {
                 let has_newer = catalogue.spans().iter().any(|it| it.last.revision > found.0);
                 if has_newer { wrong("is not the newest") } else { None }
             }
-            Point::Time(time) if self.knows_clock(chain) => {
+            RestorePoint::Time(time) if self.knows_clock(chain) => {
                 let mut restores =
                     cluster.histories.iter().map(|it| it.since).filter(|at| time <= at + 2 * SLOW);
                 if made > time {
@@ -246,12 +246,12 @@ impl World {
     }
 
     /// Checks the objects that a retention pass is about to remove.
-    pub(super) fn check_removal(&mut self, expired: &[Object]) {
+    pub(super) fn check_removal(&mut self, expired: &[BackupObject]) {
         let before = self.storage.catalogue();
         let mut after = before.clone();
         after.retain(|object| !expired.contains(object));
         for chain in before.chains().filter(|chain| expired.iter().any(|it| it.chain == chain.id)) {
-            let (Some(last), left) = (self.restore(chain, Point::Newest), after.chain(chain.id)) else {
+            let (Some(last), left) = (self.restore(chain, RestorePoint::Newest), after.chain(chain.id)) else {
                 continue;
             };
             let oldest = match left.bases.first() {
@@ -266,7 +266,7 @@ impl World {
             if left.bases.is_empty() {
                 self.count("chains removed");
             }
-            let is_lost = self.restore(left, Point::Newest).as_ref() != Some(&last);
+            let is_lost = self.restore(left, RestorePoint::Newest).as_ref() != Some(&last);
             if is_lost && (!left.bases.is_empty() || self.is_last_of_history(chain.id, &last, &after)) {
                 self.violation(format!("the last state of {} is removed", chain.id));
             }
@@ -274,10 +274,10 @@ impl World {
     }
 
     /// True if no remaining chain continues the last state of `chain`, and the object names revealed that.
-    fn is_last_of_history(&self, chain: ChainId, last: &Keys, left: &Catalogue) -> bool {
+    fn is_last_of_history(&self, chain: ChainId, last: &ExpectedKeys, left: &BackupCatalogue) -> bool {
         let truth = &self.chains[&chain];
         let histories = &self.clusters[truth.cluster].histories;
-        let is_continued = left.chains().filter_map(|it| self.restore(it, Point::Newest)).any(|later| {
+        let is_continued = left.chains().filter_map(|it| self.restore(it, RestorePoint::Newest)).any(|later| {
             later.0 >= last.0
                 && histories
                     .iter()
@@ -310,7 +310,7 @@ impl World {
             let history = cluster.revisions().to_vec();
             let ttl_at = |revision: Revision, id| history[revision as usize - 1].ttls.get(&id).copied();
             for revision in (span.first.revision..=span.last.revision).rev().take(QUERIES) {
-                let point = Point::Revision(revision);
+                let point = RestorePoint::Revision(revision);
                 let plan = catalogue.chain(span.chain).plan(point).expect("the span has it");
                 let mut state = replay(&self.storage, plan, point).expect("no object is damaged");
                 state.find_ttls(&self.storage, &catalogue);
@@ -333,7 +333,7 @@ impl World {
         let (catalogue, mut wrong) = (self.storage.catalogue(), Vec::new());
         for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {
             let (process, cluster) = (&machine.process, &self.clusters[machine.cluster]);
-            let newest = process.chain.and_then(|chain| self.restore(catalogue.chain(chain), Point::Newest));
+            let newest = process.chain.and_then(|chain| self.restore(catalogue.chain(chain), RestorePoint::Newest));
             let is_there = newest
                 .is_some_and(|(_, keys)| cluster.at(self.now).0.made(cluster.revision(), &keys).is_some());
             let status = process.run.status();
@@ -349,7 +349,7 @@ impl World {
                 gap.after.first.revision.abs_diff(gap.before.last.revision);
         }
         let is_left =
-            |it: &&Object| it.kind == Kind::Base && Some(it.chain) != self.machines[0].process.chain;
+            |it: &&BackupObject| it.kind == ObjectKind::Base && Some(it.chain) != self.machines[0].process.chain;
         if self.is_plain() && self.machines.len() == 1 && self.config.keep.is_some() {
             wrong.extend(
                 catalogue.objects().iter().find(is_left).map(|base| format!("{base} has not expired")),

@@ -6,63 +6,63 @@ use std::rc::Rc;
 use bytes::Bytes;
 use prost::Message;
 
-use etchd_backup_core::changes::Users;
-use etchd_backup_core::changes::{Event, KeyValue};
-use etchd_backup_core::names::Time;
-use etchd_sequencer::etcd::bolt::{Plan, Writer};
-use etchd_sequencer::etcd::schema::{BUCKETS, Lease, RevisionKey, Tables};
+use etchd_backup_core::changes::AuthVersion;
+use etchd_backup_core::changes::{KeyEvent, KeyValue};
+use etchd_backup_core::names::BackupTime;
+use etchd_sequencer::etcd::bolt::{LayoutPlan, BoltWriter};
+use etchd_sequencer::etcd::schema::{BUCKETS, StoredLease, RevisionKey, EtcdTables};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// A revision with its true time, its events, and the keys after it.
 #[derive(Default)]
-pub(super) struct Made {
-    pub at: Time,
-    pub events: Vec<Event>,
+pub(super) struct ModelRevision {
+    pub at: BackupTime,
+    pub events: Vec<KeyEvent>,
     pub keys: BTreeMap<Bytes, KeyValue>,
     /// The TTL of each lease. An id without keys is granted again on its next use, with a longer TTL.
     pub ttls: BTreeMap<LeaseId, i64>,
 }
 
 /// The revisions from 1 on, and the time from which the cluster had them.
-pub(super) struct History {
-    pub since: Time,
-    pub revisions: Vec<Rc<Made>>,
+pub(super) struct RevisionHistory {
+    pub since: BackupTime,
+    pub revisions: Vec<Rc<ModelRevision>>,
 }
 
-pub(super) struct Cluster {
+pub(super) struct ModelCluster {
     pub id: u64,
     /// Each restore begins a new one. The cluster keeps its id.
-    pub histories: Vec<History>,
+    pub histories: Vec<RevisionHistory>,
     pub compacted: Revision,
     /// The cluster is unreachable until this time.
-    pub away_until: Time,
+    pub away_until: BackupTime,
     /// Each version of the users, with its time and the revision at that time.
-    pub users: Vec<(Time, Revision, Users)>,
+    pub users: Vec<(BackupTime, Revision, AuthVersion)>,
 }
 
-impl History {
+impl RevisionHistory {
     /// When a revision with these keys was committed, if it was.
-    pub(crate) fn made(&self, revision: Revision, keys: &[KeyValue]) -> Option<Time> {
+    pub(crate) fn made(&self, revision: Revision, keys: &[KeyValue]) -> Option<BackupTime> {
         self.revisions.get(revision as usize - 1).filter(|it| it.keys.values().eq(keys)).map(|it| it.at)
     }
 }
 
-impl Cluster {
+impl ModelCluster {
     /// A cluster with one write, so that no other one has its keys.
-    pub(crate) fn new(id: u64, prng: &mut Prng) -> Cluster {
-        let histories = vec![History { since: 0, revisions: vec![Rc::default()] }];
-        let users = vec![(0, 0, Users { revision: 1, enabled: false })];
-        let mut cluster = Cluster { id, histories, compacted: 1, away_until: 0, users };
+    pub(crate) fn new(id: u64, prng: &mut Prng) -> ModelCluster {
+        let histories = vec![RevisionHistory { since: 0, revisions: vec![Rc::default()] }];
+        let users = vec![(0, 0, AuthVersion { revision: 1, enabled: false })];
+        let mut cluster = ModelCluster { id, histories, compacted: 1, away_until: 0, users };
         cluster.change(prng, b'z'..=b'z', 0);
         cluster
     }
 
-    pub(crate) fn revisions(&self) -> &[Rc<Made>] {
+    pub(crate) fn revisions(&self) -> &[Rc<ModelRevision>] {
         &self.histories.last().expect("there is one").revisions
     }
 
-    pub(crate) fn newest(&self) -> &Made {
+    pub(crate) fn newest(&self) -> &ModelRevision {
         self.revisions().last().expect("it has revision 1")
     }
 
@@ -70,35 +70,35 @@ impl Cluster {
         self.revisions().len() as Revision
     }
 
-    pub(crate) fn current_users(&self) -> Users {
+    pub(crate) fn current_users(&self) -> AuthVersion {
         self.users.last().expect("there is one").2
     }
 
     /// Enables or disables authentication, or changes a user.
-    pub(crate) fn change_users(&mut self, prng: &mut Prng, now: Time) {
+    pub(crate) fn change_users(&mut self, prng: &mut Prng, now: BackupTime) {
         let users = match (self.current_users(), prng.chance(1, 3)) {
-            (Users { revision, enabled: false }, true) => Users { revision, enabled: true },
-            (Users { revision, enabled }, toggles) => {
-                Users { revision: revision + 1, enabled: enabled && !toggles }
+            (AuthVersion { revision, enabled: false }, true) => AuthVersion { revision, enabled: true },
+            (AuthVersion { revision, enabled }, toggles) => {
+                AuthVersion { revision: revision + 1, enabled: enabled && !toggles }
             }
         };
         self.users.push((now, self.revision(), users));
     }
 
     /// Its history and its revision at a time.
-    pub(crate) fn at(&self, time: Time) -> (&History, Revision) {
+    pub(crate) fn at(&self, time: BackupTime) -> (&RevisionHistory, Revision) {
         let history = self.histories.iter().rfind(|it| it.since <= time).expect("the first one is");
         (history, history.revisions.partition_point(|it| it.at <= time) as Revision)
     }
 
     /// Commits a revision with one or more puts and deletes. Values are unique, and deletes are not.
-    pub(crate) fn write(&mut self, prng: &mut Prng, now: Time) {
+    pub(crate) fn write(&mut self, prng: &mut Prng, now: BackupTime) {
         let first = b'a' + prng.below(6) as u8;
         let last = first + prng.below(3) as u8;
         self.change(prng, first..=last, now);
     }
 
-    fn change(&mut self, prng: &mut Prng, letters: impl Iterator<Item = u8>, at: Time) {
+    fn change(&mut self, prng: &mut Prng, letters: impl Iterator<Item = u8>, at: BackupTime) {
         let (revision, mut events) = (self.revision() + 1, Vec::new());
         let before = self.newest();
         let (mut keys, mut ttls) = (before.keys.clone(), before.ttls.clone());
@@ -116,9 +116,9 @@ impl Cluster {
                 }
                 keys.insert(key, pair.clone());
             }
-            events.push(Event { is_delete, kv: pair.encode_to_vec().into() });
+            events.push(KeyEvent { is_delete, kv: pair.encode_to_vec().into() });
         }
-        self.histories.last_mut().expect("there is one").revisions.push(Rc::new(Made {
+        self.histories.last_mut().expect("there is one").revisions.push(Rc::new(ModelRevision {
             at,
             events,
             keys,
@@ -127,10 +127,10 @@ impl Cluster {
     }
 
     /// Rolls back to an earlier revision. New writes may pass the old revision before the next probe.
-    pub(crate) fn restore(&mut self, prng: &mut Prng, now: Time) {
+    pub(crate) fn restore(&mut self, prng: &mut Prng, now: BackupTime) {
         let most = if prng.chance(1, 3) { 60 } else { 5 };
         let kept = (self.revision() - prng.below(most).cast_signed()).max(2);
-        self.histories.push(History { since: now, revisions: self.revisions()[..kept as usize].to_vec() });
+        self.histories.push(RevisionHistory { since: now, revisions: self.revisions()[..kept as usize].to_vec() });
         self.compacted = self.compacted.min(kept);
         let users = self.users.iter().rfind(|(_, revision, _)| *revision < kept).expect("the first one is").2;
         self.users.push((now, kept, users));
@@ -148,10 +148,10 @@ impl Cluster {
             let events = made.events.iter().zip(0..);
             records.extend(events.map(|(it, sub)| (storage(main, sub, it.is_delete), it.kv.to_vec())));
         }
-        let mut tables = Tables { scheduled_compaction: Some(self.compacted), ..Tables::default() };
-        Users { revision: tables.auth.revision, enabled: tables.auth.is_enabled } = self.current_users();
+        let mut tables = EtcdTables { scheduled_compaction: Some(self.compacted), ..EtcdTables::default() };
+        AuthVersion { revision: tables.auth.revision, enabled: tables.auth.is_enabled } = self.current_users();
         let leases =
-            self.newest().ttls.iter().map(|(&id, &ttl)| Lease { id, ttl, remaining_ttl: 0 }.encode());
+            self.newest().ttls.iter().map(|(&id, &ttl)| StoredLease { id, ttl, remaining_ttl: 0 }.encode());
         database(
             &[
                 ("auth", tables.pairs("auth")),
@@ -164,16 +164,16 @@ impl Cluster {
     }
 }
 
-type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
+type ModelPairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-fn database(buckets: &BTreeMap<&str, Pairs>) -> Bytes {
+fn database(buckets: &BTreeMap<&str, ModelPairs>) -> Bytes {
     let pairs = |name| buckets.get(name).into_iter().flatten();
-    let mut plan = Plan::default();
+    let mut plan = LayoutPlan::default();
     for name in BUCKETS {
         pairs(name).for_each(|(key, value)| plan.pair(key.len(), value.len()));
         plan.end_bucket(name.as_bytes());
     }
-    let (mut writer, mut file) = (Writer::new(plan.finish()), Vec::new());
+    let (mut writer, mut file) = (BoltWriter::new(plan.finish()), Vec::new());
     for name in BUCKETS {
         pairs(name).for_each(|(key, value)| writer.pair(key, value));
         writer.end_bucket(name.as_bytes());

@@ -19,18 +19,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::cluster::Cluster;
-use self::storage::Storage;
-use crate::history::{Trace, Violation};
+use self::cluster::ModelCluster;
+use self::storage::SimBackupStorage;
+use crate::history::{TraceHash, Violation};
 use crate::injected_bug::InjectedBug;
 use crate::world;
-use etchd_backup_core::changes::Lease;
-use etchd_backup_core::changes::Users;
-use etchd_backup_core::clock::Now;
-use etchd_backup_core::names::{ChainId, Kind, Object, Time};
-use etchd_backup_core::retention::{Expired, Retention};
+use etchd_backup_core::changes::LeaseTtl;
+use etchd_backup_core::changes::AuthVersion;
+use etchd_backup_core::clock::ClockReading;
+use etchd_backup_core::names::{ChainId, ObjectKind, BackupObject, BackupTime};
+use etchd_backup_core::retention::{RetentionResult, Retention};
 use etchd_backup_core::run::{
-    Base, Config, Effect, InjectedBugs, Outcome, Probe, Report, Run, Watch, WatchResponse,
+    BaseSnapshot, RunConfig, RunEffect, InjectedBugs, EffectOutcome, ProbeResult, RunReport, BackupRun, WatchSpec, WatchResponse,
 };
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
@@ -54,19 +54,19 @@ const EVENTS: [&str; 13] = [
 ];
 
 /// The step in milliseconds, and the true times at which a seed begins, stops injecting faults, and ends.
-const STEP: Time = 50;
-const BEGIN: Time = 6_000_000;
-const CALM: Time = BEGIN + 150_000;
-const END: Time = CALM + 120_000;
+const STEP: BackupTime = 50;
+const BEGIN: BackupTime = 6_000_000;
+const CALM: BackupTime = BEGIN + 150_000;
+const END: BackupTime = CALM + 120_000;
 /// In milliseconds: the longest time that a request or a response is in flight, and the timeout for unresponsive
 /// storage.
-const SLOW: Time = 3_000;
-const SILENCE: Time = 10_000;
+const SLOW: BackupTime = 3_000;
+const SILENCE: BackupTime = 10_000;
 /// The retention period in milliseconds, in the seeds that have one.
-const KEEP: Time = 40_000;
+const KEEP: BackupTime = 40_000;
 
 /// The faults that only some seeds have. Without them, no restore may be rejected.
-struct Plan {
+struct FaultPlan {
     sets_clocks: bool,
     restores: bool,
     loses_objects: bool,
@@ -76,93 +76,93 @@ struct Plan {
 }
 
 /// Work in flight.
-enum Work {
-    Requested(Effect),
+enum PendingWork {
+    Requested(RunEffect),
     /// A snapshot of this history, with the revision that was read before it. With `true` its contents are
     /// fixed.
-    Snapshot(ChainId, Now, usize, Revision, bool),
-    Removal(Expired),
-    Done(Outcome),
+    Snapshot(ChainId, ClockReading, usize, Revision, bool),
+    Removal(RetentionResult),
+    Done(EffectOutcome),
 }
 
 /// A machine on which a backup runs.
-struct Machine {
+struct BackupMachine {
     cluster: usize,
     /// Milliseconds by which its clock is ahead, and until when.
-    error: (i64, Time),
-    process: Process,
+    error: (i64, BackupTime),
+    process: BackupProcess,
 }
 
 /// One process lifetime of a run.
-struct Process {
-    starts_at: Time,
-    run: Run,
+struct BackupProcess {
+    starts_at: BackupTime,
+    run: BackupRun,
     retention: Retention,
     chain: Option<ChainId>,
     /// A watch, its history, and the revision and the event that it delivers next.
-    watch: Option<(Watch, usize, (Revision, usize))>,
-    work: Vec<(Time, Work)>,
+    watch: Option<(WatchSpec, usize, (Revision, usize))>,
+    work: Vec<(BackupTime, PendingWork)>,
     /// The users before the last snapshot, and that snapshot.
-    users: Option<Users>,
+    users: Option<AuthVersion>,
     snapshot: Bytes,
     /// When it got SIGTERM.
-    signalled_at: Option<Time>,
+    signalled_at: Option<BackupTime>,
     /// The users in the response to the probe in flight.
-    probed_users: Option<Users>,
+    probed_users: Option<AuthVersion>,
     /// The time and the revision of the last probe.
-    probed: (Time, Revision),
+    probed: (BackupTime, Revision),
     /// The times of the restores that the probe in flight shows.
-    shown_restores: Vec<Time>,
+    shown_restores: Vec<BackupTime>,
     /// When the storage responded to the last three checks, the latest first.
-    checked_at: [Time; 3],
+    checked_at: [BackupTime; 3],
     /// When it last reported less than two seconds of data at risk. The metric lags while a new watch is compared.
-    current_at: Time,
+    current_at: BackupTime,
 }
 
 /// The ground truth about a chain.
-struct Truth {
+struct ChainTruth {
     cluster: usize,
     /// The revision and the time of its beginning.
-    began: (Revision, Time),
+    began: (Revision, BackupTime),
     /// The last time at which its clock was wrong, or 0.
-    wrong_at: Time,
+    wrong_at: BackupTime,
     /// The time of its last revision or base that has reached storage.
-    reached: Time,
+    reached: BackupTime,
     /// True once it could restore something.
     had_span: bool,
     /// The highest revision that its watches have delivered.
     delivered: Revision,
     /// The restores that one of its probes revealed by a lower revision: the time of each, and `delivered` when
     /// the probe's response arrived.
-    seen_restores: Vec<(Time, Revision)>,
+    seen_restores: Vec<(BackupTime, Revision)>,
     /// The users that its run observed, each with the time of the response.
-    users_shown: Vec<(Time, Users)>,
+    users_shown: Vec<(BackupTime, AuthVersion)>,
 }
 
-struct World {
+struct BackupWorld {
     prng: Prng,
     /// Draws the changes to users and the graceful stops.
     users_prng: Prng,
-    now: Time,
-    plan: Plan,
-    config: Config,
+    now: BackupTime,
+    plan: FaultPlan,
+    config: RunConfig,
     bug: Option<InjectedBug>,
-    clusters: Vec<Cluster>,
-    machines: Vec<Machine>,
-    storage: Storage,
-    chains: BTreeMap<ChainId, Truth>,
+    clusters: Vec<ModelCluster>,
+    machines: Vec<BackupMachine>,
+    storage: SimBackupStorage,
+    chains: BTreeMap<ChainId, ChainTruth>,
     /// When each base was taken.
-    taken: BTreeMap<Object, Time>,
+    taken: BTreeMap<BackupObject, BackupTime>,
     /// When the storage last lost an object.
-    corrupt_at: Time,
+    corrupt_at: BackupTime,
     counts: BTreeMap<&'static str, u64>,
     violations: Vec<Violation>,
 }
 
 /// Runs a seed.
-pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::Report {
+pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::SeedReport {
     let mut prng = Prng::new(seed);
-    let mut config = Config {
+    let mut config = RunConfig {
         endpoints: 3,
         interval: Duration::from_secs(1),
         base_interval: Duration::from_secs(5 << prng.below(7)),
@@ -175,7 +175,7 @@ pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::Report {
     let [sets_clocks, restores, loses_objects, fills_up] = [2, 2, 3, 4].map(|one_in| prng.chance(1, one_in));
     let mut users_prng = Prng::new(seed ^ 0x05E2_5000);
     let changes_users = [None, Some(50), Some(500)][users_prng.below(3) as usize];
-    let mut plan = Plan { sets_clocks, restores, loses_objects, fills_up, changes_users };
+    let mut plan = FaultPlan { sets_clocks, restores, loses_objects, fills_up, changes_users };
     let mut kind = prng.below(8);
     match bug {
         Some(InjectedBug::M56) => (kind, config.keep) = (0, Some(Duration::from_millis(KEEP))),
@@ -189,12 +189,12 @@ pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::Report {
         3 | 4 => (&[7], 2),
         _ => (&[7], 1),
     };
-    let clusters = ids.iter().map(|id| Cluster::new(*id, &mut prng)).collect();
+    let clusters = ids.iter().map(|id| ModelCluster::new(*id, &mut prng)).collect();
     let machine = |nth: usize| {
-        let process = Process::new(Config { seed: prng.next_u64(), ..config }, bug, BEGIN);
-        Machine { cluster: nth % ids.len(), error: (0, 0), process }
+        let process = BackupProcess::new(RunConfig { seed: prng.next_u64(), ..config }, bug, BEGIN);
+        BackupMachine { cluster: nth % ids.len(), error: (0, 0), process }
     };
-    let mut world = World {
+    let mut world = BackupWorld {
         machines: (0..runs).map(machine).collect(),
         prng,
         users_prng,
@@ -203,7 +203,7 @@ pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::Report {
         config,
         bug,
         clusters,
-        storage: Storage::default(),
+        storage: SimBackupStorage::default(),
         chains: BTreeMap::new(),
         taken: BTreeMap::new(),
         corrupt_at: 0,
@@ -214,17 +214,17 @@ pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::Report {
         world.step();
     }
     world.violations.truncate(1);
-    world::Report {
+    world::SeedReport {
         violations: world.violations,
-        trace: Trace::new(false),
+        trace: TraceHash::new(false),
         summary: format!("backup of seed {seed}"),
         counts: world.counts.into_iter().collect(),
     }
 }
 
-impl Process {
-    fn new(config: Config, bug: Option<InjectedBug>, starts_at: Time) -> Process {
-        let (mut run, mut retention) = (Run::new(config), Retention::new(Duration::from_millis(KEEP)));
+impl BackupProcess {
+    fn new(config: RunConfig, bug: Option<InjectedBug>, starts_at: BackupTime) -> BackupProcess {
+        let (mut run, mut retention) = (BackupRun::new(config), Retention::new(Duration::from_millis(KEEP)));
         run.bugs = InjectedBugs {
             trusts_watches: bug == Some(InjectedBug::M39),
             ends_at_fragments: bug == Some(InjectedBug::M40),
@@ -233,7 +233,7 @@ impl Process {
             ignores_users: bug == Some(InjectedBug::M72),
         };
         retention.trusts_ids = bug == Some(InjectedBug::M56);
-        Process {
+        BackupProcess {
             starts_at,
             run,
             retention,
@@ -252,24 +252,24 @@ impl Process {
     }
 }
 
-impl Machine {
-    fn clocks(&self, now: Time) -> Now {
+impl BackupMachine {
+    fn clocks(&self, now: BackupTime) -> ClockReading {
         let monotonic = Monotonic((now - self.process.starts_at) * 1_000_000);
-        Now { monotonic, unix: now.saturating_add_signed(self.error.0) }
+        ClockReading { monotonic, unix: now.saturating_add_signed(self.error.0) }
     }
 
-    fn handle(&mut self, outcome: Outcome, now: Time) {
+    fn handle(&mut self, outcome: EffectOutcome, now: BackupTime) {
         self.process.run.handle(outcome, self.clocks(now));
     }
 }
 
-impl World {
+impl BackupWorld {
     fn has_fault(&mut self, one_in: u64) -> bool {
         self.now < CALM && self.prng.chance(1, one_in)
     }
 
     /// The end of a fault that lasts for a quarter of a second up to 16 seconds.
-    fn soon(&mut self) -> Time {
+    fn soon(&mut self) -> BackupTime {
         self.now + (250 << self.prng.below(7))
     }
 
@@ -316,7 +316,7 @@ impl World {
             cluster.compacted = cluster.compacted.max(cluster.revision() - self.prng.below(20).cast_signed());
         }
         if self.has_fault(500) {
-            let until = if nth > 0 && self.prng.chance(1, 4) { Time::MAX } else { self.soon() };
+            let until = if nth > 0 && self.prng.chance(1, 4) { BackupTime::MAX } else { self.soon() };
             self.clusters[nth].away_until = until.max(self.clusters[nth].away_until);
         }
         if self.plan.restores && self.has_fault(700) {
@@ -339,7 +339,7 @@ impl World {
             let Some(&lost) = self.storage.objects.keys().nth_back(self.prng.below(among) as usize) else {
                 return;
             };
-            match lost.kind <= Kind::Changes && self.prng.chance(1, 3) {
+            match lost.kind <= ObjectKind::Changes && self.prng.chance(1, 3) {
                 true => self.storage.objects.insert(lost, None),
                 false => self.storage.objects.remove(&lost),
             };
@@ -349,8 +349,8 @@ impl World {
 
     fn inject_machine_fault(&mut self, nth: usize) {
         if self.has_fault(1_200) {
-            let config = Config { seed: self.prng.next_u64(), ..self.config };
-            self.machines[nth].process = Process::new(config, self.bug, self.soon());
+            let config = RunConfig { seed: self.prng.next_u64(), ..self.config };
+            self.machines[nth].process = BackupProcess::new(config, self.bug, self.soon());
         }
         let is_booting = self.machines[nth].process.starts_at == self.now;
         if self.plan.sets_clocks && self.has_fault(if is_booting { 2 } else { 1_500 }) {
@@ -370,13 +370,13 @@ impl World {
         let clocks = self.machines[nth].clocks(now);
         self.machines[nth].process.run.turn(clocks);
         while let Some(effect) = self.machines[nth].process.run.poll_effect() {
-            let Machine { cluster, process, .. } = &mut self.machines[nth];
+            let BackupMachine { cluster, process, .. } = &mut self.machines[nth];
             match effect {
-                Effect::Report(Report::Began(chain, revision)) => {
+                RunEffect::Report(RunReport::Began(chain, revision)) => {
                     let (cluster, began) = (*cluster, (revision, now));
                     self.chains.insert(
                         chain,
-                        Truth {
+                        ChainTruth {
                             cluster,
                             began,
                             wrong_at: 0,
@@ -389,13 +389,13 @@ impl World {
                     );
                     process.chain = Some(chain);
                 }
-                Effect::Report(_) => {}
-                Effect::Unwatch => process.watch = None,
-                Effect::Watch(_, watch) => {
+                RunEffect::Report(_) => {}
+                RunEffect::Unwatch => process.watch = None,
+                RunEffect::Watch(_, watch) => {
                     process.watch =
                         Some((watch, self.clusters[*cluster].histories.len() - 1, (watch.from, 0)));
                 }
-                effect => self.later(nth, Work::Requested(effect)),
+                effect => self.later(nth, PendingWork::Requested(effect)),
             }
         }
         if let Some(chain) = self.machines[nth].process.chain
@@ -405,7 +405,7 @@ impl World {
         }
     }
 
-    fn later(&mut self, nth: usize, work: Work) {
+    fn later(&mut self, nth: usize, work: PendingWork) {
         let most = if self.has_fault(20) { SLOW } else { 3 * STEP };
         self.machines[nth].process.work.push((self.now + self.prng.below(most), work));
     }
@@ -414,13 +414,13 @@ impl World {
     fn deliver(&mut self, nth: usize) {
         let (is_cut, is_long) = (self.has_fault(200), self.has_fault(40));
         let (machine, events_max) = (&mut self.machines[nth], 1 + self.prng.below(9) as usize);
-        let Some((Watch { number, is_fragmented, .. }, history, next)) = &mut machine.process.watch else {
+        let Some((WatchSpec { number, is_fragmented, .. }, history, next)) = &mut machine.process.watch else {
             return;
         };
         let (cluster, number) = (&self.clusters[machine.cluster], *number);
         let is_old = *history + 1 < cluster.histories.len();
         if is_cut || self.now < cluster.away_until || is_old && self.prng.chance(1, 30) {
-            return machine.handle(Outcome::Watched(number, Err("cut".to_owned())), self.now);
+            return machine.handle(EffectOutcome::Watched(number, Err("cut".to_owned())), self.now);
         }
         let mut response = WatchResponse::default();
         if next.0 < cluster.compacted && !is_old {
@@ -434,16 +434,16 @@ impl World {
             *next = if response.fragment { (next.0, next.1 + 1) } else { (next.0 + 1, 0) };
         }
         if is_long && !*is_fragmented && response.events.len() > 2 {
-            machine.handle(Outcome::TooLong(number), self.now);
+            machine.handle(EffectOutcome::TooLong(number), self.now);
         } else if !response.events.is_empty() || response.compact_revision > 0 {
             if let Some(truth) = machine.process.chain.and_then(|it| self.chains.get_mut(&it)) {
                 truth.delivered = truth.delivered.max(next.0 - 1);
             }
-            machine.handle(Outcome::Watched(number, Ok(response)), self.now);
+            machine.handle(EffectOutcome::Watched(number, Ok(response)), self.now);
         }
     }
 
-    fn carry_out(&mut self, nth: usize, work: Work) {
+    fn carry_out(&mut self, nth: usize, work: PendingWork) {
         let (now, machine) = (self.now, &mut self.machines[nth]);
         let (cluster, monotonic) = (&self.clusters[machine.cluster], machine.clocks(now).monotonic);
         let (revision, history, process) =
@@ -451,8 +451,8 @@ impl World {
         let [server, storage] = [cluster.away_until, self.storage.away_until]
             .map(|until| if now < until { Err("away".to_owned()) } else { Ok(()) });
         let outcome = match work {
-            Work::Done(outcome) => {
-                if let Outcome::Probed(_) = outcome {
+            PendingWork::Done(outcome) => {
+                if let EffectOutcome::Probed(_) = outcome {
                     let restores = std::mem::take(&mut process.shown_restores);
                     if let Some(truth) = process.chain.and_then(|it| self.chains.get_mut(&it)) {
                         truth.seen_restores.extend(restores.into_iter().map(|at| (at, truth.delivered)));
@@ -461,77 +461,77 @@ impl World {
                 }
                 return machine.handle(outcome, now);
             }
-            Work::Requested(Effect::Probe(_, with_users)) => Outcome::Probed(server.map(|()| {
+            PendingWork::Requested(RunEffect::Probe(_, with_users)) => EffectOutcome::Probed(server.map(|()| {
                 let (at, shown) = std::mem::replace(&mut process.probed, (now, revision));
                 if revision < shown {
                     let restores = cluster.histories.iter().map(|it| it.since).filter(|it| *it > at);
                     process.shown_restores = restores.collect();
                 }
                 process.probed_users = with_users.then(|| cluster.current_users());
-                Probe { cluster: cluster.id, revision, users: process.probed_users }
+                ProbeResult { cluster: cluster.id, revision, users: process.probed_users }
             })),
-            Work::Requested(Effect::RequestTtls(_, ids)) => {
+            PendingWork::Requested(RunEffect::RequestTtls(_, ids)) => {
                 let lease =
-                    |id| Some(Lease { id, ttl: *cluster.newest().ttls.get(&id)?, ..Lease::default() });
-                Outcome::Ttls(server.map(|()| ids.into_iter().filter_map(lease).collect()))
+                    |id| Some(LeaseTtl { id, ttl: *cluster.newest().ttls.get(&id)?, ..LeaseTtl::default() });
+                EffectOutcome::Ttls(server.map(|()| ids.into_iter().filter_map(lease).collect()))
             }
-            Work::Requested(Effect::TakeBase(_, chain, requested)) => {
+            PendingWork::Requested(RunEffect::TakeBase(_, chain, requested)) => {
                 process.users = Some(cluster.current_users());
-                return self.later(nth, Work::Snapshot(chain, requested, history, revision, false));
+                return self.later(nth, PendingWork::Snapshot(chain, requested, history, revision, false));
             }
-            Work::Snapshot(_, _, of, ..) if of != history || server.is_err() => {
-                Outcome::BaseTaken(Err("cut".to_owned()))
+            PendingWork::Snapshot(_, _, of, ..) if of != history || server.is_err() => {
+                EffectOutcome::BaseTaken(Err("cut".to_owned()))
             }
-            Work::Snapshot(chain, requested, _, after, false) => {
+            PendingWork::Snapshot(chain, requested, _, after, false) => {
                 process.snapshot = cluster.snapshot();
-                return self.later(nth, Work::Snapshot(chain, requested, history, after, true));
+                return self.later(nth, PendingWork::Snapshot(chain, requested, history, after, true));
             }
-            Work::Snapshot(chain, requested, _, after, true) => {
+            PendingWork::Snapshot(chain, requested, _, after, true) => {
                 let time = requested.at(monotonic);
                 let object =
-                    Object { chain, kind: Kind::Base, after, last: revision, time, is_encrypted: false };
+                    BackupObject { chain, kind: ObjectKind::Base, after, last: revision, time, is_encrypted: false };
                 self.taken.insert(object, now);
-                Outcome::BaseTaken(Ok(Base {
+                EffectOutcome::BaseTaken(Ok(BaseSnapshot {
                     object,
                     bytes: 1,
                     users: process.users,
                     oldest: cluster.compacted,
                 }))
             }
-            Work::Requested(Effect::StoreBase(object)) => {
+            PendingWork::Requested(RunEffect::StoreBase(object)) => {
                 let snapshot = process.snapshot.clone();
                 let stored = storage.and_then(|()| self.store(object, snapshot));
-                return self.respond(nth, stored, Outcome::BaseStored);
+                return self.respond(nth, stored, EffectOutcome::BaseStored);
             }
-            Work::Requested(Effect::Store(object, contents)) => {
+            PendingWork::Requested(RunEffect::Store(object, contents)) => {
                 let stored = storage.and_then(|()| self.store(object, contents));
-                return self.respond(nth, stored, Outcome::Stored);
+                return self.respond(nth, stored, EffectOutcome::Stored);
             }
-            Work::Requested(Effect::Check(base, changes)) => Outcome::Checked(storage.map(|()| {
+            PendingWork::Requested(RunEffect::Check(base, changes)) => EffectOutcome::Checked(storage.map(|()| {
                 process.checked_at = [now, process.checked_at[0], process.checked_at[1]];
                 [base].iter().chain(&changes).map(|object| self.storage.length(object)).collect()
             })),
-            Work::Requested(Effect::Prune(_)) | Work::Removal(_) if storage.is_err() => {
-                Outcome::Pruned(storage)
+            PendingWork::Requested(RunEffect::Prune(_)) | PendingWork::Removal(_) if storage.is_err() => {
+                EffectOutcome::Pruned(storage)
             }
-            Work::Requested(Effect::Prune(own)) => {
+            PendingWork::Requested(RunEffect::Prune(own)) => {
                 let mut directory =
-                    Storage { is_large: self.config.seed.is_multiple_of(2), ..self.storage.clone() };
+                    SimBackupStorage { is_large: self.config.seed.is_multiple_of(2), ..self.storage.clone() };
                 directory.objects.retain(|object, _| object.chain.cluster == own.cluster);
-                let empty: Vec<Object> =
+                let empty: Vec<BackupObject> =
                     directory.objects.keys().copied().filter(|it| directory.length(it) == Some(0)).collect();
                 let expired =
                     process.retention.expired((&directory.catalogue(), &empty), &directory, own, monotonic);
                 self.check_removal(&expired.objects);
-                return self.later(nth, Work::Removal(expired));
+                return self.later(nth, PendingWork::Removal(expired));
             }
-            Work::Removal(expired) => {
+            PendingWork::Removal(expired) => {
                 let removed = self.remove(expired);
-                return self.respond(nth, removed, Outcome::Pruned);
+                return self.respond(nth, removed, EffectOutcome::Pruned);
             }
-            Work::Requested(other) => unreachable!("{other:?} takes no time"),
+            PendingWork::Requested(other) => unreachable!("{other:?} takes no time"),
         };
-        self.later(nth, Work::Done(outcome));
+        self.later(nth, PendingWork::Done(outcome));
     }
 
     /// Sends a response from the storage. Some are cut off, and some never arrive.
@@ -539,19 +539,19 @@ impl World {
         &mut self,
         nth: usize,
         result: Result<T, String>,
-        outcome: fn(Result<T, String>) -> Outcome,
+        outcome: fn(Result<T, String>) -> EffectOutcome,
     ) {
-        let lost = Work::Done(outcome(Err("lost".to_owned())));
+        let lost = PendingWork::Done(outcome(Err("lost".to_owned())));
         if self.has_fault(100) {
             self.machines[nth].process.work.push((self.now + SILENCE, lost));
         } else if self.has_fault(10) {
             self.later(nth, lost);
         } else {
-            self.later(nth, Work::Done(outcome(result)));
+            self.later(nth, PendingWork::Done(outcome(result)));
         }
     }
 
-    fn store(&mut self, object: Object, contents: Bytes) -> Result<u64, String> {
+    fn store(&mut self, object: BackupObject, contents: Bytes) -> Result<u64, String> {
         if self.storage.space.is_some_and(|space| self.storage.objects.len() >= space) {
             return Err("full".to_owned());
         }
@@ -571,7 +571,7 @@ impl World {
         Ok(self.storage.length(&object).expect("it was stored"))
     }
 
-    fn remove(&mut self, Expired { objects, notes }: Expired) -> Result<(), String> {
+    fn remove(&mut self, RetentionResult { objects, notes }: RetentionResult) -> Result<(), String> {
         for object in objects {
             if self.has_fault(50) {
                 return Err("halfway".to_owned());

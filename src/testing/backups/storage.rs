@@ -4,51 +4,51 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use etchd_backup_core::catalogue::Catalogue;
-use etchd_backup_core::changes::Changes;
-use etchd_backup_core::names::{Object, Time};
-use etchd_backup_core::replay::{Problem, Source};
+use etchd_backup_core::catalogue::BackupCatalogue;
+use etchd_backup_core::changes::ChangeBatch;
+use etchd_backup_core::names::{BackupObject, BackupTime};
+use etchd_backup_core::replay::{ReadError, ObjectSource};
 
 #[derive(Clone, Default)]
-pub(super) struct Storage {
+pub(super) struct SimBackupStorage {
     /// An object that was truncated to zero bytes has no contents.
-    pub objects: BTreeMap<Object, Option<Bytes>>,
+    pub objects: BTreeMap<BackupObject, Option<Bytes>>,
     /// The capacity in objects, if it is limited.
     pub space: Option<usize>,
     /// The storage is unreachable until this time.
-    pub away_until: Time,
+    pub away_until: BackupTime,
     /// True if no state can be loaded, as for the run of a large cluster.
     pub is_large: bool,
 }
 
-impl Storage {
+impl SimBackupStorage {
     /// The length of an object, with one byte for its envelope.
-    pub(crate) fn length(&self, object: &Object) -> Option<u64> {
+    pub(crate) fn length(&self, object: &BackupObject) -> Option<u64> {
         self.objects.get(object).map(|contents| contents.as_ref().map_or(0, |it| it.len() as u64 + 1))
     }
 
     /// The objects that have their contents.
-    pub(crate) fn catalogue(&self) -> Catalogue {
-        Catalogue::new(
+    pub(crate) fn catalogue(&self) -> BackupCatalogue {
+        BackupCatalogue::new(
             self.objects.iter().filter(|(_, it)| it.is_some()).map(|(object, _)| *object).collect(),
         )
     }
 
-    fn get(&self, object: &Object) -> Result<Bytes, Problem> {
-        let found = self.objects.get(object).ok_or_else(|| Problem::Other("it is gone".to_owned()))?;
-        found.clone().ok_or_else(|| Problem::corrupt(object)("it is empty".to_owned()))
+    fn get(&self, object: &BackupObject) -> Result<Bytes, ReadError> {
+        let found = self.objects.get(object).ok_or_else(|| ReadError::Other("it is gone".to_owned()))?;
+        found.clone().ok_or_else(|| ReadError::corrupt(object)("it is empty".to_owned()))
     }
 }
 
-impl Source for Storage {
-    fn load(&self, base: &Object, changes: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
+impl ObjectSource for SimBackupStorage {
+    fn load(&self, base: &BackupObject, changes: &[BackupObject]) -> Result<(Bytes, Vec<Bytes>), ReadError> {
         if self.is_large {
-            return Err(Problem::Other("it is too large".to_owned()));
+            return Err(ReadError::Other("it is too large".to_owned()));
         }
         Ok((self.get(base)?, changes.iter().map(|object| self.get(object)).collect::<Result<_, _>>()?))
     }
 
-    fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {
-        objects.iter().map(|object| Changes::of(object, self.get(object)?).map_err(Problem::corrupt(object)))
+    fn changes(&self, objects: &[BackupObject]) -> impl Iterator<Item = Result<ChangeBatch, ReadError>> {
+        objects.iter().map(|object| ChangeBatch::of(object, self.get(object)?).map_err(ReadError::corrupt(object)))
     }
 }

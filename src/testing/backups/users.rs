@@ -6,14 +6,14 @@
 //! - A run that stops completely has saved the users that its last probe showed.
 //! - A run notices every change, and its newest state is not rejected permanently.
 
-use super::{CALM, Config, Process, SLOW, STEP, World};
-use etchd_backup_core::catalogue::{Catalogue, Point};
-use etchd_backup_core::changes::Users;
-use etchd_backup_core::names::{ChainId, Time};
-use etchd_backup_core::replay::{Source, State, replay};
-use etchd_backup_core::run::Stopped;
+use super::{CALM, RunConfig, BackupProcess, SLOW, STEP, BackupWorld};
+use etchd_backup_core::catalogue::{BackupCatalogue, RestorePoint};
+use etchd_backup_core::changes::AuthVersion;
+use etchd_backup_core::names::{ChainId, BackupTime};
+use etchd_backup_core::replay::{ObjectSource, ReplayedState, replay};
+use etchd_backup_core::run::StopSummary;
 
-impl World {
+impl BackupWorld {
     pub(super) fn has_users_event(&mut self, one_in: Option<u64>) -> bool {
         self.now < CALM && one_in.is_some_and(|one_in| self.users_prng.chance(1, one_in))
     }
@@ -26,7 +26,7 @@ impl World {
         process.signalled_at = process.signalled_at.or(is_signalled.then_some(self.now));
         let Some(signalled_at) = process.signalled_at else { return };
         let Some(stopped) = process.run.stop(clocks.monotonic) else { return };
-        if let Some(chain) = process.chain.filter(|_| stopped == Stopped::Complete)
+        if let Some(chain) = process.chain.filter(|_| stopped == StopSummary::Complete)
             && !self.plan.restores
             && self.corrupt_at == 0
             && let Some(state) = self.newest_of(chain)
@@ -40,32 +40,32 @@ impl World {
                 self.count("stops that saved users");
             }
         }
-        let config = Config { seed: self.users_prng.next_u64(), ..self.config };
-        self.machines[nth].process = Process::new(config, self.bug, self.now + STEP);
+        let config = RunConfig { seed: self.users_prng.next_u64(), ..self.config };
+        self.machines[nth].process = BackupProcess::new(config, self.bug, self.now + STEP);
     }
 
-    fn newest_of(&self, chain: ChainId) -> Option<State> {
-        replay(&self.storage, self.storage.catalogue().chain(chain).plan(Point::Newest)?, Point::Newest).ok()
+    fn newest_of(&self, chain: ChainId) -> Option<ReplayedState> {
+        replay(&self.storage, self.storage.catalogue().chain(chain).plan(RestorePoint::Newest)?, RestorePoint::Newest).ok()
     }
 
     /// The newest users that a chain's run had observed before the end of its stored objects.
-    fn recorded_users(&self, catalogue: &Catalogue, chain: ChainId) -> Option<Users> {
+    fn recorded_users(&self, catalogue: &BackupCatalogue, chain: ChainId) -> Option<AuthVersion> {
         let last = self.storage.changes(catalogue.chain(chain).changes.rchunks(1).next()?).next()?.ok()?;
-        let is_recorded = |(at, _): &&(Time, Users)| Some(*at) < last.complete_until;
+        let is_recorded = |(at, _): &&(BackupTime, AuthVersion)| Some(*at) < last.complete_until;
         self.chains[&chain].users_shown.iter().rfind(is_recorded).map(|(_, users)| *users)
     }
 
     /// Checks the users of a state that was chosen for a point.
-    pub(super) fn check_users(&mut self, catalogue: &Catalogue, state: &State, point: Point) {
+    pub(super) fn check_users(&mut self, catalogue: &BackupCatalogue, state: &ReplayedState, point: RestorePoint) {
         let cluster = &self.clusters[self.chains[&state.chain].cluster];
         if cluster.histories.len() > 1 || self.plan.sets_clocks || self.corrupt_at > 0 {
             return;
         }
         let (own, current) = (state.table.users(), cluster.current_users());
         let true_users = cluster.users.iter().rfind(|(at, revision, _)| match point {
-            Point::Newest => true,
-            Point::Revision(wanted) => *revision < wanted,
-            Point::Time(wanted) => *at < wanted,
+            RestorePoint::Newest => true,
+            RestorePoint::Revision(wanted) => *revision < wanted,
+            RestorePoint::Time(wanted) => *at < wanted,
         });
         let due = true_users.map(|(.., users)| *users).min(self.recorded_users(catalogue, state.chain));
         match state.stale_users(&self.storage, catalogue, point) {
@@ -75,7 +75,7 @@ impl World {
             Some(_) if own == current => self.violation(format!("{point:?} is refused, but has {own:?}")),
             Some(stale) => {
                 self.count("stale users refused");
-                if state.stale_users(&self.storage, catalogue, Point::Revision(stale.before)).is_some() {
+                if state.stale_users(&self.storage, catalogue, RestorePoint::Revision(stale.before)).is_some() {
                     self.violation(format!("{stale:?} offers a revision that is refused, too"));
                 }
             }
@@ -89,7 +89,7 @@ impl World {
         for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {
             let Some(state) = machine.process.chain.and_then(|chain| self.newest_of(chain)) else { continue };
             let is_current = state.table.users() == self.clusters[machine.cluster].current_users();
-            let is_rejected = state.stale_users(&self.storage, &catalogue, Point::Newest).is_some();
+            let is_rejected = state.stale_users(&self.storage, &catalogue, RestorePoint::Newest).is_some();
             let may_wait = self.config.base_interval.as_secs() > 60;
             if is_current == is_rejected || is_rejected && !may_wait {
                 wrong.push(format!(

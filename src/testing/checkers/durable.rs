@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::locks::is_of_lock;
-use crate::history::{Call, Change, GroundTruth, History, Outcome, Request, ResponseBody, Violation};
+use crate::history::{RecordedCall, StoredChange, GroundTruth, History, CallOutcome, RecordedRequest, ResponseBody, Violation};
 use etchd_state::api::requests::{PutRequest, RequestOp, TxnRequest};
 use etchd_stdx::types::Revision;
 
@@ -15,7 +15,7 @@ use etchd_stdx::types::Revision;
 pub fn recovered(
     truth: &GroundTruth,
     least: Revision,
-    found: &BTreeMap<Revision, Vec<Change>>,
+    found: &BTreeMap<Revision, Vec<StoredChange>>,
     revision: Revision,
     compact_revision: Revision,
 ) -> Vec<Violation> {
@@ -47,10 +47,10 @@ pub fn recovered(
 /// A compaction removes only history. Keys that existed at its revision have to remain.
 fn erased(
     truth: &GroundTruth,
-    found: &BTreeMap<Revision, Vec<Change>>,
+    found: &BTreeMap<Revision, Vec<StoredChange>>,
     compact_revision: Revision,
 ) -> Option<Violation> {
-    let mut alive: BTreeMap<&Bytes, &Change> = BTreeMap::new();
+    let mut alive: BTreeMap<&Bytes, &StoredChange> = BTreeMap::new();
     let compacted = usize::try_from(compact_revision - 1).unwrap_or(0).min(truth.revisions.len());
     for change in truth.revisions[..compacted].iter().flat_map(|published| &published.changes) {
         alive.insert(&change.kv.key, change);
@@ -64,7 +64,7 @@ fn erased(
 }
 
 /// All puts that a request may make, in both branches of its transactions.
-fn puts(request: &Request) -> Vec<&PutRequest> {
+fn puts(request: &RecordedRequest) -> Vec<&PutRequest> {
     fn of_txn<'a>(txn: &'a TxnRequest, puts: &mut Vec<&'a PutRequest>) {
         for op in txn.success.iter().chain(&txn.failure) {
             match op {
@@ -76,8 +76,8 @@ fn puts(request: &Request) -> Vec<&PutRequest> {
     }
     let mut all = Vec::new();
     match request {
-        Request::Put(put) => all.push(put),
-        Request::Txn(txn) => of_txn(txn, &mut all),
+        RecordedRequest::Put(put) => all.push(put),
+        RecordedRequest::Txn(txn) => of_txn(txn, &mut all),
         _ => {}
     }
     all
@@ -89,7 +89,7 @@ pub fn ledger(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut requested: BTreeSet<(&Bytes, &Bytes)> = BTreeSet::new();
     for call in &history.calls {
-        if !matches!(call.outcome, Outcome::Rejected(_)) {
+        if !matches!(call.outcome, CallOutcome::Rejected(_)) {
             requested.extend(puts(&call.request).into_iter().map(|put| (&put.key, &put.value)));
         }
         violations.extend(lost(call, truth));
@@ -106,14 +106,14 @@ pub fn ledger(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     violations
 }
 
-fn lost(call: &Call, truth: &GroundTruth) -> Option<Violation> {
-    let Outcome::Responded { revision, response } = &call.outcome else { return None };
+fn lost(call: &RecordedCall, truth: &GroundTruth) -> Option<Violation> {
+    let CallOutcome::Responded { revision, response } = &call.outcome else { return None };
     let changes = truth.at(*revision).map_or(&[][..], |published| &published.changes);
     let there = match (&call.request, response) {
-        (Request::Put(put), _) => changes
+        (RecordedRequest::Put(put), _) => changes
             .iter()
             .any(|change| !change.is_delete && change.kv.key == put.key && change.kv.value == put.value),
-        (Request::Delete(_), ResponseBody::Delete { deleted, .. }) if *deleted > 0 => {
+        (RecordedRequest::Delete(_), ResponseBody::Delete { deleted, .. }) if *deleted > 0 => {
             changes.iter().filter(|change| change.is_delete).count() as i64 == *deleted
         }
         // For all other responses it is enough that their revision existed.
@@ -165,9 +165,9 @@ pub fn monotone(history: &History, truth: &GroundTruth) -> Vec<Violation> {
             violations.push(Violation::new("C10", format!("{:?} came before {:?}", pair[0], pair[1])));
         }
     }
-    let responded = |call: &&Call| matches!(call.outcome, Outcome::Responded { .. });
+    let responded = |call: &&RecordedCall| matches!(call.outcome, CallOutcome::Responded { .. });
     for compact in history.calls.iter().filter(responded) {
-        let Request::Compact(request) = &compact.request else { continue };
+        let RecordedRequest::Compact(request) = &compact.request else { continue };
         let seen = truth.seen.iter().rev().find(|seen| seen.at <= compact.returned);
         if seen.is_none_or(|seen| seen.compact_revision < request.revision) {
             let text = format!("a compaction at {} was acknowledged and is not shown", request.revision);
@@ -176,9 +176,9 @@ pub fn monotone(history: &History, truth: &GroundTruth) -> Vec<Violation> {
         for call in history.calls.iter().filter(responded).filter(|call| call.invoked > compact.returned) {
             let below = match &call.request {
                 // A member that lags behind may not know of the compaction yet.
-                Request::Range(range) if range.serializable && call.life != compact.life => false,
-                Request::Range(range) => range.revision > 0 && range.revision < request.revision,
-                Request::Compact(later) => later.revision <= request.revision,
+                RecordedRequest::Range(range) if range.serializable && call.life != compact.life => false,
+                RecordedRequest::Range(range) => range.revision > 0 && range.revision < request.revision,
+                RecordedRequest::Compact(later) => later.revision <= request.revision,
                 _ => false,
             };
             if below {

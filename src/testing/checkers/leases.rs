@@ -2,23 +2,23 @@
 //! LeaseTimeToLive reports it from its grant to its end, and at no other time.
 
 use crate::history::{
-    GroundTruth, History, LeaseLife, Outcome, Renewal, Request, ResponseBody, Time, Violation,
+    GroundTruth, History, LeaseLife, CallOutcome, RecordedRenewal, RecordedRequest, ResponseBody, SimTime, Violation,
 };
-use crate::model::Model;
+use crate::model::KvModel;
 use etchd_stdx::types::LeaseId;
 
-const SECOND: Time = 1_000_000_000;
+const SECOND: SimTime = 1_000_000_000;
 /// How late an expiry may be, in addition to the promised second. It covers the latency of the log, the network
 /// and the event loop.
-const SLACK: Time = 500_000_000;
+const SLACK: SimTime = 500_000_000;
 /// The time that a restart adds to the TTL of a lease.
-const ELECTION: Time = SECOND;
+const ELECTION: SimTime = SECOND;
 /// A keepalive can wait this long for a credit if writes hold all of them until they time out. The member then
 /// processes it before it notices that its client has gone.
-const REQUEST_TIMEOUT: Time = 7 * SECOND;
+const REQUEST_TIMEOUT: SimTime = 7 * SECOND;
 
 /// Checks all leases of a run.
-pub fn check(history: &History, truth: &GroundTruth, model: &Model) -> Vec<Violation> {
+pub fn check(history: &History, truth: &GroundTruth, model: &KvModel) -> Vec<Violation> {
     let mut violations = Vec::new();
     for life in &truth.leases {
         if truth.leases.iter().filter(|other| other.id == life.id).count() > 1 {
@@ -35,39 +35,39 @@ pub fn check(history: &History, truth: &GroundTruth, model: &Model) -> Vec<Viola
     violations
 }
 
-fn nanos(ttl: i64) -> Time {
+fn nanos(ttl: i64) -> SimTime {
     u64::try_from(ttl).unwrap_or(0) * SECOND
 }
 
 /// The longest true time that a member may take for this many seconds of TTL.
-fn allowed(seconds: i64, truth: &GroundTruth) -> Time {
+fn allowed(seconds: i64, truth: &GroundTruth) -> SimTime {
     // A member adds 500 ppm to each TTL, because its clock may be wrong by that much.
     nanos(seconds) + nanos(seconds) / 2_000 + error(nanos(seconds), truth)
 }
 
 /// The extra time to allow because this run's clock error exceeds what leases tolerate.
-fn error(time: Time, truth: &GroundTruth) -> Time {
+fn error(time: SimTime, truth: &GroundTruth) -> SimTime {
     // The relative error of a slow clock is slightly larger when measured in true time.
     time / 100 * (truth.clock_error / (SECOND / 100)) * 9 / 8
 }
 
 /// The time that a lease had left, according to the log, when a member began to lead. This is the full TTL if
 /// the log has no record of the remaining time.
-fn left(life: &LeaseLife, ready: Time, ttl: Time, truth: &GroundTruth) -> Time {
+fn left(life: &LeaseLife, ready: SimTime, ttl: SimTime, truth: &GroundTruth) -> SimTime {
     let noted = truth.lease_times.iter().rev().find(|(at, id, _)| *id == life.id && *at <= ready);
     noted.filter(|(_, _, left)| *left > 0).map_or(ttl, |(_, _, left)| allowed(*left, truth).min(ttl))
 }
 
 /// True if a client had sent a request to revoke the lease by then.
-pub(super) fn is_revoked(history: &History, lease: LeaseId, by: Time) -> bool {
+pub(super) fn is_revoked(history: &History, lease: LeaseId, by: SimTime) -> bool {
     history.calls.iter().any(|call| {
-        let revokes = matches!(&call.request, Request::Revoke(revoke) if revoke.id == lease);
-        revokes && call.invoked <= by && !matches!(call.outcome, Outcome::Rejected(_))
+        let revokes = matches!(&call.request, RecordedRequest::Revoke(revoke) if revoke.id == lease);
+        revokes && call.invoked <= by && !matches!(call.outcome, CallOutcome::Rejected(_))
     })
 }
 
 /// The shortest true time for which a lease lives after a renewal.
-pub(super) fn shortest_life(ttl: i64, truth: &GroundTruth) -> Time {
+pub(super) fn shortest_life(ttl: i64, truth: &GroundTruth) -> SimTime {
     nanos(ttl) - error(nanos(ttl), truth)
 }
 
@@ -75,7 +75,7 @@ fn early(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Vio
     let gone = life.gone.filter(|gone| !is_revoked(history, life.id, *gone))?;
     let grants = history.calls.iter().filter_map(|call| match &call.outcome {
         // A later grant of the same id created a different lease.
-        Outcome::Responded { response: ResponseBody::Grant { id, ttl }, .. } if *id == life.id => {
+        CallOutcome::Responded { response: ResponseBody::Grant { id, ttl }, .. } if *id == life.id => {
             (call.invoked <= life.from).then_some((call.invoked, *ttl))
         }
         _ => None,
@@ -83,7 +83,7 @@ fn early(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Vio
     let renewals = history.renewals.iter().filter(|renewal| renewal.lease == life.id && renewal.sent <= gone);
     let renewals = renewals.filter_map(|renewal| Some((renewal.sent, renewal.ttl.filter(|ttl| *ttl > 0)?)));
     // Each response is a promise, whatever TTL the members have stored.
-    let is_broken = |(sent, ttl): &(Time, i64)| gone < sent + shortest_life(life.ttl.max(*ttl), truth);
+    let is_broken = |(sent, ttl): &(SimTime, i64)| gone < sent + shortest_life(life.ttl.max(*ttl), truth);
     grants.chain(renewals).filter(is_broken).max().map(|(sent, ttl)| {
         let text = format!("lease {} got {ttl} s at {sent} and ended at {gone}", life.id);
         Violation::new("C7", text)
@@ -92,7 +92,7 @@ fn early(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Vio
 
 /// The end of the last partition within the majority that overlaps a keepalive, or 0. A forwarded keepalive can
 /// reach the leader that late, even if its client has timed out.
-fn partition_end(truth: &GroundTruth, renewal: &Renewal) -> Time {
+fn partition_end(truth: &GroundTruth, renewal: &RecordedRenewal) -> SimTime {
     let partitions = truth.majorities.windows(2).map(|pair| (pair[0].until, pair[1].from));
     let overlapping = partitions.filter(|(from, until)| *from <= renewal.returned && renewal.sent < *until);
     overlapping.map(|(_, until)| until).max().unwrap_or(0)
@@ -103,7 +103,7 @@ fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Viol
     let ttl = allowed(life.ttl, truth);
     let renewals =
         history.renewals.iter().filter(|r| r.lease == life.id && r.ttl != Some(0) && r.sent <= end);
-    let latest_effect = |renewal: &Renewal| match renewal.ttl {
+    let latest_effect = |renewal: &RecordedRenewal| match renewal.ttl {
         None if truth.lacks_credits && renewal.sent < truth.disturbed_until => {
             renewal.returned.max(renewal.sent + REQUEST_TIMEOUT)
         }
@@ -117,7 +117,7 @@ fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Viol
     // Without a leader the lease can't expire, and the next leader restarts its timer.
     let was_down =
         !truth.lives.iter().any(|l| l.ready <= due && due + SECOND + SLACK + truth.slack < l.ended);
-    let many = truth.leases.len() as Time * SECOND / 1_000;
+    let many = truth.leases.len() as SimTime * SECOND / 1_000;
     let unheard = truth.stalled + truth.unheard.min(ttl) + truth.slack;
     let latest = due + SECOND + many + SLACK + unheard + error(3 * SECOND, truth);
     (end > latest && !was_down).then(|| {
@@ -147,7 +147,7 @@ fn misreported(history: &History, life: &LeaseLife) -> Option<Violation> {
 }
 
 /// When a lease ends, all its keys have to be deleted.
-fn left_behind(truth: &GroundTruth, model: &Model, life: &LeaseLife) -> Option<Violation> {
+fn left_behind(truth: &GroundTruth, model: &KvModel, life: &LeaseLife) -> Option<Violation> {
     let gone = life.gone?;
     let keys = model.attached(life.id, truth.revision_at(gone));
     let key = keys.first()?;

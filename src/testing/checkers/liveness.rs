@@ -2,20 +2,20 @@
 //! Another member takes over if the leader's disk hangs. A member that was removed stops. A client that uses less
 //! than its fair share does not wait for greedy ones.
 
-use crate::history::{Call, Departure, GroundTruth, History, LateLead, Outcome, Time, Violation};
+use crate::history::{RecordedCall, MemberDeparture, GroundTruth, History, LateLead, CallOutcome, SimTime, Violation};
 
-const SECOND: Time = 1_000_000_000;
+const SECOND: SimTime = 1_000_000_000;
 /// Fewer calls than this prove nothing, because each of them may have had too little time.
 const CALLS_MIN: usize = 10;
 /// A call is checked only if it began this long before clients stopped starting new work.
-const CHANCE: Time = 2 * SECOND;
+const CHANCE: SimTime = 2 * SECOND;
 /// If a minority is faulty, the other members have to respond to every call within this time.
-pub const RESPONSE_MAX: Time = 4 * SECOND;
+pub const RESPONSE_MAX: SimTime = 4 * SECOND;
 /// Two election timeouts to be sure that the disk hangs, and one and a half to transfer leadership.
-const LATE_MAX: Time = 7 * SECOND / 2;
+const LATE_MAX: SimTime = 7 * SECOND / 2;
 /// A removed member has to stop within this time, because it learns of its removal when it next reaches
 /// another member.
-pub const DEPARTURE_MAX: Time = 5 * SECOND;
+pub const DEPARTURE_MAX: SimTime = 5 * SECOND;
 
 /// Checks the time after the last fault.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
@@ -27,11 +27,11 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 }
 
 fn is_stuck(history: &History, truth: &GroundTruth) -> Option<Violation> {
-    let is_checked = |invoked: Time| invoked >= truth.settled && invoked + CHANCE + truth.slack < truth.rest;
-    let of_core = |call: &&Call| !truth.faulty_lives.contains(&call.life);
+    let is_checked = |invoked: SimTime| invoked >= truth.settled && invoked + CHANCE + truth.slack < truth.rest;
+    let of_core = |call: &&RecordedCall| !truth.faulty_lives.contains(&call.life);
     let calls: Vec<_> =
         history.calls.iter().filter(of_core).filter(|call| is_checked(call.invoked)).collect();
-    let is_stuck = calls.len() >= CALLS_MIN && calls.iter().all(|call| call.outcome == Outcome::Unknown);
+    let is_stuck = calls.len() >= CALLS_MIN && calls.iter().all(|call| call.outcome == CallOutcome::Unknown);
     is_stuck.then(|| {
         let text = format!(
             "of {} calls nobody was answered, long after the last fault at {}",
@@ -44,7 +44,7 @@ fn is_stuck(history: &History, truth: &GroundTruth) -> Option<Violation> {
 
 /// Reports a call to a healthy member that did not respond in time, while other members are faulty.
 fn waits(history: &History, truth: &GroundTruth) -> Option<Violation> {
-    let is_late = |call: &&Call| {
+    let is_late = |call: &&RecordedCall| {
         let waited = call.returned.min(truth.ended).saturating_sub(call.invoked);
         let is_checked = call.invoked >= truth.settled && !truth.faulty_lives.contains(&call.life);
         is_checked && waited >= RESPONSE_MAX
@@ -63,15 +63,15 @@ fn waits(history: &History, truth: &GroundTruth) -> Option<Violation> {
 /// Reports a call of the modest client that has waited longer than `modest_wait_max`.
 fn starves(history: &History, truth: &GroundTruth) -> Option<Violation> {
     let most = truth.modest_wait_max?;
-    let waited = |call: &Call| call.returned.min(truth.ended).saturating_sub(call.invoked);
+    let waited = |call: &RecordedCall| call.returned.min(truth.ended).saturating_sub(call.invoked);
     let call = history.calls.iter().find(|call| call.client == 0 && waited(call) > most)?;
     let text =
         format!("the modest client has waited {} from {} on, of at most {most}", waited(call), call.invoked);
     Some(Violation::new("C12", text))
 }
 
-fn stays(departure: &Departure, truth: &GroundTruth) -> Option<Violation> {
-    let Departure { removed, ended } = *departure;
+fn stays(departure: &MemberDeparture, truth: &GroundTruth) -> Option<Violation> {
+    let MemberDeparture { removed, ended } = *departure;
     (ended > removed.max(truth.settled) + DEPARTURE_MAX + truth.slack).then(|| {
         let text = format!("a member was removed at {removed} and went on until {ended}");
         Violation::new("C12", text)

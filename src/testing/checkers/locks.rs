@@ -4,50 +4,50 @@
 
 use bytes::Bytes;
 
-use crate::history::{GroundTruth, History, LockCall, LockRpc, Outcome, Published, Request, Time, Violation};
+use crate::history::{GroundTruth, History, LockCall, LockRpc, CallOutcome, PublishedRevision, RecordedRequest, SimTime, Violation};
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The prefix of the keys of all locks and elections. No other call names such a key.
 pub const PREFIX: &str = "contest-";
 
 /// One key of a lock from its creation to its deletion.
-struct Tenure<'a> {
+struct LockTenure<'a> {
     key: &'a Bytes,
     lease: LeaseId,
     created: Revision,
     /// True if the key was put again, which only a retried call does.
     is_shared: bool,
     /// The revision of the deletion, and when that was published.
-    deleted: Option<(Revision, Time)>,
+    deleted: Option<(Revision, SimTime)>,
     /// The revisions that successful calls reported.
     reported: Vec<Revision>,
 }
 
-impl Tenure<'_> {
+impl LockTenure<'_> {
     fn exists_at(&self, revision: Revision) -> bool {
         self.created <= revision && self.deleted.is_none_or(|(deleted, _)| revision < deleted)
     }
 
     /// True if the other key belongs to the same lock and is older.
-    fn is_behind(&self, other: &Tenure<'_>) -> bool {
+    fn is_behind(&self, other: &LockTenure<'_>) -> bool {
         let name = |key: &Bytes| key.slice(..key.iter().rposition(|byte| *byte == b'/').unwrap_or(0));
         other.created < self.created && name(self.key) == name(other.key)
     }
 }
 
 /// The keys of all locks over time, for other checkers.
-pub(super) struct Lines<'a> {
-    tenures: Vec<Tenure<'a>>,
+pub(super) struct LockQueues<'a> {
+    tenures: Vec<LockTenure<'a>>,
     truth: &'a GroundTruth,
 }
 
-impl<'a> Lines<'a> {
-    pub(super) fn new(history: &History, truth: &'a GroundTruth) -> Lines<'a> {
-        Lines { tenures: tenures(history, truth, &mut Vec::new()), truth }
+impl<'a> LockQueues<'a> {
+    pub(super) fn new(history: &History, truth: &'a GroundTruth) -> LockQueues<'a> {
+        LockQueues { tenures: tenures(history, truth, &mut Vec::new()), truth }
     }
 
     /// If a key exists at this time: when it was created, and whether it is the oldest one of its lock.
-    pub(super) fn place(&self, key: &Bytes, at: Time) -> Option<(Time, bool)> {
+    pub(super) fn place(&self, key: &Bytes, at: SimTime) -> Option<(SimTime, bool)> {
         let revision = self.truth.revision_at(at);
         let existing = || self.tenures.iter().filter(|tenure| tenure.exists_at(revision));
         let own = existing().find(|tenure| tenure.key == key)?;
@@ -56,7 +56,7 @@ impl<'a> Lines<'a> {
 }
 
 /// True if a revision changes only the key of a lock. C15 checks such revisions instead of C1 and C8.
-pub fn is_of_lock(published: &Published) -> bool {
+pub fn is_of_lock(published: &PublishedRevision) -> bool {
     matches!(&published.changes[..], [change] if change.kv.key.starts_with(PREFIX.as_bytes()))
 }
 
@@ -66,7 +66,7 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let mut tenures = tenures(history, truth, &mut wrong);
     for call in history.lock_calls.iter().filter(|call| call.rpc != LockRpc::Release) {
         let Some(reported) = call.reported else { continue };
-        let is_meant = |tenure: &Tenure<'_>| {
+        let is_meant = |tenure: &LockTenure<'_>| {
             *tenure.key == call.key
                 && tenure.exists_at(reported)
                 && (call.rpc == LockRpc::Lock || tenure.created == reported)
@@ -86,8 +86,8 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 }
 
 /// All keys of locks in the order of their creation. Reports puts that no call has requested.
-fn tenures<'a>(history: &History, truth: &'a GroundTruth, wrong: &mut Vec<String>) -> Vec<Tenure<'a>> {
-    let mut tenures: Vec<Tenure<'_>> = Vec::new();
+fn tenures<'a>(history: &History, truth: &'a GroundTruth, wrong: &mut Vec<String>) -> Vec<LockTenure<'a>> {
+    let mut tenures: Vec<LockTenure<'_>> = Vec::new();
     for (revision, published) in (2..).zip(&truth.revisions) {
         for change in published.changes.iter().filter(|change| change.kv.key.starts_with(PREFIX.as_bytes())) {
             let (key, lease) = (&change.kv.key, change.kv.lease);
@@ -100,7 +100,7 @@ fn tenures<'a>(history: &History, truth: &'a GroundTruth, wrong: &mut Vec<String
             match tenures.iter_mut().rev().find(|tenure| tenure.key == key && tenure.deleted.is_none()) {
                 Some(tenure) if change.is_delete => tenure.deleted = Some((revision, published.at)),
                 Some(tenure) => tenure.is_shared = true,
-                None => tenures.push(Tenure {
+                None => tenures.push(LockTenure {
                     key,
                     lease,
                     created: revision,
@@ -117,8 +117,8 @@ fn tenures<'a>(history: &History, truth: &'a GroundTruth, wrong: &mut Vec<String
 /// A successful call's key has to be the oldest one of its lock at some moment during the call.
 fn check_lock_grant(
     call: &LockCall,
-    own: &Tenure<'_>,
-    all: &[Tenure<'_>],
+    own: &LockTenure<'_>,
+    all: &[LockTenure<'_>],
     truth: &GroundTruth,
 ) -> Option<String> {
     if own.deleted.is_some_and(|(_, at)| at < call.invoked) {
@@ -137,8 +137,8 @@ fn check_lock_grant(
 /// Only a release or the end of its lease may delete a key that a client holds, or that several calls have
 /// used and that is the first in line.
 fn check_deletion(
-    tenure: &Tenure<'_>,
-    all: &[Tenure<'_>],
+    tenure: &LockTenure<'_>,
+    all: &[LockTenure<'_>],
     history: &History,
     truth: &GroundTruth,
 ) -> Option<String> {
@@ -156,17 +156,17 @@ fn check_deletion(
     let has_ended = truth.leases.iter().any(|life| life.id == tenure.lease && life.gone == Some(at));
     // A lease that is revoked and granted again within one turn never disappears from the views.
     let is_revoked = history.calls.iter().any(|call| {
-        let revokes = matches!(&call.request, Request::Revoke(revoke) if revoke.id == tenure.lease);
+        let revokes = matches!(&call.request, RecordedRequest::Revoke(revoke) if revoke.id == tenure.lease);
         revokes
             && call.invoked <= at
-            && (call.outcome == Outcome::Unknown || call.revision() == Some(revision))
+            && (call.outcome == CallOutcome::Unknown || call.revision() == Some(revision))
     });
     (!is_released && !has_ended && !is_revoked)
         .then(|| format!("revision {revision} deletes {:?}, {which}, for no reason", tenure.key))
 }
 
 /// Each revision reported to a holder has to exceed all those reported to earlier holders.
-fn check_revisions(tenure: &Tenure<'_>, all: &[Tenure<'_>]) -> Option<String> {
+fn check_revisions(tenure: &LockTenure<'_>, all: &[LockTenure<'_>]) -> Option<String> {
     let least = tenure.reported.iter().min()?;
     let before =
         all.iter().filter(|other| tenure.is_behind(other)).flat_map(|other| &other.reported).max()?;

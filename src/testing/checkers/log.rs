@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Committed, RaftStatus, SentRaftState, Violation, WrittenCheckpoint};
+use crate::history::{CommittedEntry, RaftStatus, SentRaftState, Violation, WrittenCheckpoint};
 
 /// Checks the Raft statuses of all members, in the order in which they were observed.
 pub fn check(statuses: &[RaftStatus]) -> Vec<Violation> {
     let mut violations = Vec::new();
-    let mut log: BTreeMap<u64, &Committed> = BTreeMap::new();
+    let mut log: BTreeMap<u64, &CommittedEntry> = BTreeMap::new();
     let mut leaders: BTreeMap<u64, u64> = BTreeMap::new();
     let mut before: BTreeMap<u64, &RaftStatus> = BTreeMap::new();
     for status in statuses {

@@ -4,13 +4,13 @@
 
 use super::leases::{is_revoked, shortest_life};
 use super::liveness::RESPONSE_MAX;
-use crate::history::{Call, GroundTruth, History, Majority, Outcome, Renewal, Request, Time, Violation};
+use crate::history::{RecordedCall, GroundTruth, History, MajorityPeriod, CallOutcome, RecordedRenewal, RecordedRequest, SimTime, Violation};
 
-const SECOND: Time = 1_000_000_000;
+const SECOND: SimTime = 1_000_000_000;
 /// Ten election timeouts.
-const RECOVERY_MAX: Time = 10 * SECOND;
+const RECOVERY_MAX: SimTime = 10 * SECOND;
 /// A keepalive is in time if it was sent this long before the end of its lease.
-const RENEWAL_MAX: Time = SECOND;
+const RENEWAL_MAX: SimTime = SECOND;
 
 /// Checks the periods in which a majority was healthy.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
@@ -23,26 +23,26 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     broken.chain([dropped]).flatten().map(|text| Violation::new("C16", text)).collect()
 }
 
-fn takes_no_write(history: &History, truth: &GroundTruth, majority: &Majority) -> Option<String> {
-    let is_checked = |call: &&Call| {
+fn takes_no_write(history: &History, truth: &GroundTruth, majority: &MajorityPeriod) -> Option<String> {
+    let is_checked = |call: &&RecordedCall| {
         let is_in_time =
             call.invoked >= majority.from + RECOVERY_MAX && call.invoked + RESPONSE_MAX <= majority.until;
-        is_in_time && matches!(call.request, Request::Put(_)) && !truth.silent_lives.contains(&call.life)
+        is_in_time && matches!(call.request, RecordedRequest::Put(_)) && !truth.silent_lives.contains(&call.life)
     };
-    let call = history.calls.iter().filter(is_checked).find(|call| call.outcome == Outcome::Unknown)?;
+    let call = history.calls.iter().filter(is_checked).find(|call| call.outcome == CallOutcome::Unknown)?;
     Some(format!(
         "a put at {} was not taken, although a majority was healthy since {}",
         call.invoked, majority.from
     ))
 }
 
-fn loses_lease(history: &History, truth: &GroundTruth, majority: &Majority) -> Option<String> {
+fn loses_lease(history: &History, truth: &GroundTruth, majority: &MajorityPeriod) -> Option<String> {
     // If only the others have fallen silent, a new leader resets each lease to its full TTL.
     let from = majority.from + if majority.was_parted { RECOVERY_MAX } else { 0 };
     truth.leases.iter().find_map(|life| {
         let gone =
             life.gone.filter(|gone| *gone <= majority.until && !is_revoked(history, life.id, *gone))?;
-        let is_in_time = |renewal: &&Renewal| {
+        let is_in_time = |renewal: &&RecordedRenewal| {
             let has_waited = renewal.ttl.is_some() || renewal.returned >= renewal.sent + RENEWAL_MAX;
             let is_heard = has_waited && !truth.silent_lives.contains(&renewal.life);
             is_heard && renewal.sent >= from.max(life.from) && renewal.sent + RENEWAL_MAX <= gone

@@ -4,22 +4,22 @@
 
 use super::replay::may_be_stale;
 use crate::history::{
-    AccessPeriod, GroundTruth, Guest, History, Outcome, Rejection, Request, ResponseKind, Violation, Watch,
+    AccessPeriod, GroundTruth, RestrictedClient, History, CallOutcome, DefiniteError, RecordedRequest, ResponseKind, Violation, RecordedWatch,
 };
 use etchd_state::api::requests::{Permission, RequestOp, TxnRequest};
 use etchd_stdx::types::Revision;
 
 /// Checks the calls that the restricted client made while its role was in effect.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
-    let Some(guest @ Guest { since: Some(since), .. }) = &truth.guest else { return Vec::new() };
+    let Some(guest @ RestrictedClient { since: Some(since), .. }) = &truth.guest else { return Vec::new() };
     let calls = history.calls.iter().filter(|call| call.client == guest.client && call.invoked > *since);
     let calls = calls.filter(|call| guest.until.is_none_or(|until| call.returned < until));
     let wrong = calls.filter(|call| match call.outcome {
         // A member that lags behind may not know of the role yet.
         _ if may_be_stale(&call.request) => false,
-        Outcome::Responded { .. } => !allows(&guest.grants, &call.request),
-        Outcome::Rejected(Rejection::Denied) => allows(&guest.grants, &call.request),
-        Outcome::Rejected(_) | Outcome::Unknown => false,
+        CallOutcome::Responded { .. } => !allows(&guest.grants, &call.request),
+        CallOutcome::Rejected(DefiniteError::Denied) => allows(&guest.grants, &call.request),
+        CallOutcome::Rejected(_) | CallOutcome::Unknown => false,
     });
     let text =
         |what: &dyn std::fmt::Debug, call| format!("{what:?} came to {call:?} with {:?}", guest.grants);
@@ -28,7 +28,7 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 }
 
 /// Reports an event that the client got although it has had no permission for it since the write.
-fn leaked_event(history: &History, guest: &Guest) -> Option<String> {
+fn leaked_event(history: &History, guest: &RestrictedClient) -> Option<String> {
     guest.watches.iter().map(|watch| &history.watches[*watch]).find_map(|watch| {
         watch.responses.iter().find_map(|response| {
             let ResponseKind::Events { events, .. } = &response.what else { return None };
@@ -45,13 +45,13 @@ fn leaked_event(history: &History, guest: &Guest) -> Option<String> {
 
 impl AccessPeriod {
     /// Whether the permissions cover a watch, if they are known.
-    pub fn allows(&self, watch: &Watch) -> Option<bool> {
+    pub fn allows(&self, watch: &RecordedWatch) -> Option<bool> {
         let (key, range_end) = (&watch.request.key, &watch.request.range_end);
         self.grants.as_ref().map(|grants| covers(grants, Permission::READ, key, range_end))
     }
 }
 
-impl Guest {
+impl RestrictedClient {
     /// The periods in which a revision may have been written, and all later ones.
     pub fn periods_since(&self, revision: Revision) -> impl Iterator<Item = &AccessPeriod> {
         let later = self.periods.partition_point(|period| period.revision < revision);
@@ -59,7 +59,7 @@ impl Guest {
     }
 
     /// True if the client may have lacked the permission for a watch at some time.
-    pub fn was_denied(&self, watch: &Watch) -> bool {
+    pub fn was_denied(&self, watch: &RecordedWatch) -> bool {
         self.periods_since(watch.created.unwrap_or(0)).any(|period| period.allows(watch) != Some(true))
     }
 }
@@ -77,20 +77,20 @@ pub fn check_text(what: &str, text: &str) -> Option<Violation> {
 }
 
 /// True if these permissions suffice for the request, by etcd's rules.
-fn allows(grants: &[Permission], request: &Request) -> bool {
+fn allows(grants: &[Permission], request: &RecordedRequest) -> bool {
     let may = |needed, key, range_end| covers(grants, needed, key, range_end);
     match request {
-        Request::Range(range) => may(Permission::READ, &range.key, &range.range_end),
-        Request::Put(put) => {
+        RecordedRequest::Range(range) => may(Permission::READ, &range.key, &range.range_end),
+        RecordedRequest::Put(put) => {
             may(Permission::WRITE, &put.key, b"") && (!put.prev_kv || may(Permission::READ, &put.key, b""))
         }
-        Request::Delete(delete) => {
+        RecordedRequest::Delete(delete) => {
             let (key, range_end) = (&delete.key, &delete.range_end);
             may(Permission::WRITE, key, range_end)
                 && (!delete.prev_kv || may(Permission::READ, key, range_end))
         }
-        Request::Txn(txn) => allows_txn(grants, txn),
-        Request::Compact(_) | Request::Grant(_) | Request::Revoke(_) => true,
+        RecordedRequest::Txn(txn) => allows_txn(grants, txn),
+        RecordedRequest::Compact(_) | RecordedRequest::Grant(_) | RecordedRequest::Revoke(_) => true,
     }
 }
 
@@ -100,9 +100,9 @@ fn allows_txn(grants: &[Permission], txn: &TxnRequest) -> bool {
     may_compare
         && txn.success.iter().chain(&txn.failure).all(|operation| match operation.clone() {
             RequestOp::None => true,
-            RequestOp::Range(range) => allows(grants, &Request::Range(range)),
-            RequestOp::Put(put) => allows(grants, &Request::Put(put)),
-            RequestOp::DeleteRange(delete) => allows(grants, &Request::Delete(delete)),
+            RequestOp::Range(range) => allows(grants, &RecordedRequest::Range(range)),
+            RequestOp::Put(put) => allows(grants, &RecordedRequest::Put(put)),
+            RequestOp::DeleteRange(delete) => allows(grants, &RecordedRequest::Delete(delete)),
             RequestOp::Txn(nested) => allows_txn(grants, &nested),
         })
 }

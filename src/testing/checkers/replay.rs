@@ -9,15 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::locks::is_of_lock;
 use crate::history::{
-    Call, GroundTruth, History, Outcome, Published, Rejection, Request, ResponseBody, Time, Violation,
+    RecordedCall, GroundTruth, History, CallOutcome, PublishedRevision, DefiniteError, RecordedRequest, ResponseBody, SimTime, Violation,
 };
-use crate::model::Model;
+use crate::model::KvModel;
 use etchd_state::api::requests::{RangeRequest, RequestOp, TxnRequest};
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The origin of a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Writer {
+pub enum RevisionOrigin {
     /// The call with this number.
     Call(usize),
     /// The expiry of this lease.
@@ -31,38 +31,38 @@ pub enum Writer {
 }
 
 /// The result of replaying the log.
-pub struct Replay {
+pub struct LogReplay {
     /// The key-value store with all revisions.
-    pub model: Model,
+    pub model: KvModel,
     /// The origin of each revision, from revision 2 on.
-    pub writers: Vec<Writer>,
+    pub writers: Vec<RevisionOrigin>,
 }
 
-fn is_read(request: &Request) -> Option<&RangeRequest> {
+fn is_read(request: &RecordedRequest) -> Option<&RangeRequest> {
     match request {
-        Request::Range(range) => Some(range),
+        RecordedRequest::Range(range) => Some(range),
         _ => None,
     }
 }
 
 /// True if a lagging member may serve the request. This holds for serializable reads, and for transactions that
 /// contain nothing else.
-pub(super) fn may_be_stale(request: &Request) -> bool {
+pub(super) fn may_be_stale(request: &RecordedRequest) -> bool {
     let is_serializable = |op: &RequestOp| matches!(op, RequestOp::Range(range) if range.serializable);
     match request {
-        Request::Range(range) => range.serializable,
-        Request::Txn(txn) => txn.success.iter().chain(&txn.failure).all(is_serializable),
+        RecordedRequest::Range(range) => range.serializable,
+        RecordedRequest::Txn(txn) => txn.success.iter().chain(&txn.failure).all(is_serializable),
         _ => false,
     }
 }
 
 /// True for a read whose content C2 checks.
-fn is_c2(request: &Request) -> bool {
+fn is_c2(request: &RecordedRequest) -> bool {
     is_read(request).is_some_and(|range| range.serializable || range.revision > 0)
 }
 
 /// Replays the log and checks all linearizable calls.
-pub fn replay(history: &History, truth: &GroundTruth) -> (Replay, Vec<Violation>) {
+pub fn replay(history: &History, truth: &GroundTruth) -> (LogReplay, Vec<Violation>) {
     let mut violations = Vec::new();
     let mut response: BTreeMap<Revision, Vec<usize>> = BTreeMap::new();
     for (number, call) in history.calls.iter().enumerate() {
@@ -72,30 +72,30 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (Replay, Vec<Violation>
             response.entry(revision).or_default().push(number);
         }
     }
-    let mut replay = Replay { model: Model::default(), writers: Vec::new() };
+    let mut replay = LogReplay { model: KvModel::default(), writers: Vec::new() };
     // Revisions that only calls with an unknown result can explain, together with these calls.
     let mut unheard: Vec<(Revision, Vec<usize>)> = Vec::new();
     check_others(history, &response, &replay.model, None, &mut violations);
     for published in &truth.revisions {
         let revision = replay.model.revision() + 1;
         let mut writer = find_writer(history, truth, &replay.model, &response, published);
-        if writer == Writer::Unexplained && is_of_lock(published) {
-            writer = Writer::Contender;
-        } else if writer == Writer::Unexplained {
+        if writer == RevisionOrigin::Unexplained && is_of_lock(published) {
+            writer = RevisionOrigin::Contender;
+        } else if writer == RevisionOrigin::Unexplained {
             let makers = unheard_makers(history, &replay.model, published);
             // A call may have the right effect and a wrong response, which `check_others` reports below.
             writer = if makers.is_empty() {
                 reported_maker(history, &replay.model, &response, published)
             } else {
-                Writer::Unheard
+                RevisionOrigin::Unheard
             };
             match writer {
-                Writer::Unheard => unheard.push((revision, makers)),
-                Writer::Unexplained => {
+                RevisionOrigin::Unheard => unheard.push((revision, makers)),
+                RevisionOrigin::Unexplained => {
                     violations.push(unexplained(revision, published));
                     violations.extend(rejected_writer(history, &replay.model, published));
                 }
-                Writer::Call(_) | Writer::Expiry(_) | Writer::Contender => {}
+                RevisionOrigin::Call(_) | RevisionOrigin::Expiry(_) | RevisionOrigin::Contender => {}
             }
         }
         replay.model.commit(&published.changes);
@@ -105,7 +105,7 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (Replay, Vec<Violation>
     for ((revision, _), call) in unheard.iter().zip(assign(&unheard)) {
         let at = usize::try_from(revision - 2).expect("a revision of the log");
         match call {
-            Some(call) => replay.writers[at] = Writer::Call(call),
+            Some(call) => replay.writers[at] = RevisionOrigin::Call(call),
             None => violations.push(unexplained(*revision, &truth.revisions[at])),
         }
     }
@@ -119,14 +119,14 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (Replay, Vec<Violation>
     (replay, violations)
 }
 
-fn keys_of(published: &Published) -> Vec<String> {
+fn keys_of(published: &PublishedRevision) -> Vec<String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(24)]).into_owned();
     published.changes.iter().map(|c| format!("{}={}", text(&c.kv.key), text(&c.kv.value))).collect()
 }
 
 /// True if a call's response matches the model's.
-fn agrees(call: &Call, right: &ResponseBody) -> bool {
-    let Outcome::Responded { response, .. } = &call.outcome else { return false };
+fn agrees(call: &RecordedCall, right: &ResponseBody) -> bool {
+    let CallOutcome::Responded { response, .. } = &call.outcome else { return false };
     match (response, right) {
         // The server raises a short TTL to its minimum.
         (ResponseBody::Grant { id, ttl }, ResponseBody::Grant { id: wanted, ttl: least }) => {
@@ -136,12 +136,12 @@ fn agrees(call: &Call, right: &ResponseBody) -> bool {
     }
 }
 
-fn unexplained(revision: Revision, published: &Published) -> Violation {
+fn unexplained(revision: Revision, published: &PublishedRevision) -> Violation {
     Violation::new("C8", format!("nobody can have made revision {revision}: {:?}", keys_of(published)))
 }
 
 /// True if a call, applied as the next revision, produces exactly these changes.
-fn makes(call: &Call, model: &Model, published: &Published) -> bool {
+fn makes(call: &RecordedCall, model: &KvModel, published: &PublishedRevision) -> bool {
     call.request.is_mutation() && model.evaluate(&call.request, model.revision()).1 == published.changes
 }
 
@@ -149,10 +149,10 @@ fn makes(call: &Call, model: &Model, published: &Published) -> bool {
 fn find_writer(
     history: &History,
     truth: &GroundTruth,
-    model: &Model,
+    model: &KvModel,
     response: &BTreeMap<Revision, Vec<usize>>,
-    published: &Published,
-) -> Writer {
+    published: &PublishedRevision,
+) -> RevisionOrigin {
     let revision = model.revision() + 1;
     let response = response.get(&revision).map_or(&[][..], Vec::as_slice);
     let explains = |number: &usize| {
@@ -165,29 +165,29 @@ fn find_writer(
     };
     let candidates: Vec<usize> = response.iter().copied().filter(explains).collect();
     if let Some(number) = best_writer(history, model, response, published, &candidates) {
-        return Writer::Call(number);
+        return RevisionOrigin::Call(number);
     }
-    ended_lease(truth, model, published).map_or(Writer::Unexplained, Writer::Expiry)
+    ended_lease(truth, model, published).map_or(RevisionOrigin::Unexplained, RevisionOrigin::Expiry)
 }
 
 /// Finds a call that reported this revision and has exactly its changes, even if the rest of its response is
 /// wrong.
 fn reported_maker(
     history: &History,
-    model: &Model,
+    model: &KvModel,
     response: &BTreeMap<Revision, Vec<usize>>,
-    published: &Published,
-) -> Writer {
+    published: &PublishedRevision,
+) -> RevisionOrigin {
     let response = response.get(&(model.revision() + 1)).into_iter().flatten();
     let mut makers = response.filter(|number| makes(&history.calls[**number], model, published));
-    makers.next().map_or(Writer::Unexplained, |number| Writer::Call(*number))
+    makers.next().map_or(RevisionOrigin::Unexplained, |number| RevisionOrigin::Call(*number))
 }
 
 /// The calls with an unknown result that may have written a revision.
-fn unheard_makers(history: &History, model: &Model, published: &Published) -> Vec<usize> {
+fn unheard_makers(history: &History, model: &KvModel, published: &PublishedRevision) -> Vec<usize> {
     let unheard = |number: &usize| {
         let call = &history.calls[*number];
-        call.outcome == Outcome::Unknown && call.invoked <= published.at && makes(call, model, published)
+        call.outcome == CallOutcome::Unknown && call.invoked <= published.at && makes(call, model, published)
     };
     (0..history.calls.len()).filter(unheard).collect()
 }
@@ -221,9 +221,9 @@ fn assign(unheard: &[(Revision, Vec<usize>)]) -> Vec<Option<usize>> {
 }
 
 /// Reports a call that got a definite error although it wrote the revision.
-fn rejected_writer(history: &History, model: &Model, published: &Published) -> Option<Violation> {
-    let made = |call: &&Call| {
-        let rejected = matches!(call.outcome, Outcome::Rejected(_)) && call.invoked <= published.at;
+fn rejected_writer(history: &History, model: &KvModel, published: &PublishedRevision) -> Option<Violation> {
+    let made = |call: &&RecordedCall| {
+        let rejected = matches!(call.outcome, CallOutcome::Rejected(_)) && call.invoked <= published.at;
         rejected && makes(call, model, published)
     };
     let call = history.calls.iter().find(made)?;
@@ -238,9 +238,9 @@ fn rejected_writer(history: &History, model: &Model, published: &Published) -> O
 /// responses.
 fn best_writer(
     history: &History,
-    model: &Model,
+    model: &KvModel,
     response: &[usize],
-    published: &Published,
+    published: &PublishedRevision,
     candidates: &[usize],
 ) -> Option<usize> {
     let first = *candidates.first()?;
@@ -260,7 +260,7 @@ fn best_writer(
 }
 
 /// Finds the lease whose expiry explains a revision.
-fn ended_lease(truth: &GroundTruth, model: &Model, published: &Published) -> Option<LeaseId> {
+fn ended_lease(truth: &GroundTruth, model: &KvModel, published: &PublishedRevision) -> Option<LeaseId> {
     let revision = model.revision();
     let first = published.changes.first().filter(|change| change.is_delete)?;
     let lease = model.get(&first.kv.key, revision)?.lease;
@@ -275,14 +275,14 @@ fn ended_lease(truth: &GroundTruth, model: &Model, published: &Published) -> Opt
 fn check_others(
     history: &History,
     response: &BTreeMap<Revision, Vec<usize>>,
-    model: &Model,
-    writer: Option<Writer>,
+    model: &KvModel,
+    writer: Option<RevisionOrigin>,
     violations: &mut Vec<Violation>,
 ) {
     let revision = model.revision();
     for number in response.get(&revision).into_iter().flatten() {
         let call = &history.calls[*number];
-        let writes = writer == Some(Writer::Call(*number));
+        let writes = writer == Some(RevisionOrigin::Call(*number));
         let (right, changes) = model.evaluate(&call.request, if writes { revision - 1 } else { revision });
         if !writes && !changes.is_empty() {
             let text = format!("told of revision {revision}, which it did not make: {:?}", call.request);
@@ -298,12 +298,12 @@ fn check_others(
 }
 
 /// A write has to be published after its call began and before its response arrived.
-fn outside_of_calls(history: &History, truth: &GroundTruth, replay: &Replay) -> Vec<Violation> {
+fn outside_of_calls(history: &History, truth: &GroundTruth, replay: &LogReplay) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (published, writer) in truth.revisions.iter().zip(&replay.writers) {
-        let Writer::Call(number) = writer else { continue };
+        let RevisionOrigin::Call(number) = writer else { continue };
         let call = &history.calls[*number];
-        let acknowledged = if call.revision().is_some() { call.returned } else { Time::MAX };
+        let acknowledged = if call.revision().is_some() { call.returned } else { SimTime::MAX };
         if published.at < call.invoked || published.at > acknowledged {
             let text = format!(
                 "{:?} lasted from {} to {} and was published at {}",
@@ -316,20 +316,20 @@ fn outside_of_calls(history: &History, truth: &GroundTruth, replay: &Replay) -> 
 }
 
 /// A call that ended before another one began must not come after it in the order.
-fn real_time(history: &History, replay: &Replay) -> Vec<Violation> {
+fn real_time(history: &History, replay: &LogReplay) -> Vec<Violation> {
     // Each element has the position in the order, the time of invocation, the time of return, and the number
     // of the call.
-    let mut order: Vec<((Revision, bool), Time, Time, usize)> = Vec::new();
+    let mut order: Vec<((Revision, bool), SimTime, SimTime, usize)> = Vec::new();
     let mut writers = BTreeMap::new();
     for (at, writer) in replay.writers.iter().enumerate() {
-        if let Writer::Call(number) = writer {
+        if let RevisionOrigin::Call(number) = writer {
             writers.insert(*number, Revision::try_from(at).expect("few revisions") + 2);
         }
     }
     for (number, call) in history.calls.iter().enumerate() {
         let (position, returned) = match (writers.get(&number), call.revision()) {
             (Some(revision), Some(_)) => ((*revision, false), call.returned),
-            (Some(revision), None) => ((*revision, false), Time::MAX),
+            (Some(revision), None) => ((*revision, false), SimTime::MAX),
             (None, Some(revision)) if !may_be_stale(&call.request) => ((revision, true), call.returned),
             (None, _) => continue,
         };
@@ -359,7 +359,7 @@ fn real_time(history: &History, replay: &Replay) -> Vec<Violation> {
 }
 
 /// The leases that the puts of a request name, or that it revokes.
-fn named_leases(request: &Request) -> Vec<LeaseId> {
+fn named_leases(request: &RecordedRequest) -> Vec<LeaseId> {
     let of_txn = |txn: &TxnRequest| {
         let puts = txn.success.iter().chain(&txn.failure).filter_map(|op| match op {
             RequestOp::Put(put) => Some(put.lease),
@@ -368,15 +368,15 @@ fn named_leases(request: &Request) -> Vec<LeaseId> {
         puts.collect()
     };
     match request {
-        Request::Put(put) => vec![put.lease],
-        Request::Txn(txn) => of_txn(txn),
-        Request::Revoke(revoke) => vec![revoke.id],
+        RecordedRequest::Put(put) => vec![put.lease],
+        RecordedRequest::Txn(txn) => of_txn(txn),
+        RecordedRequest::Revoke(revoke) => vec![revoke.id],
         _ => Vec::new(),
     }
 }
 
 /// The revisions that the reads of a request name, or the revision of a compaction.
-fn named_revisions(request: &Request) -> Vec<Revision> {
+fn named_revisions(request: &RecordedRequest) -> Vec<Revision> {
     fn of_txn(txn: &TxnRequest) -> Vec<Revision> {
         let ops = txn.success.iter().chain(&txn.failure);
         let of_op = |op: &RequestOp| match op {
@@ -387,9 +387,9 @@ fn named_revisions(request: &Request) -> Vec<Revision> {
         ops.flat_map(of_op).collect()
     }
     match request {
-        Request::Range(range) => vec![range.revision],
-        Request::Txn(txn) => of_txn(txn),
-        Request::Compact(compact) => vec![compact.revision],
+        RecordedRequest::Range(range) => vec![range.revision],
+        RecordedRequest::Txn(txn) => of_txn(txn),
+        RecordedRequest::Compact(compact) => vec![compact.revision],
         _ => Vec::new(),
     }
 }
@@ -398,26 +398,26 @@ fn named_revisions(request: &Request) -> Vec<Revision> {
 fn rejections(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let mut violations = Vec::new();
     for call in &history.calls {
-        let Outcome::Rejected(rejection) = &call.outcome else { continue };
+        let CallOutcome::Rejected(rejection) = &call.outcome else { continue };
         let requested = named_revisions(&call.request);
         let legal = match rejection {
-            Rejection::Compacted => history.calls.iter().any(|other| {
-                let Request::Compact(compact) = &other.request else { return false };
+            DefiniteError::Compacted => history.calls.iter().any(|other| {
+                let RecordedRequest::Compact(compact) = &other.request else { return false };
                 // A compaction at the current compact revision is rejected too.
-                let least = compact.revision - i64::from(!matches!(call.request, Request::Compact(_)));
+                let least = compact.revision - i64::from(!matches!(call.request, RecordedRequest::Compact(_)));
                 let is_gone = requested.iter().any(|requested| *requested <= least);
                 is_gone && other.invoked < call.returned && !std::ptr::eq(other, call)
             }),
-            Rejection::FutureRevision => {
+            DefiniteError::FutureRevision => {
                 // For a serializable read only revisions that the same member has shown count as known.
-                let is_known = |other: &&Call| {
+                let is_known = |other: &&RecordedCall| {
                     other.returned < call.invoked && (other.life == call.life || !may_be_stale(&call.request))
                 };
                 let known = history.calls.iter().filter(is_known);
-                let highest_shown = known.filter_map(Call::revision).max().unwrap_or(1);
+                let highest_shown = known.filter_map(RecordedCall::revision).max().unwrap_or(1);
                 requested.into_iter().any(|requested| requested > highest_shown)
             }
-            Rejection::LeaseNotFound => named_leases(&call.request).into_iter().any(|lease| {
+            DefiniteError::LeaseNotFound => named_leases(&call.request).into_iter().any(|lease| {
                 let sure = |life: &&crate::history::LeaseLife| {
                     life.id == lease
                         && life.from < call.invoked
@@ -425,11 +425,11 @@ fn rejections(history: &History, truth: &GroundTruth) -> Vec<Violation> {
                 };
                 // A lease that is revoked or expires, and is granted again within one turn, never disappears
                 // from the views.
-                let is_replaced = |other: &Call| {
+                let is_replaced = |other: &RecordedCall| {
                     let ends_it = match &other.request {
-                        Request::Revoke(revoke) => revoke.id == lease,
-                        Request::Grant(grant) => {
-                            grant.id == lease && !matches!(other.outcome, Outcome::Rejected(_))
+                        RecordedRequest::Revoke(revoke) => revoke.id == lease,
+                        RecordedRequest::Grant(grant) => {
+                            grant.id == lease && !matches!(other.outcome, CallOutcome::Rejected(_))
                         }
                         _ => false,
                     };
@@ -438,20 +438,20 @@ fn rejections(history: &History, truth: &GroundTruth) -> Vec<Violation> {
                 lease != 0
                     && (!truth.leases.iter().any(|life| sure(&life)) || history.calls.iter().any(is_replaced))
             }),
-            Rejection::LeaseExists => {
-                let Request::Grant(grant) = &call.request else { return violations };
+            DefiniteError::LeaseExists => {
+                let RecordedRequest::Grant(grant) = &call.request else { return violations };
                 truth.leases.iter().any(|life| {
                     life.id == grant.id
                         && life.from <= call.returned
                         && life.gone.is_none_or(|gone| gone >= call.invoked)
                 })
             }
-            Rejection::NoSpace => call.request.is_mutation(),
-            Rejection::NotTaken => true,
+            DefiniteError::NoSpace => call.request.is_mutation(),
+            DefiniteError::NotTaken => true,
             // C11 checks whether the denial was right.
-            Rejection::Denied => truth.guest.as_ref().is_some_and(|guest| guest.client == call.client),
-            Rejection::UsersChanged => truth.guest.is_some(),
-            Rejection::Other => false,
+            DefiniteError::Denied => truth.guest.as_ref().is_some_and(|guest| guest.client == call.client),
+            DefiniteError::UsersChanged => truth.guest.is_some(),
+            DefiniteError::Other => false,
         };
         if !legal {
             violations.push(Violation::new(
@@ -464,7 +464,7 @@ fn rejections(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 }
 
 /// Checker C2: reads that are serializable or name a revision return the state of that revision.
-pub fn serializable(history: &History, truth: &GroundTruth, model: &Model) -> Vec<Violation> {
+pub fn serializable(history: &History, truth: &GroundTruth, model: &KvModel) -> Vec<Violation> {
     let mut violations = Vec::new();
     for call in &history.calls {
         let (Some(range), Some(revision)) = (is_read(&call.request), call.revision()) else { continue };
@@ -483,12 +483,12 @@ pub fn serializable(history: &History, truth: &GroundTruth, model: &Model) -> Ve
         }
     }
     // Within one life a member never shows an older state than before.
-    let mut lives: BTreeMap<usize, Vec<&Call>> = BTreeMap::new();
+    let mut lives: BTreeMap<usize, Vec<&RecordedCall>> = BTreeMap::new();
     for call in history.calls.iter().filter(|call| call.revision().is_some()) {
         lives.entry(call.life).or_default().push(call);
     }
     for calls in lives.values() {
-        let mut ends: Vec<(Time, Revision)> =
+        let mut ends: Vec<(SimTime, Revision)> =
             calls.iter().map(|call| (call.returned, call.revision().expect("filtered"))).collect();
         ends.sort_unstable();
         let mut highest_shown = 0;

@@ -6,13 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use super::locks::Lines;
+use super::locks::LockQueues;
 use super::replay::may_be_stale;
-use crate::history::{GroundTruth, History, LockRpc, Outcome, Request, Steady, Time, Violation};
+use crate::history::{GroundTruth, History, LockRpc, CallOutcome, RecordedRequest, SteadyPeriod, SimTime, Violation};
 
-const SECOND: Time = 1_000_000_000;
+const SECOND: SimTime = 1_000_000_000;
 /// The time in which a low-latency cluster has to act on a call, or on its cancellation.
-const PROMPT: Time = 2 * SECOND;
+const PROMPT: SimTime = 2 * SECOND;
 /// Fewer calls than this prove nothing.
 const CALLS_MIN: usize = 5;
 /// Calls are served steadily if at least this percentage of them get a response.
@@ -21,7 +21,7 @@ const STEADY_PERCENT: usize = 90;
 /// Checks a steady run. Other runs pass.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let Some(steady) = &truth.steady else { return Vec::new() };
-    let lines = Lines::new(history, truth);
+    let lines = LockQueues::new(history, truth);
     // Behind a firewall or proxy, etcd also loses proposals and fails to forward keepalives.
     let is_open = |_: &String| !steady.has_barrier;
     let found = [
@@ -35,11 +35,11 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 
 /// The number of calls that got a response, and the number of all calls.
 #[derive(Clone, Copy, Default)]
-struct Share(usize, usize);
+struct ResponseRatio(usize, usize);
 
-impl Share {
+impl ResponseRatio {
     fn add(&mut self, has_response: bool) {
-        *self = Share(self.0 + usize::from(has_response), self.1 + 1);
+        *self = ResponseRatio(self.0 + usize::from(has_response), self.1 + 1);
     }
 
     /// `None` if there are too few calls to tell.
@@ -48,23 +48,23 @@ impl Share {
     }
 }
 
-fn unserved_calls(history: &History, steady: &Steady) -> Option<String> {
+fn unserved_calls(history: &History, steady: &SteadyPeriod) -> Option<String> {
     // The puts, the linearizable reads and the keepalives of each life of a member.
-    let mut lives: BTreeMap<usize, [Share; 3]> = BTreeMap::new();
+    let mut lives: BTreeMap<usize, [ResponseRatio; 3]> = BTreeMap::new();
     for call in history.calls.iter().filter(|call| steady.has(call.invoked)) {
         let kind = match &call.request {
-            Request::Put(_) => 0,
-            read @ Request::Range(_) if !may_be_stale(read) => 1,
+            RecordedRequest::Put(_) => 0,
+            read @ RecordedRequest::Range(_) if !may_be_stale(read) => 1,
             _ => continue,
         };
-        lives.entry(call.life).or_default()[kind].add(call.outcome != Outcome::Unknown);
+        lives.entry(call.life).or_default()[kind].add(call.outcome != CallOutcome::Unknown);
     }
     for renewal in history.renewals.iter().filter(|renewal| steady.has(renewal.sent) && !steady.has_barrier) {
         lives.entry(renewal.life).or_default()[2].add(renewal.ttl.is_some());
     }
     lives.into_iter().filter(|(_, [puts, ..])| puts.is_steady() == Some(true)).find_map(|(life, shares)| {
         let kinds = [("linearizable reads", shares[1]), ("keepalives", shares[2])];
-        let (kind, Share(responded, all)) =
+        let (kind, ResponseRatio(responded, all)) =
             kinds.into_iter().find(|(_, share)| share.is_steady() == Some(false))?;
         Some(format!("life {life} answers its puts, but only {responded} of {all} {kind}"))
     })
@@ -73,8 +73,8 @@ fn unserved_calls(history: &History, steady: &Steady) -> Option<String> {
 fn unreported_holder(
     history: &History,
     truth: &GroundTruth,
-    steady: &Steady,
-    lines: &Lines<'_>,
+    steady: &SteadyPeriod,
+    lines: &LockQueues<'_>,
 ) -> Option<String> {
     let calls =
         history.lock_calls.iter().filter(|call| call.rpc != LockRpc::Release && call.reported.is_none());
@@ -91,8 +91,8 @@ fn unreported_holder(
 fn unwanted_key(
     history: &History,
     truth: &GroundTruth,
-    steady: &Steady,
-    lines: &Lines<'_>,
+    steady: &SteadyPeriod,
+    lines: &LockQueues<'_>,
 ) -> Option<String> {
     let calls = || history.lock_calls.iter().filter(|call| call.rpc != LockRpc::Release);
     calls().filter(|call| steady.has(call.invoked) && call.returned < truth.ended).find_map(|call| {
@@ -112,7 +112,7 @@ fn unwanted_key(
     })
 }
 
-fn lost_leader(truth: &GroundTruth, steady: &Steady) -> Option<String> {
+fn lost_leader(truth: &GroundTruth, steady: &SteadyPeriod) -> Option<String> {
     let mut losses = truth.lost_leaders.iter().filter(|(at, _)| *at >= steady.from && *at < truth.ended);
     let (at, machine) = losses.next()?;
     Some(format!(

@@ -1,9 +1,9 @@
 //! C14: the same seed gives the same trace in every process.
 
-use crate::history::{Trace, Violation};
+use crate::history::{TraceHash, Violation};
 
 /// Compares two traces of one seed. If both kept their events, the violation names the first difference.
-pub fn compare(one: &Trace, other: &Trace) -> Option<Violation> {
+pub fn compare(one: &TraceHash, other: &TraceHash) -> Option<Violation> {
     let wrong = |text: String| Some(Violation::new("C14", text));
     for (number, (a, b)) in one.events().iter().zip(other.events()).enumerate() {
         let what = match () {

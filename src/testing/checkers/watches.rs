@@ -4,12 +4,12 @@
 
 use std::ops::ControlFlow;
 
-use crate::history::{Change, Event, GroundTruth, History, Request, ResponseKind, Time, Violation, Watch};
-use crate::model::{Model, contains};
+use crate::history::{StoredChange, RecordedEvent, GroundTruth, History, RecordedRequest, ResponseKind, SimTime, Violation, RecordedWatch};
+use crate::model::{KvModel, contains};
 use etchd_stdx::types::Revision;
 
 /// Checks all watches of a run.
-pub fn check(history: &History, truth: &GroundTruth, model: &Model) -> Vec<Violation> {
+pub fn check(history: &History, truth: &GroundTruth, model: &KvModel) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (number, watch) in history.watches.iter().enumerate() {
         let checker = WatchChecker { history, truth, model, watch, number };
@@ -24,8 +24,8 @@ pub fn check(history: &History, truth: &GroundTruth, model: &Model) -> Vec<Viola
 struct WatchChecker<'a> {
     history: &'a History,
     truth: &'a GroundTruth,
-    model: &'a Model,
-    watch: &'a Watch,
+    model: &'a KvModel,
+    watch: &'a RecordedWatch,
     number: usize,
 }
 
@@ -49,14 +49,14 @@ impl WatchChecker<'_> {
         })
     }
 
-    fn wants(&self, change: &Change) -> bool {
+    fn wants(&self, change: &StoredChange) -> bool {
         let request = &self.watch.request;
         let filtered = if change.is_delete { request.filters.no_delete } else { request.filters.no_put };
         contains(&request.key, &request.range_end, &change.kv.key) && !filtered
     }
 
     /// All changes that the watch has to report, up to a revision.
-    fn wanted(&self, up_to: Revision) -> impl Iterator<Item = &Change> {
+    fn wanted(&self, up_to: Revision) -> impl Iterator<Item = &StoredChange> {
         let start = self.start().unwrap_or(Revision::MAX).max(2);
         let first = usize::try_from(start - 2).unwrap_or(usize::MAX).min(self.truth.revisions.len());
         let end = usize::try_from(up_to - 1).unwrap_or(0).clamp(first, self.truth.revisions.len());
@@ -112,7 +112,7 @@ impl WatchChecker<'_> {
             let main = group[0].kv.mod_revision;
             let Some(published) = self.truth.at(main) else { continue };
             let place =
-                |event: &&Event| published.changes.iter().position(|change| change.kv.key == event.kv.key);
+                |event: &&RecordedEvent| published.changes.iter().position(|change| change.kv.key == event.kv.key);
             if !group.iter().map(place).is_sorted_by(|a, b| a < b) {
                 violations
                     .push(self.wrong("C3", format!("events of revision {main} twice, or out of order")));
@@ -120,7 +120,7 @@ impl WatchChecker<'_> {
         }
     }
 
-    fn events(&self) -> Vec<&Event> {
+    fn events(&self) -> Vec<&RecordedEvent> {
         let events = self.watch.responses.iter().filter_map(|response| match &response.what {
             ResponseKind::Events { events, .. } => Some(events),
             _ => None,
@@ -129,7 +129,7 @@ impl WatchChecker<'_> {
     }
 
     /// Checks the content of one event.
-    fn fields(&self, event: &Event, at: Time) -> ControlFlow<String> {
+    fn fields(&self, event: &RecordedEvent, at: SimTime) -> ControlFlow<String> {
         let main = event.kv.mod_revision;
         let key = &event.kv.key;
         if self.start().is_none_or(|start| main < start) {
@@ -160,9 +160,9 @@ impl WatchChecker<'_> {
     }
 
     /// The revisions at which clients had requested a compaction by then.
-    fn compactions(&self, by: Time) -> impl Iterator<Item = Revision> {
+    fn compactions(&self, by: SimTime) -> impl Iterator<Item = Revision> {
         self.history.calls.iter().filter_map(move |call| match &call.request {
-            Request::Compact(compact) if call.invoked < by => Some(compact.revision),
+            RecordedRequest::Compact(compact) if call.invoked < by => Some(compact.revision),
             _ => None,
         })
     }
@@ -317,4 +317,4 @@ impl WatchChecker<'_> {
 }
 
 /// A watch has to exist if it was requested this long before the end of the run, in nanoseconds.
-const LATE: Time = 2_000_000_000;
+const LATE: SimTime = 2_000_000_000;

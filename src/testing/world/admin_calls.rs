@@ -2,7 +2,7 @@
 
 use super::World;
 use super::network::peer_url;
-use crate::history::Request;
+use crate::history::RecordedRequest;
 use etchd_sequencer::node::View;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{
@@ -157,7 +157,7 @@ impl World {
             ),
             // The checkers of reads and watches need it in the history.
             AdminCall::Compact(revision) => {
-                return self.call(client, Request::Compact(CompactionRequest { revision, physical: false }));
+                return self.call(client, RecordedRequest::Compact(CompactionRequest { revision, physical: false }));
             }
         };
         self.send_request(client, &format!("/etcdserverpb.{method}"), &message)

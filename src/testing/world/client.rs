@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::contests::OpenCall;
 use super::responses;
-use super::streams::{Cause, PAUSE_MIN};
+use super::streams::{StreamEndCause, PAUSE_MIN};
 use super::watch_style::WatchStyle;
-use super::wire::{ServerEvent, Wire};
-use super::{Event, MILLI, Phase, SECOND, World};
-use crate::history::{Call, Outcome, Rejection, Renewal, Request, ResponseKind, Time, Watch, WatchResponse};
+use super::wire::{ServerEvent, WireState};
+use super::{WorldEvent, MILLI, RunPhase, SECOND, World};
+use crate::history::{RecordedCall, CallOutcome, DefiniteError, RecordedRenewal, RecordedRequest, ResponseKind, SimTime, RecordedWatch, WatchResponse};
 use crate::injected_bug::InjectedBug;
 use etchd_state::api::codec::{Encode, encode};
 use etchd_state::api::requests::{
@@ -19,11 +19,11 @@ use etchd_stdx::prng::Prng;
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// A simulated client.
-pub(super) struct Client {
+pub(super) struct SimClient {
     pub(super) id: usize,
     pub(super) prng: Prng,
     pub(super) link: Option<usize>,
-    wire: Option<Wire>,
+    wire: Option<WireState>,
     ready: bool,
     /// The number of the call on each stream.
     calls: BTreeMap<u32, usize>,
@@ -32,7 +32,7 @@ pub(super) struct Client {
     /// The paths of the calls of operators on each stream.
     pub(super) errands: BTreeMap<u32, &'static str>,
     /// The lease and send time of each LeaseTimeToLive query in flight, by link and stream.
-    pub(super) ttl_queries: BTreeMap<(usize, u32), (LeaseId, Time)>,
+    pub(super) ttl_queries: BTreeMap<(usize, u32), (LeaseId, SimTime)>,
     pub(super) watch_stream: Option<u32>,
     /// The open watches of the watch stream, by their ids.
     pub(super) watches: BTreeMap<i64, usize>,
@@ -41,9 +41,9 @@ pub(super) struct Client {
     /// The number of responses on the watch stream.
     watch_responses: usize,
     /// When the last of them arrived.
-    watch_heard: Time,
+    watch_heard: SimTime,
     /// The end of the last long pause between two of them.
-    pub(super) paused_until: Time,
+    pub(super) paused_until: SimTime,
     /// The watches whose start was not compacted when they were created.
     accepted: BTreeSet<usize>,
     /// The stream's watches that the member has cancelled where etcd would not have.
@@ -65,24 +65,24 @@ pub(super) struct Client {
     /// Watches that the client opens again after it lost its connection.
     resume: Vec<WatchCreateRequest>,
     /// Calls to retry: reads without a response, and calls that the member never processed.
-    retry: VecDeque<Request>,
+    retry: VecDeque<RecordedRequest>,
     /// When the last byte arrived on the connection.
-    heard: Time,
+    heard: SimTime,
     /// The client connects again no sooner than this. The delay grows after each failure.
-    dial_from: Time,
-    dial_backoff: Time,
+    dial_from: SimTime,
+    dial_backoff: SimTime,
 }
 
 /// The delay after the first failure to connect. It doubles with each further failure, up to
 /// `DIAL_DELAY_MAX`.
-const DIAL_BACKOFF: Time = 10 * MILLI;
-const DIAL_DELAY_MAX: Time = SECOND;
+const DIAL_BACKOFF: SimTime = 10 * MILLI;
+const DIAL_DELAY_MAX: SimTime = SECOND;
 /// The maximum number of calls queued for a retry.
 const RETRIES_MAX: usize = 16;
 
-impl Client {
-    pub(super) fn new(id: usize, seed: u64, bug: Option<InjectedBug>) -> Client {
-        Client {
+impl SimClient {
+    pub(super) fn new(id: usize, seed: u64, bug: Option<InjectedBug>) -> SimClient {
+        SimClient {
             id,
             prng: Prng::new(seed),
             link: None,
@@ -118,35 +118,35 @@ impl Client {
         }
     }
 
-    pub(super) fn wire(&mut self) -> &mut Wire {
+    pub(super) fn wire(&mut self) -> &mut WireState {
         self.wire.as_mut().expect("the client is connected")
     }
 }
 
-fn path(request: &Request) -> &'static str {
+fn path(request: &RecordedRequest) -> &'static str {
     match request {
-        Request::Range(_) => "/etcdserverpb.KV/Range",
-        Request::Put(_) => "/etcdserverpb.KV/Put",
-        Request::Delete(_) => "/etcdserverpb.KV/DeleteRange",
-        Request::Txn(_) => "/etcdserverpb.KV/Txn",
-        Request::Compact(_) => "/etcdserverpb.KV/Compact",
-        Request::Grant(_) => "/etcdserverpb.Lease/LeaseGrant",
-        Request::Revoke(_) => "/etcdserverpb.Lease/LeaseRevoke",
+        RecordedRequest::Range(_) => "/etcdserverpb.KV/Range",
+        RecordedRequest::Put(_) => "/etcdserverpb.KV/Put",
+        RecordedRequest::Delete(_) => "/etcdserverpb.KV/DeleteRange",
+        RecordedRequest::Txn(_) => "/etcdserverpb.KV/Txn",
+        RecordedRequest::Compact(_) => "/etcdserverpb.KV/Compact",
+        RecordedRequest::Grant(_) => "/etcdserverpb.Lease/LeaseGrant",
+        RecordedRequest::Revoke(_) => "/etcdserverpb.Lease/LeaseRevoke",
     }
 }
 
-fn message(request: &Request) -> Vec<u8> {
+fn message(request: &RecordedRequest) -> Vec<u8> {
     fn bytes(message: &impl Encode) -> Vec<u8> {
         encode(message)
     }
     match request {
-        Request::Range(request) => bytes(request),
-        Request::Put(request) => bytes(&etchd_state::api::requests::PutView::from(request)),
-        Request::Delete(request) => bytes(request),
-        Request::Txn(request) => bytes(request),
-        Request::Compact(request) => bytes(request),
-        Request::Grant(request) => bytes(request),
-        Request::Revoke(request) => bytes(request),
+        RecordedRequest::Range(request) => bytes(request),
+        RecordedRequest::Put(request) => bytes(&etchd_state::api::requests::PutView::from(request)),
+        RecordedRequest::Delete(request) => bytes(request),
+        RecordedRequest::Txn(request) => bytes(request),
+        RecordedRequest::Compact(request) => bytes(request),
+        RecordedRequest::Grant(request) => bytes(request),
+        RecordedRequest::Revoke(request) => bytes(request),
     }
 }
 
@@ -156,25 +156,25 @@ fn is_of_learner(text: &str) -> bool {
 }
 
 /// Maps a gRPC status to an outcome: a definite rejection, or unknown.
-fn rejection(code: u32, text: &str) -> Outcome {
+fn rejection(code: u32, text: &str) -> CallOutcome {
     let rejection = match (code, text) {
-        (11, text) if text.contains("compacted") => Rejection::Compacted,
-        (11, _) => Rejection::FutureRevision,
-        (5, text) if text.contains("lease not found") => Rejection::LeaseNotFound,
-        (9, text) if text.contains("lease already exists") => Rejection::LeaseExists,
-        (8, text) if text.contains("space exceeded") => Rejection::NoSpace,
-        (7, _) => Rejection::Denied,
+        (11, text) if text.contains("compacted") => DefiniteError::Compacted,
+        (11, _) => DefiniteError::FutureRevision,
+        (5, text) if text.contains("lease not found") => DefiniteError::LeaseNotFound,
+        (9, text) if text.contains("lease already exists") => DefiniteError::LeaseExists,
+        (8, text) if text.contains("space exceeded") => DefiniteError::NoSpace,
+        (7, _) => DefiniteError::Denied,
         (3, text)
             if ["revision of auth store is old", "user name is empty"].iter().any(|of| text.contains(of)) =>
         {
-            Rejection::UsersChanged
+            DefiniteError::UsersChanged
         }
         // Another member may accept the request.
-        (9, text) if is_of_learner(text) => return Outcome::Unknown,
-        (3 | 5 | 6 | 8 | 9 | 12 | 16, _) => Rejection::Other,
-        _ => return Outcome::Unknown,
+        (9, text) if is_of_learner(text) => return CallOutcome::Unknown,
+        (3 | 5 | 6 | 8 | 9 | 12 | 16, _) => DefiniteError::Other,
+        _ => return CallOutcome::Unknown,
     };
-    Outcome::Rejected(rejection)
+    CallOutcome::Rejected(rejection)
 }
 
 impl World {
@@ -184,7 +184,7 @@ impl World {
         let client = &mut self.clients[id];
         let next = every / 4 + client.prng.below(every * 3 / 2);
         let (connected, ready) = (client.link.is_some(), client.ready);
-        self.after(next, Event::Client { client: id });
+        self.after(next, WorldEvent::Client { client: id });
         if !connected {
             if self.clients[id].dial_from > self.now {
                 return;
@@ -193,10 +193,10 @@ impl World {
             let (now, window, timeout) = (self.now, self.plan.window_of(id), self.plan.timeout);
             let client = &mut self.clients[id];
             client.link = Some(link);
-            client.wire = Some(Wire::new(window));
+            client.wire = Some(WireState::new(window));
             client.ready = false;
             client.heard = now;
-            self.after(timeout, Event::LinkTimeout { client: id, link });
+            self.after(timeout, WorldEvent::LinkTimeout { client: id, link });
         } else if ready {
             self.work(id);
         }
@@ -222,7 +222,7 @@ impl World {
     }
 
     /// Sends a request that is recorded for the checkers, and returns its stream.
-    pub(super) fn call(&mut self, id: usize, request: Request) -> u32 {
+    pub(super) fn call(&mut self, id: usize, request: RecordedRequest) -> u32 {
         let (now, timeout) = (self.now, self.call_timeout());
         let client = &mut self.clients[id];
         let link = client.link.expect("the client is connected");
@@ -230,16 +230,16 @@ impl World {
         client.wire().message(stream, &message(&request), true);
         client.calls.insert(stream, self.history.calls.len());
         let life = self.network.life(link);
-        let (invoked, returned) = (now, Time::MAX);
-        self.history.calls.push(Call {
+        let (invoked, returned) = (now, SimTime::MAX);
+        self.history.calls.push(RecordedCall {
             client: id,
             life,
             invoked,
             returned,
             request,
-            outcome: Outcome::Unknown,
+            outcome: CallOutcome::Unknown,
         });
-        self.after(timeout, Event::Timeout { client: id, link, stream });
+        self.after(timeout, WorldEvent::Timeout { client: id, link, stream });
         stream
     }
 
@@ -248,7 +248,7 @@ impl World {
         self.counts.floods += 1;
         for _ in 0..self.plan.flood {
             let every = RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
-            self.call(id, Request::Range(every));
+            self.call(id, RecordedRequest::Range(every));
         }
         let link = self.clients[id].link.expect("the client is connected");
         let time = self.delay(100 * MILLI, SECOND);
@@ -324,7 +324,7 @@ impl World {
     }
 
     /// Takes the next call to retry.
-    pub(super) fn take_retry(&mut self, id: usize) -> Option<Request> {
+    pub(super) fn take_retry(&mut self, id: usize) -> Option<RecordedRequest> {
         let request = self.clients[id].retry.pop_front()?;
         self.counts.retries += 1;
         Some(request)
@@ -346,7 +346,7 @@ impl World {
         if let Some(guest) = self.truth.guest.as_mut().filter(|guest| guest.client == id) {
             guest.watches.push(self.history.watches.len());
         }
-        self.history.watches.push(Watch {
+        self.history.watches.push(RecordedWatch {
             request,
             sent: now,
             created: None,
@@ -425,7 +425,7 @@ impl World {
         client.wire().message(stream, &encode(&LeaseKeepAliveRequest { id: lease }), false);
         client.renewals.push(self.history.renewals.len());
         let life = self.network.life(client.link.expect("the client is connected"));
-        self.history.renewals.push(Renewal { lease, life, sent: now, returned: Time::MAX, ttl: None });
+        self.history.renewals.push(RecordedRenewal { lease, life, sent: now, returned: SimTime::MAX, ttl: None });
     }
 
     /// Takes a watch that the last connection had and that is to be opened again.
@@ -459,24 +459,24 @@ impl World {
                 ServerEvent::Rejected { stream } if self.clients[id].calls.contains_key(&stream) => {
                     self.not_taken(id, |of| of == stream);
                 }
-                ServerEvent::Rejected { stream } => self.ended(id, stream, Outcome::Unknown, u32::MAX),
+                ServerEvent::Rejected { stream } => self.ended(id, stream, CallOutcome::Unknown, u32::MAX),
                 ServerEvent::Message { stream, message } => self.message(id, stream, &message),
                 ServerEvent::Ended { stream, code, text } => {
                     let is_of_client = !self.clients[id].errands.contains_key(&stream);
                     if is_of_learner(&text)
                         && is_of_client
-                        && self.plan.operation == super::Operation::LearnersServe
+                        && self.plan.operation == super::TestedFeature::LearnersServe
                     {
                         self.violation("C21", "a learner that serves has refused a request".to_owned());
                     }
                     // The client eventually looks for another member.
                     leaves |= is_of_learner(&text) && self.clients[id].prng.chance(1, 8);
-                    self.see_stream_ends(id, &Cause::Status(text.clone()), |of| of == stream);
+                    self.see_stream_ends(id, &StreamEndCause::Status(text.clone()), |of| of == stream);
                     self.ended(id, stream, rejection(code, &text), code);
                 }
                 ServerEvent::Reset { stream } => {
-                    self.see_stream_ends(id, &Cause::Reset, |of| of == stream);
-                    self.ended(id, stream, Outcome::Unknown, u32::MAX);
+                    self.see_stream_ends(id, &StreamEndCause::Reset, |of| of == stream);
+                    self.ended(id, stream, CallOutcome::Unknown, u32::MAX);
                 }
             }
         }
@@ -499,7 +499,7 @@ impl World {
             client.wire().forget(stream);
             let call = client.calls.remove(&stream).expect("it was just listed");
             let call = &mut self.history.calls[call];
-            call.outcome = Outcome::Rejected(Rejection::NotTaken);
+            call.outcome = CallOutcome::Rejected(DefiniteError::NotTaken);
             call.returned = now;
             self.counts.not_taken += 1;
             if client.retry.len() < RETRIES_MAX {
@@ -532,21 +532,21 @@ impl World {
         } else if let Some(call) = client.calls.get(&stream).copied() {
             let call = &mut self.history.calls[call];
             let (revision, response) = responses::decode_response(&call.request, message);
-            if let (Request::Grant(grant), Outcome::Unknown) = (&call.request, &call.outcome) {
+            if let (RecordedRequest::Grant(grant), CallOutcome::Unknown) = (&call.request, &call.outcome) {
                 client.leases.push(grant.id);
             }
             client.latest = client.latest.max(revision);
-            if let Request::Compact(compact) = &call.request {
+            if let RecordedRequest::Compact(compact) = &call.request {
                 client.compacted_at = client.compacted_at.max(compact.revision);
             }
-            call.outcome = Outcome::Responded { revision, response };
+            call.outcome = CallOutcome::Responded { revision, response };
             call.returned = now;
         } else {
             self.record_ttl(id, stream, message);
         }
     }
 
-    fn ended(&mut self, id: usize, stream: u32, outcome: Outcome, code: u32) {
+    fn ended(&mut self, id: usize, stream: u32, outcome: CallOutcome, code: u32) {
         self.lock_call_ended(id, stream, code);
         self.admin_call_ended(id, stream, code);
         let now = self.now;
@@ -555,8 +555,8 @@ impl World {
         if let Some(number) = client.calls.remove(&stream) {
             let call = &mut self.history.calls[number];
             if code != 0 {
-                self.counts.denied += u64::from(outcome == Outcome::Rejected(Rejection::Denied));
-                let unknown = outcome == Outcome::Unknown;
+                self.counts.denied += u64::from(outcome == CallOutcome::Rejected(DefiniteError::Denied));
+                let unknown = outcome == CallOutcome::Unknown;
                 call.outcome = outcome;
                 call.returned = now;
                 if unknown {
@@ -663,7 +663,7 @@ impl World {
             if client.watch_style == WatchStyle::OneShot
                 && !fragment
                 && !watch.cancel_requested
-                && self.phase == Phase::Faults
+                && self.phase == RunPhase::Faults
             {
                 client.resume.push(client.watch_style.resume(watch));
                 self.counts.reopened += 1;
@@ -728,7 +728,7 @@ impl World {
         for (_, number) in calls {
             let call = &mut self.history.calls[number];
             call.returned = call.returned.min(now);
-            if call.outcome == Outcome::Unknown {
+            if call.outcome == CallOutcome::Unknown {
                 self.retry_if_safe(id, number);
             }
         }
@@ -736,7 +736,7 @@ impl World {
 
     /// True if clients still start new work.
     pub(super) fn is_working(&self) -> bool {
-        self.phase < Phase::Rest && self.mistakes.allows_traffic()
+        self.phase < RunPhase::Rest && self.mistakes.allows_traffic()
     }
 
     /// Stops reading the whole connection for a while.

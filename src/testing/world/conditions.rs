@@ -4,20 +4,20 @@
 //! etcd keeps its leader and serves its clients under each of them. A run that has no other faults is *steady*,
 //! and the checkers C24 to C26 require the same of it.
 
-use super::machine::Process;
+use super::machine::SimProcess;
 use super::outages::FlowLimits;
-use super::plan::Plan;
-use super::{Event, FIRST, MILLI, RECOVERY, SECOND, World};
-use crate::history::{Steady, Time};
+use super::plan::RunPlan;
+use super::{WorldEvent, FIRST, MILLI, RECOVERY, SECOND, World};
+use crate::history::{SteadyPeriod, SimTime};
 use crate::injected_bug::InjectedBug;
 use etchd_stdx::limits::raft::LOG_BYTES_KEPT;
 use etchd_stdx::prng::Prng;
 
 /// A condition that lasts for `length`, and recurs every `period`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Cycle {
-    length: Time,
-    period: Time,
+pub(crate) struct ConditionCycle {
+    length: SimTime,
+    period: SimTime,
 }
 
 /// A link that carries everything that one machine sends to the others.
@@ -27,52 +27,52 @@ pub(crate) struct Uplink {
     /// Bytes per second for each connection.
     bandwidth: u64,
     /// The time that a packet waits in the queue of the link, which other traffic keeps full.
-    queue: Time,
+    queue: SimTime,
 }
 
 /// A firewall or proxy that rejects new connections between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Barrier {
+pub(crate) enum ConnectionBarrier {
     /// A firewall rejects all connections that this machine opens.
     From(usize),
     /// A firewall rejects all connections to this machine.
     To(usize),
     /// A proxy in front of this machine's peer port restarts periodically.
-    Proxy(usize, Cycle),
+    Proxy(usize, ConditionCycle),
     /// The proxies of all machines are restarted together, which takes a small part of an election timeout.
-    AllProxies(Cycle),
+    AllProxies(ConditionCycle),
 }
 
 /// The conditions of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Conditions {
+pub struct RunConditions {
     /// The round-trip time between a distant machine and each other one.
-    round_trip: Time,
+    round_trip: SimTime,
     /// Bit `n` is set if machine `n` is distant.
     far_machines: u64,
     pub(super) uplink: Option<Uplink>,
     /// Each disk stalls once in a period, one after the other.
-    stalls: Option<Cycle>,
+    stalls: Option<ConditionCycle>,
     /// This machine applies no entries for a part of each period.
-    slow_applies: Option<(usize, Cycle)>,
-    barrier: Option<Barrier>,
+    slow_applies: Option<(usize, ConditionCycle)>,
+    barrier: Option<ConnectionBarrier>,
 }
 
 /// The beginning of the next cycle of a condition.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Recurrence {
+pub(super) enum CycleStart {
     Stall { machine: usize },
     SlowApply,
     ProxyRestart,
 }
 
-impl Conditions {
-    fn draw(prng: &mut Prng, machines: usize, election: Time) -> Conditions {
+impl RunConditions {
+    fn draw(prng: &mut Prng, machines: usize, election: SimTime) -> RunConditions {
         // The first machine is the only voter of a small cluster.
         let machine = |prng: &mut Prng| (prng.below(machines as u64) * prng.below(2)) as usize;
         let cycle =
-            |prng: &mut Prng, length| Cycle { length, period: length + length * (1 + prng.below(8)) / 4 };
-        let mut conditions = Conditions::default();
+            |prng: &mut Prng, length| ConditionCycle { length, period: length + length * (1 + prng.below(8)) / 4 };
+        let mut conditions = RunConditions::default();
         if election > SECOND {
             // The manual recommends an election timeout of ten round trips.
             conditions.round_trip = election / 10;
@@ -83,25 +83,25 @@ impl Conditions {
         }
         if prng.chance(1, 3) {
             let length = election * (3 + prng.below(6)) / 10;
-            conditions.stalls = Some(Cycle { length, period: election * (5 + prng.below(3)) });
+            conditions.stalls = Some(ConditionCycle { length, period: election * (5 + prng.below(3)) });
         }
         if prng.chance(1, 3) {
             let length = (20 + prng.below(600)) * MILLI;
             conditions.slow_applies = Some((machine(prng), cycle(prng, length)));
         }
         if conditions.round_trip == 0 && conditions.uplink.is_none() && prng.chance(1, 2) {
-            let restarts = Cycle { length: (50 + prng.below(1_500)) * MILLI, period: 4 * SECOND };
+            let restarts = ConditionCycle { length: (50 + prng.below(1_500)) * MILLI, period: 4 * SECOND };
             let machine = machine(prng);
-            let all = Barrier::AllProxies(Cycle { length: restarts.length / 5, ..restarts });
+            let all = ConnectionBarrier::AllProxies(ConditionCycle { length: restarts.length / 5, ..restarts });
             let barriers =
-                [Barrier::From(machine), Barrier::To(machine), Barrier::Proxy(machine, restarts), all];
+                [ConnectionBarrier::From(machine), ConnectionBarrier::To(machine), ConnectionBarrier::Proxy(machine, restarts), all];
             conditions.barrier = Some(barriers[prng.below(4) as usize]);
         }
         conditions
     }
 
     /// The one-way latency from one machine to another, on top of the usual network delay.
-    pub(super) fn latency(&self, from: usize, to: usize) -> Time {
+    pub(super) fn latency(&self, from: usize, to: usize) -> SimTime {
         let is_far = self.far_machines & (1 << from | 1 << to) != 0;
         let queue = self.uplink.filter(|uplink| uplink.machine == from).map_or(0, |uplink| uplink.queue);
         queue + if is_far { self.round_trip / 2 } else { 0 }
@@ -114,14 +114,14 @@ impl Conditions {
 
     /// How much longer a call may take because of these conditions. A lock needs four round trips at a
     /// follower.
-    fn delay(&self) -> Time {
+    fn delay(&self) -> SimTime {
         let round_trip = self.round_trip + self.uplink.map_or(0, |uplink| uplink.queue);
         let cycles = [self.stalls, self.slow_applies.map(|(_, cycle)| cycle)];
-        4 * round_trip + 2 * cycles.into_iter().flatten().map(|cycle| cycle.length).sum::<Time>()
+        4 * round_trip + 2 * cycles.into_iter().flatten().map(|cycle| cycle.length).sum::<SimTime>()
     }
 }
 
-impl Plan {
+impl RunPlan {
     /// Draws run-wide conditions for some runs, with a separate PRNG. Two in three of these runs are steady.
     pub(super) fn draw_conditions(
         &mut self,
@@ -145,12 +145,12 @@ impl Plan {
             self.learners_max = 2;
         }
         self.election = [1, 1, 1, 1, 3, 6, 10][prng.below(7) as usize] * SECOND;
-        self.conditions = Conditions::draw(prng, self.members + self.spares, self.election);
+        self.conditions = RunConditions::draw(prng, self.members + self.spares, self.election);
         self.is_steady = !changes && (injected_bug.is_some() || prng.chance(2, 3));
         match injected_bug {
             Some(M48) => {
                 self.election = 6 * SECOND;
-                self.conditions = Conditions::draw(prng, 1, 6 * SECOND);
+                self.conditions = RunConditions::draw(prng, 1, 6 * SECOND);
             }
             Some(M51) => (self.members, self.spares) = (1, 1),
             Some(M52) => self.has_contests = true,
@@ -158,9 +158,9 @@ impl Plan {
         }
         if self.members == 1 && (injected_bug == Some(M51) || prng.chance(1, 2)) {
             // The learners then apply entries before the only voter does.
-            self.conditions.slow_applies = Some((0, Cycle { length: 300 * MILLI, period: 500 * MILLI }));
+            self.conditions.slow_applies = Some((0, ConditionCycle { length: 300 * MILLI, period: 500 * MILLI }));
         }
-        if matches!(self.conditions.barrier, Some(Barrier::From(_) | Barrier::To(_))) {
+        if matches!(self.conditions.barrier, Some(ConnectionBarrier::From(_) | ConnectionBarrier::To(_))) {
             // Snapshots can't pass a firewall, so no member may need one.
             if self.is_steady && self.spares == 0 {
                 self.log_bytes_kept = LOG_BYTES_KEPT;
@@ -213,7 +213,7 @@ impl Plan {
     /// Scales the plan's durations, so that each spans as many election timeouts as in a low-latency cluster.
     fn stretch_times(&mut self) {
         let factor = self.election / SECOND;
-        let Plan { call_every, call_timeout, fault_every, down_time, fault_time, calm_time, .. } = self;
+        let RunPlan { call_every, call_timeout, fault_every, down_time, fault_time, calm_time, .. } = self;
         for time in [call_every, call_timeout, fault_every, down_time, fault_time, calm_time] {
             *time *= factor;
         }
@@ -224,12 +224,12 @@ impl Plan {
     }
 
     /// How much longer anything may take than in a low-latency cluster with the default timeouts.
-    pub(super) fn slack(&self) -> Time {
+    pub(super) fn slack(&self) -> SimTime {
         self.election - SECOND + self.conditions.delay()
     }
 
     /// The time that the cluster has to recover after the last fault, or to become ready after its start.
-    pub(super) fn recovery(&self) -> Time {
+    pub(super) fn recovery(&self) -> SimTime {
         RECOVERY * (self.election / SECOND) + 2 * self.conditions.delay()
     }
 }
@@ -237,17 +237,17 @@ impl Plan {
 impl World {
     /// Schedules the first cycles, and records for the checkers what they may expect.
     pub(super) fn begin_conditions(&mut self) {
-        let Conditions { round_trip, uplink, stalls, slow_applies, barrier, .. } = self.plan.conditions;
+        let RunConditions { round_trip, uplink, stalls, slow_applies, barrier, .. } = self.plan.conditions;
         self.counts.far_clusters += u64::from(round_trip > 0);
         self.counts.narrow_uplinks += u64::from(uplink.is_some());
         let first = [
-            stalls.map(|_| Recurrence::Stall { machine: 0 }),
-            slow_applies.map(|_| Recurrence::SlowApply),
-            barrier.map(|_| Recurrence::ProxyRestart),
+            stalls.map(|_| CycleStart::Stall { machine: 0 }),
+            slow_applies.map(|_| CycleStart::SlowApply),
+            barrier.map(|_| CycleStart::ProxyRestart),
         ];
-        first.into_iter().flatten().for_each(|recurrence| self.after(SECOND, Event::Recurs(recurrence)));
+        first.into_iter().flatten().for_each(|recurrence| self.after(SECOND, WorldEvent::Recurs(recurrence)));
         self.truth.slack = self.plan.slack();
-        self.truth.steady = self.plan.is_steady.then(|| Steady {
+        self.truth.steady = self.plan.is_steady.then(|| SteadyPeriod {
             from: self.now + self.plan.recovery(),
             until: self.truth.rest,
             has_barrier: barrier.is_some(),
@@ -255,47 +255,47 @@ impl World {
     }
 
     /// Begins a cycle, and schedules the next one.
-    pub(super) fn recur(&mut self, recurrence: Recurrence) {
+    pub(super) fn recur(&mut self, recurrence: CycleStart) {
         let (now, machines) = (self.now, self.machines.len());
         match (recurrence, self.plan.conditions) {
-            (Recurrence::Stall { machine }, Conditions { stalls: Some(cycle), .. }) => {
+            (CycleStart::Stall { machine }, RunConditions { stalls: Some(cycle), .. }) => {
                 self.counts.disk_stalls += 1;
                 let until = &mut self.machines[machine].disk_stuck_until;
                 *until = (now + cycle.length).max(*until);
-                let next = Recurrence::Stall { machine: (machine + 1) % machines };
-                self.after(cycle.period / machines as u64, Event::Recurs(next));
+                let next = CycleStart::Stall { machine: (machine + 1) % machines };
+                self.after(cycle.period / machines as u64, WorldEvent::Recurs(next));
             }
-            (Recurrence::SlowApply, Conditions { slow_applies: Some((member, cycle)), .. }) => {
+            (CycleStart::SlowApply, RunConditions { slow_applies: Some((member, cycle)), .. }) => {
                 self.counts.slow_applies += 1;
                 let member = member % machines;
                 self.machines[member].applies_from = now + cycle.length;
-                let process = Process { member, life: self.machines[member].life };
-                self.after(cycle.length, Event::Wake { process, core: FIRST });
-                self.after(cycle.period, Event::Recurs(recurrence));
+                let process = SimProcess { member, life: self.machines[member].life };
+                self.after(cycle.length, WorldEvent::Wake { process, core: FIRST });
+                self.after(cycle.period, WorldEvent::Recurs(recurrence));
             }
-            (Recurrence::ProxyRestart, Conditions { barrier: Some(Barrier::Proxy(member, cycle)), .. }) => {
+            (CycleStart::ProxyRestart, RunConditions { barrier: Some(ConnectionBarrier::Proxy(member, cycle)), .. }) => {
                 self.restart_proxies([member % machines], cycle);
             }
-            (Recurrence::ProxyRestart, Conditions { barrier: Some(Barrier::AllProxies(cycle)), .. }) => {
+            (CycleStart::ProxyRestart, RunConditions { barrier: Some(ConnectionBarrier::AllProxies(cycle)), .. }) => {
                 self.restart_proxies(0..machines, cycle);
             }
             _ => {}
         }
     }
 
-    fn restart_proxies(&mut self, members: impl IntoIterator<Item = usize>, cycle: Cycle) {
+    fn restart_proxies(&mut self, members: impl IntoIterator<Item = usize>, cycle: ConditionCycle) {
         for member in members {
             self.machines[member].proxy_down_until = self.now + cycle.length;
             self.reset_links_to(member);
         }
-        self.after(cycle.period, Event::Recurs(Recurrence::ProxyRestart));
+        self.after(cycle.period, WorldEvent::Recurs(CycleStart::ProxyRestart));
     }
 
     /// True if a firewall or a proxy rejects a new connection from one member to another.
     pub(super) fn is_barred(&self, from: usize, to: usize) -> bool {
         let barrier = self.plan.conditions.barrier;
-        barrier == Some(Barrier::From(from))
-            || barrier == Some(Barrier::To(to))
+        barrier == Some(ConnectionBarrier::From(from))
+            || barrier == Some(ConnectionBarrier::To(to))
             || self.machines[to].proxy_down_until > self.now
     }
 }

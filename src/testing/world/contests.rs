@@ -4,9 +4,9 @@
 //! several endpoints sends each attempt to another member. Its earlier calls may still be in flight then.
 
 use super::responses;
-use super::{Event, MILLI, World};
+use super::{WorldEvent, MILLI, World};
 use crate::checkers::locks::PREFIX;
-use crate::history::{LockCall, LockRpc, Time};
+use crate::history::{LockCall, LockRpc, SimTime};
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{CampaignRequest, LeaderKey, LockRequest, ResignRequest, UnlockRequest};
 use etchd_state::api::status::Code;
@@ -19,7 +19,7 @@ const CALLS_MAX: usize = 3;
 
 /// A program that competes.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Contender {
+pub(super) struct SimContender {
     /// The lease of all its calls; 0 while it has none.
     lease: LeaseId,
     /// The revision reported by its successful call, until it sends the release.
@@ -27,7 +27,7 @@ pub(super) struct Contender {
     /// The number of its calls in flight.
     calls: usize,
     /// It does nothing before this time.
-    rests_until: Time,
+    rests_until: SimTime,
 }
 
 /// A contender's call in flight.
@@ -57,7 +57,7 @@ impl World {
             contender.lease = *lease;
             contender.held = None;
         }
-        let Contender { held, calls, .. } = *contender;
+        let SimContender { held, calls, .. } = *contender;
         if self.plan.is_steady && client.prng.chance(1, 4) {
             return self.rest(number);
         }
@@ -88,7 +88,7 @@ impl World {
     }
 
     fn compete(&mut self, id: usize, number: usize) {
-        let Contender { lease, calls, held, .. } = self.contenders[number];
+        let SimContender { lease, calls, held, .. } = self.contenders[number];
         self.counts.lock_calls_repeated += u64::from(calls > 0 || held.is_some());
         let name = name_of(number).into();
         if number.is_multiple_of(2) {
@@ -138,10 +138,10 @@ impl World {
             rpc,
             key,
             invoked: self.now,
-            returned: Time::MAX,
+            returned: SimTime::MAX,
             reported: None,
         });
-        self.after(timeout, Event::Timeout { client: id, link, stream });
+        self.after(timeout, WorldEvent::Timeout { client: id, link, stream });
     }
 
     /// Cancels the contender's call on this stream, if there is one.

@@ -7,44 +7,44 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use super::io::SimIo;
-use super::machine::Machine;
+use super::machine::SimMachine;
 use super::network::SimSocket;
 use super::{FIRST, MILLI, World};
-use crate::history::Time;
-use etchd_clients::front::Front;
-use etchd_member::shard::{CoreParts, Links, Loop, Stopped};
+use crate::history::SimTime;
+use etchd_clients::front::ClientFrontend;
+use etchd_member::shard::{CoreParts, PeerLinks, EventLoop, LoopExit};
 use etchd_platform::io::Io as _;
-use etchd_sequencer::node::{MemoryUse, Node, View};
-use etchd_stdx::mesh::Reader;
+use etchd_sequencer::node::{MemoryUse, SequencerNode, View};
+use etchd_stdx::mesh::EpochReader;
 use etchd_stdx::time::Monotonic;
 
 /// The longest pause of a core.
-const PAUSE_MOST: Time = 30 * MILLI;
+const PAUSE_MOST: SimTime = 30 * MILLI;
 
 /// All cores of one life of a member.
-pub(super) struct Cores(Vec<Core>);
+pub(super) struct SimCores(Vec<SimCore>);
 
-struct Core {
+struct SimCore {
     /// `None` after the core has finished its work and ended.
-    work: Option<Loop<SimIo>>,
+    work: Option<EventLoop<SimIo>>,
     /// True if the core has more work to do immediately.
     busy: bool,
     /// When the core's next timeout expires.
-    until: Option<Time>,
-    paused_until: Time,
+    until: Option<SimTime>,
+    paused_until: SimTime,
 }
 
-impl Cores {
+impl SimCores {
     /// Creates all cores.
-    pub(super) fn new(world: &Rc<RefCell<World>>, member: usize, parts: Vec<CoreParts<SimSocket>>) -> Cores {
+    pub(super) fn new(world: &Rc<RefCell<World>>, member: usize, parts: Vec<CoreParts<SimSocket>>) -> SimCores {
         let ios: Vec<SimIo> = (0..parts.len()).map(|core| SimIo::new(world, member, core)).collect();
         let wakers: Vec<_> = ios.iter().map(SimIo::waker).collect();
-        let loops = ios.into_iter().zip(parts).map(|(io, parts)| Loop::new(io, parts, wakers.clone()));
-        let core = |work| Core { work: Some(work), busy: true, until: None, paused_until: 0 };
-        Cores(loops.map(core).collect())
+        let loops = ios.into_iter().zip(parts).map(|(io, parts)| EventLoop::new(io, parts, wakers.clone()));
+        let core = |work| SimCore { work: Some(work), busy: true, until: None, paused_until: 0 };
+        SimCores(loops.map(core).collect())
     }
 
-    fn first(&mut self) -> &mut Loop<SimIo> {
+    fn first(&mut self) -> &mut EventLoop<SimIo> {
         self.0[FIRST].work.as_mut().expect("the life ends with its first core")
     }
 
@@ -54,7 +54,7 @@ impl Cores {
     }
 
     /// The node that the first core runs.
-    pub(super) fn node(&mut self) -> &mut Node {
+    pub(super) fn node(&mut self) -> &mut SequencerNode {
         &mut self.first().sequencer().node
     }
 
@@ -70,7 +70,7 @@ impl Cores {
     }
 
     /// The connections with other members.
-    pub(super) fn links(&mut self) -> Option<&Links> {
+    pub(super) fn links(&mut self) -> Option<&PeerLinks> {
         self.first().sequencer().links.as_ref()
     }
 
@@ -80,18 +80,18 @@ impl Cores {
     }
 
     /// The fronts of all cores that serve clients and have not ended.
-    pub(super) fn fronts(&mut self) -> impl Iterator<Item = &mut Front> {
+    pub(super) fn fronts(&mut self) -> impl Iterator<Item = &mut ClientFrontend> {
         let loops = self.0.iter_mut().filter_map(|core| core.work.as_mut());
-        loops.filter_map(Loop::shard).map(|shard| &mut shard.front)
+        loops.filter_map(EventLoop::shard).map(|shard| &mut shard.front)
     }
 
     /// A reader of the newest view.
-    pub(super) fn views(&mut self) -> &mut Reader<View> {
+    pub(super) fn views(&mut self) -> &mut EpochReader<View> {
         self.first().views()
     }
 
     /// The cores that still run, each with the time at which it may take its next turn.
-    pub(super) fn due(&self, machine: &Machine, now: Time) -> impl Iterator<Item = (usize, Time)> {
+    pub(super) fn due(&self, machine: &SimMachine, now: SimTime) -> impl Iterator<Item = (usize, SimTime)> {
         self.0.iter().enumerate().filter(|(_, core)| core.work.is_some()).filter_map(move |(number, core)| {
             let has_work = core.busy || !machine.completions[number].is_empty();
             let due = if has_work { now } else { core.until? };
@@ -103,7 +103,7 @@ impl Cores {
     ///
     /// # Errors
     /// The reason why the first core has ended.
-    pub(super) fn turn(&mut self, world: &Rc<RefCell<World>>, core: usize) -> Result<(), Stopped> {
+    pub(super) fn turn(&mut self, world: &Rc<RefCell<World>>, core: usize) -> Result<(), LoopExit> {
         let state = &mut self.0[core];
         let turned = state.work.as_mut().expect("it has something to do").turn(state.busy);
         match turned {

@@ -12,19 +12,19 @@ use std::sync::Arc;
 
 use super::machine::segment_name;
 use super::network::peer_url;
-use super::plan::{Fault, Plan};
+use super::plan::{FaultKind, RunPlan};
 use super::received::{CONVERTED, OWN, RECEIVED};
-use super::start::{Store, wal_config};
-use super::{Death, Event, MILLI, Phase, SECOND, World};
-use crate::history::Time;
+use super::start::{SimStore, wal_config};
+use super::{ProcessDeath, WorldEvent, MILLI, RunPhase, SECOND, World};
+use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::cluster::Member;
-use etchd_consensus::raft::{Floor, Message, MessageKind, Raft};
+use etchd_consensus::raft::{VoteFloor, Message, MessageKind, Raft};
 use etchd_consensus::repair::{RepairMarker, RepairStage};
-use etchd_consensus::wal::{END_MARK_FILE, EndMark, REPAIR_SEGMENT, Remains, SEGMENT_HEADER_BYTES};
-use etchd_member::recovery::{Decision, Diagnosis, RecoverError, RepairStore};
-use etchd_sequencer::node::Core;
-use etchd_state::checkpoint::{Manifest, Restore};
+use etchd_consensus::wal::{END_MARK_FILE, EndMark, REPAIR_SEGMENT, IntactWalState, SEGMENT_HEADER_BYTES};
+use etchd_member::recovery::{RepairDecision, RepairDiagnosis, RecoverError, RepairStore};
+use etchd_sequencer::node::NodeState;
+use etchd_state::checkpoint::{Manifest, CheckpointReader};
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::limits::raft::LOG_BYTES_KEPT;
 use etchd_stdx::prng::Prng;
@@ -33,7 +33,7 @@ use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::FileName;
 
 /// The time after the last request within which all repairs have to be complete.
-const REPAIR_TIME: Time = 25 * SECOND;
+const REPAIR_TIME: SimTime = 25 * SECOND;
 
 const FILES: [&str; 6] = [
     "revision files corrupted",
@@ -74,7 +74,7 @@ const EVENTS: [&str; 13] = [
 
 /// What becomes corrupt in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Corrupts {
+pub enum CorruptionTarget {
     /// Files of one member at a time.
     OneMember,
     /// Files of any number of members at once.
@@ -85,7 +85,7 @@ pub enum Corrupts {
 
 /// The integrity of one machine's data, as the simulator tracks it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Integrity {
+pub(super) struct DataIntegrity {
     /// True if its data was ever corrupted since it was last set aside.
     pub(super) was_corrupted: bool,
     /// The corruptions since the last successful start.
@@ -96,12 +96,12 @@ pub(super) struct Integrity {
     has_hidden_loss: bool,
     /// True until a start has noticed that the WAL ends before its end mark.
     is_erased: bool,
-    /// True until it has set aside the wrong values of [`Corrupts::Values`].
+    /// True until it has set aside the wrong values of [`CorruptionTarget::Values`].
     pub(super) diverges: bool,
     /// The last term in which it has responded to a peer, and the last durable entry.
     promised: (Term, (Term, LogIndex)),
     /// The promises made with data that it has set aside, until its new log fulfils them.
-    owed: Option<Floor>,
+    owed: Option<VoteFloor>,
     /// The members that the running process would list to a peer.
     listed: Option<Arc<Vec<Member>>>,
     has_replaced_file: bool,
@@ -112,7 +112,7 @@ pub(super) struct Integrity {
 
 /// The corruption state of the whole run.
 #[derive(Default)]
-pub(super) struct Corruption {
+pub(super) struct CorruptionState {
     pub(super) counts: BTreeMap<&'static str, u64>,
     /// The most recent log with which each member has requested votes.
     candidates: BTreeMap<u64, (Term, LogIndex)>,
@@ -120,7 +120,7 @@ pub(super) struct Corruption {
     pub(super) has_stopped: bool,
 }
 
-impl Plan {
+impl RunPlan {
     /// Draws a run with corruption. The cluster has the other faults of the plan, too.
     pub(super) fn draw_corruption(&mut self, prng: &mut Prng, bug: Option<InjectedBug>) {
         let diverges = bug.map_or(prng.chance(1, 12), |bug| bug == InjectedBug::M85);
@@ -140,9 +140,9 @@ impl Plan {
         }
         self.fault_time = self.fault_time.min(10 * SECOND);
         self.calm_time = self.calm_time.max(12 * SECOND);
-        self.corrupts = Some(if is_any { Corrupts::AnyMembers } else { Corrupts::OneMember });
+        self.corrupts = Some(if is_any { CorruptionTarget::AnyMembers } else { CorruptionTarget::OneMember });
         if diverges {
-            self.corrupts = Some(Corrupts::Values(prng.below(3) as usize));
+            self.corrupts = Some(CorruptionTarget::Values(prng.below(3) as usize));
             // A compaction can remove the difference, and a snapshot ends the run.
             (self.compares_data, self.compact_every, self.spares) = (true, 0, 0);
             (self.checkpoint_log_bytes, self.defragments) = (1 << 40, false);
@@ -151,7 +151,7 @@ impl Plan {
             // The members' logs and terms have to differ.
             (self.fault_every, self.fault_time) = (SECOND / 2, 20 * SECOND);
             self.faults.fill(0);
-            (self.faults[Fault::Part as usize], self.faults[Fault::Kill as usize]) = (2, 1);
+            (self.faults[FaultKind::Part as usize], self.faults[FaultKind::Kill as usize]) = (2, 1);
         }
     }
 }
@@ -169,12 +169,12 @@ impl World {
     pub(super) fn begin_corruption(&mut self) {
         let Some(corrupts) = self.plan.corrupts else { return };
         self.corruption.counts = FILES.into_iter().chain(EVENTS).map(|what| (what, 0)).collect();
-        if let Corrupts::Values(number) = corrupts {
+        if let CorruptionTarget::Values(number) = corrupts {
             let integrity = &mut self.machines[number].integrity;
             (integrity.diverges, integrity.was_corrupted) = (true, true);
         }
         let delay = SECOND / 2 + self.later.below(2 * SECOND);
-        self.after(delay, Event::Corruption);
+        self.after(delay, WorldEvent::Corruption);
     }
 
     fn count(&mut self, what: &'static str) {
@@ -190,7 +190,7 @@ impl World {
     /// The members that are corrupt or under repair.
     fn impaired(&self) -> Vec<usize> {
         let is_impaired = |number: &usize| {
-            let Integrity { latent, diverges, has_hidden_loss, .. } = self.machines[*number].integrity;
+            let DataIntegrity { latent, diverges, has_hidden_loss, .. } = self.machines[*number].integrity;
             latent > 0 || diverges || has_hidden_loss || self.marker_of(*number).is_some()
         };
         (0..self.machines.len()).filter(|number| self.is_listed(*number)).filter(is_impaired).collect()
@@ -203,7 +203,7 @@ impl World {
             self.disturb(self.now + SECOND);
             self.truth.settled = self.truth.settled.max(self.now + self.plan.recovery());
         }
-        if self.phase == Phase::Faults {
+        if self.phase == RunPhase::Faults {
             self.corrupt_some_member(&impaired);
         } else if self.now > self.truth.rest + REPAIR_TIME {
             return self.check_repairs(&impaired);
@@ -214,11 +214,11 @@ impl World {
                 .filter(|number| self.machines[*number].integrity.latent > 0)
                 .collect::<Vec<_>>()
             {
-                self.die(number, Death::Kill);
+                self.die(number, ProcessDeath::Kill);
             }
         }
         let delay = self.delay(5 * MILLI, 3 * SECOND);
-        self.after(delay, Event::Corruption);
+        self.after(delay, WorldEvent::Corruption);
     }
 
     fn check_repairs(&mut self, impaired: &[usize]) {
@@ -228,7 +228,7 @@ impl World {
                 self.violation("C36", "the alarm outlasts the repair".to_owned());
             }
             // Clients have read wrong values, as they would until a hash comparison detects them.
-            self.corruption.has_stopped = matches!(self.plan.corrupts, Some(Corrupts::Values(_)));
+            self.corruption.has_stopped = matches!(self.plan.corrupts, Some(CorruptionTarget::Values(_)));
             self.over = self.corruption.has_stopped;
             return;
         }
@@ -265,9 +265,9 @@ impl World {
     }
 
     fn has_identity(&self, number: usize) -> bool {
-        let (disk, mut remains) = (&self.machines[number].disk, Remains::default());
+        let (disk, mut remains) = (&self.machines[number].disk, IntactWalState::default());
         let names: Vec<FileName> = disk.names_in(OWN).filter_map(FileName::parse).collect();
-        let manifest = Restore::newest(&names)
+        let manifest = CheckpointReader::newest(&names)
             .and_then(|name| Manifest::decode(disk.read(&name.to_string()).ok()?).ok());
         for name in disk.names_in(OWN) {
             segment_number(name)
@@ -278,7 +278,7 @@ impl World {
     }
 
     /// The floor of a member whose repair is running.
-    fn floor_of(&self, number: usize) -> Option<Floor> {
+    fn floor_of(&self, number: usize) -> Option<VoteFloor> {
         self.marker_of(number).filter(|_| self.machines[number].integrity.latent == 0)?.floor
     }
 
@@ -305,8 +305,8 @@ impl World {
             self.later.below(self.machines.len() as u64) as usize
         };
         let number = match self.plan.corrupts {
-            Some(Corrupts::OneMember) => impaired.first().copied().unwrap_or(drawn),
-            Some(Corrupts::AnyMembers) => drawn,
+            Some(CorruptionTarget::OneMember) => impaired.first().copied().unwrap_or(drawn),
+            Some(CorruptionTarget::AnyMembers) => drawn,
             _ => return,
         };
         let integrity = &self.machines[number].integrity;
@@ -329,8 +329,8 @@ impl World {
         (integrity.was_corrupted, integrity.is_fragile) = (true, is_tail);
         integrity.latent += 1;
         if is_tail || self.later.chance(1, 2) {
-            let death = if is_tail || self.later.chance(1, 2) { Death::Kill } else { Death::PowerCut };
-            self.machines[number].dying.take_if(|death| *death == Death::Stop);
+            let death = if is_tail || self.later.chance(1, 2) { ProcessDeath::Kill } else { ProcessDeath::PowerCut };
+            self.machines[number].dying.take_if(|death| *death == ProcessDeath::Stop);
             self.die(number, death);
         }
     }
@@ -386,7 +386,7 @@ impl World {
         if erases && self.erase_end(number).is_some() {
             return Some(ERASED);
         }
-        let is_alone = self.plan.corrupts == Some(Corrupts::OneMember) && self.plan.spares == 0;
+        let is_alone = self.plan.corrupts == Some(CorruptionTarget::OneMember) && self.plan.spares == 0;
         let may_hide = is_alone
             && self.later.chance(1, 2)
             && self.injected_bug.is_none()
@@ -458,7 +458,7 @@ impl World {
     }
 
     /// Simulates the peers' responses to a member that has found corrupt data.
-    pub(super) fn decide_repair(&self, number: usize, Diagnosis { marker, .. }: &Diagnosis) -> Decision {
+    pub(super) fn decide_repair(&self, number: usize, RepairDiagnosis { marker, .. }: &RepairDiagnosis) -> RepairDecision {
         let list_at = |url: &str| {
             let peer = (0..self.machines.len()).find(|peer| peer_url(*peer) == url)?;
             let machine = &self.machines[peer];
@@ -470,7 +470,7 @@ impl World {
         // The current members connect to it.
         let members = [&marker.members[..], &self.members].concat();
         let confirmed = RepairMarker { members, ..marker.clone() }.confirm(list_at);
-        confirmed.ok().filter(|_| self.plan.corrupts.is_some()).map_or(Decision::Stop, Decision::Repair)
+        confirmed.ok().filter(|_| self.plan.corrupts.is_some()).map_or(RepairDecision::Stop, RepairDecision::Repair)
     }
 
     /// Records that a start has accepted the data. May inject a fault, because random faults would rarely hit the
@@ -482,9 +482,9 @@ impl World {
         if is_repairing && self.has_faults() {
             let delay = self.delay(MILLI, 2 * SECOND);
             match self.later.below(8) {
-                0 => self.after(delay, Event::Death { member: number, death: Death::Kill }),
-                1 => self.after(delay, Event::Death { member: number, death: Death::PowerCut }),
-                2 => self.after(delay, Event::Death { member: self.leader, death: Death::Kill }),
+                0 => self.after(delay, WorldEvent::Death { member: number, death: ProcessDeath::Kill }),
+                1 => self.after(delay, WorldEvent::Death { member: number, death: ProcessDeath::PowerCut }),
+                2 => self.after(delay, WorldEvent::Death { member: self.leader, death: ProcessDeath::Kill }),
                 _ => {}
             }
         }
@@ -519,7 +519,7 @@ impl World {
                 AppendResponse => message.index > LogIndex(0),
                 kind => matches!(kind, HeartbeatResponse | VoteResponse),
             };
-            let is_behind = |owed: &Floor| match message.kind {
+            let is_behind = |owed: &VoteFloor| match message.kind {
                 PreVoteResponse | VoteResponse => candidate < owed.last,
                 PreVote | Vote => {
                     message.index > LogIndex(0) && (message.log_term, message.index) < owed.last
@@ -539,7 +539,7 @@ impl World {
     }
 
     /// Records what a running member would report to a corrupt peer, and what its scrubber has found.
-    pub(super) fn see_integrity(&mut self, number: usize, status: &Core, has_alarm: bool) {
+    pub(super) fn see_integrity(&mut self, number: usize, status: &NodeState, has_alarm: bool) {
         let integrity = &mut self.machines[number].integrity;
         integrity.listed = status.repair().is_none().then(|| Arc::clone(status.members()));
         (integrity.has_alarm, integrity.doubts_members) = (has_alarm, status.doubts_members());
@@ -559,7 +559,7 @@ impl World {
     }
 }
 
-impl RepairStore for Store<'_> {
+impl RepairStore for SimStore<'_> {
     fn is_unreadable(error: &DiskError) -> bool {
         matches!(error, DiskError::Io | DiskError::NotFound)
     }
@@ -583,7 +583,7 @@ impl RepairStore for Store<'_> {
         self.world.borrow_mut().see_repair(self.member, marker);
         for directory in [RECEIVED, CONVERTED, OWN] {
             let is_data = |name: &&str| *name != marker_names()[0];
-            let list = |machine: &mut super::Machine| {
+            let list = |machine: &mut super::SimMachine| {
                 Ok(machine
                     .disk
                     .names_in(directory)
@@ -611,7 +611,7 @@ impl World {
         let integrity = &mut machine.integrity;
         let (term, last) = std::mem::take(&mut integrity.promised);
         let was_owing = integrity.owed.is_some();
-        integrity.owed = Some(integrity.owed.unwrap_or(Floor { term, last }).and(Floor { term, last }));
+        integrity.owed = Some(integrity.owed.unwrap_or(VoteFloor { term, last }).and(VoteFloor { term, last }));
         let (was_corrupted, was_hidden) = (integrity.was_corrupted, integrity.has_hidden_loss);
         (integrity.diverges, integrity.has_hidden_loss) = (false, false);
         // It is impaired until its start, whatever happens to the marker.

@@ -3,20 +3,20 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::machine::Process;
+use super::machine::SimProcess;
 use super::network::peer_url;
-use super::{Event, SECOND, World};
-use crate::history::Time;
+use super::{WorldEvent, SECOND, World};
+use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::peers::DialFailed;
 
 /// With the injected bug M31, a member makes this many attempts at a time, and each of them for this long.
 const THREADS: usize = 4;
-const BLOCKED: Time = 2 * SECOND;
+const BLOCKED: SimTime = 2 * SECOND;
 
 /// The attempts of one life of a member.
 #[derive(Default)]
-pub(super) struct Dials {
+pub(super) struct DialAttempts {
     /// The token of each attempt in flight, by its link.
     in_flight: BTreeMap<usize, u64>,
     /// The tokens and the members of attempts that wait for others, which happens only with M31.
@@ -25,14 +25,14 @@ pub(super) struct Dials {
 
 impl World {
     /// A member opens a connection to another member.
-    pub(super) fn member_dials(&mut self, process: Process, token: u64, url: &str) {
+    pub(super) fn member_dials(&mut self, process: SimProcess, token: u64, url: &str) {
         let member = (0..self.machines.len()).find(|member| peer_url(*member) == url);
         let member = member.expect("members know only each other");
         self.dials.entry(process.life).or_default().waiting.push_back((token, member));
         self.begin_dials(process);
     }
 
-    fn begin_dials(&mut self, process: Process) {
+    fn begin_dials(&mut self, process: SimProcess) {
         let has_threads = self.injected_bug == Some(InjectedBug::M31);
         while let Some(dials) = self.dials.get_mut(&process.life)
             && (!has_threads || dials.in_flight.len() < THREADS)
@@ -41,13 +41,13 @@ impl World {
             let link = self.new_member_link(process, member);
             self.dials.entry(process.life).or_default().in_flight.insert(link, token);
             if has_threads {
-                self.after(BLOCKED, Event::DialEnds { link, result: Err(DialFailed::Other) });
+                self.after(BLOCKED, WorldEvent::DialEnds { link, result: Err(DialFailed::Other) });
             }
         }
     }
 
     /// A member cancels an attempt.
-    pub(super) fn member_cancels_dial(&mut self, process: Process, token: u64) {
+    pub(super) fn member_cancels_dial(&mut self, process: SimProcess, token: u64) {
         let mut in_flight = self.dials[&process.life].in_flight.iter();
         let link = in_flight.find(|(_, of)| **of == token).map(|(link, _)| *link);
         if let Some(link) = link
@@ -58,7 +58,7 @@ impl World {
     }
 
     /// Ends the attempt of a link. Returns its token, unless it had ended before.
-    pub(super) fn take_dial(&mut self, process: Process, link: usize) -> Option<u64> {
+    pub(super) fn take_dial(&mut self, process: SimProcess, link: usize) -> Option<u64> {
         let token = self.dials.get_mut(&process.life)?.in_flight.remove(&link)?;
         self.begin_dials(process);
         Some(token)

@@ -3,8 +3,8 @@
 //! No checker inspects their responses. C24 reports the calls that never get one.
 
 use super::contests::name_of;
-use super::plan::Plan;
-use super::{Event, MILLI, Phase, World};
+use super::plan::RunPlan;
+use super::{WorldEvent, MILLI, RunPhase, World};
 use crate::injected_bug::InjectedBug;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{
@@ -18,7 +18,7 @@ const CALLS_MAX: u64 = 8;
 /// The one call that only its client ends.
 const OBSERVE: &str = "/v3electionpb.Election/Observe";
 
-impl Plan {
+impl RunPlan {
     /// Draws whether operators make calls, with a separate PRNG.
     pub(super) fn draw_errands(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         self.has_errands =
@@ -29,11 +29,11 @@ impl Plan {
 impl World {
     /// Makes some calls of one kind through any client, and schedules the next ones.
     pub(super) fn run_errands(&mut self) {
-        if self.phase != Phase::Faults {
+        if self.phase != RunPhase::Faults {
             return;
         }
         let pause = self.later.below(self.plan.election);
-        self.after(pause, Event::Errands);
+        self.after(pause, WorldEvent::Errands);
         let id = self.later.below(self.clients.len() as u64) as usize;
         let Some(link) = self.clients[id].link else {
             return;
@@ -50,7 +50,7 @@ impl World {
             if path == OBSERVE || self.later.chance(1, 2) {
                 let most = if self.later.chance(1, 2) { 20 * MILLI } else { 3 * self.plan.election };
                 let timeout = self.later.below(most);
-                self.after(timeout, Event::Timeout { client: id, link, stream });
+                self.after(timeout, WorldEvent::Timeout { client: id, link, stream });
             }
         }
         self.flush(id);

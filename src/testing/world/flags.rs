@@ -1,15 +1,15 @@
 //! The flags in which the members of a cluster may differ. The plan itself has those that all of them share.
 
-use super::plan::Plan;
-use super::{Operation, SECOND};
-use crate::history::Time;
+use super::plan::RunPlan;
+use super::{TestedFeature, SECOND};
+use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_stdx::limits::raft::CATCH_UP_ENTRIES;
 use etchd_stdx::prng::Prng;
 
 /// The flags of one machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Flags {
+pub struct MachineFlags {
     /// `--election-timeout` divided by `--heartbeat-interval`.
     pub(super) election_ticks: u32,
     /// The value of `--pre-vote`.
@@ -27,19 +27,19 @@ pub struct Flags {
     /// The value of `--snapshot-count`.
     pub(super) checkpoint_entries: u64,
     /// The value of `--auto-compaction-retention`.
-    pub(super) retention: Option<Time>,
+    pub(super) retention: Option<SimTime>,
     /// The value of `--quota-backend-bytes`.
     pub(super) quota_bytes: Option<u64>,
     /// The value of `--auto-disarm`.
     pub(super) disarms: bool,
     /// `--raft-read-timeout` and `--raft-write-timeout`.
-    pub(super) link_timeout: Time,
+    pub(super) link_timeout: SimTime,
     /// Seconds that a longer `--election-timeout` adds to the minimum lease TTL, in even and odd lives.
     extra_ttl_seconds: [i64; 2],
 }
 
-impl Flags {
-    const DEFAULT: Flags = Flags {
+impl MachineFlags {
+    const DEFAULT: MachineFlags = MachineFlags {
         election_ticks: 10,
         pre_vote: true,
         avoids_leading: false,
@@ -59,8 +59,8 @@ impl Flags {
         self.extra_ttl_seconds[life % 2]
     }
 
-    fn draw(prng: &mut Prng, plan: &Plan) -> Flags {
-        Flags {
+    fn draw(prng: &mut Prng, plan: &RunPlan) -> MachineFlags {
+        MachineFlags {
             election_ticks: [5, 10, 10, 20][prng.below(4) as usize],
             pre_vote: prng.chance(2, 3),
             avoids_leading: !plan.leader_sticks && prng.chance(1, 3),
@@ -72,22 +72,22 @@ impl Flags {
             retention: prng.chance(1, 6).then(|| (1 + prng.below(4)) * plan.election),
             quota_bytes: prng.chance(1, 20).then(|| 10_000 + prng.below(100_000)),
             disarms: prng.chance(1, 2),
-            link_timeout: if prng.chance(1, 6) { 8 * SECOND } else { Flags::DEFAULT.link_timeout },
-            ..Flags::DEFAULT
+            link_timeout: if prng.chance(1, 6) { 8 * SECOND } else { MachineFlags::DEFAULT.link_timeout },
+            ..MachineFlags::DEFAULT
         }
     }
 }
 
-impl Plan {
+impl RunPlan {
     /// Draws the flags of each machine for half of the runs, with a separate PRNG.
     pub(super) fn draw_flags(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
-        let is_special = self.greed > 0 || matches!(self.operation, Operation::Stops | Operation::Disarms);
+        let is_special = self.greed > 0 || matches!(self.operation, TestedFeature::Stops | TestedFeature::Disarms);
         if injected_bug == Some(InjectedBug::M43) {
-            self.flags = vec![Flags { avoids_leading: true, ..Flags::DEFAULT }];
+            self.flags = vec![MachineFlags { avoids_leading: true, ..MachineFlags::DEFAULT }];
         } else if injected_bug == Some(InjectedBug::M71) {
-            self.flags = vec![Flags { extra_ttl_seconds: [6, 0], ..Flags::DEFAULT }];
+            self.flags = vec![MachineFlags { extra_ttl_seconds: [6, 0], ..MachineFlags::DEFAULT }];
         } else if injected_bug.is_none() && !is_special && self.outage.is_none() && prng.chance(1, 2) {
-            self.flags = (0..self.members + self.spares).map(|_| Flags::draw(prng, self)).collect();
+            self.flags = (0..self.members + self.spares).map(|_| MachineFlags::draw(prng, self)).collect();
             // Behind an uplink's queue, a pre-vote and a vote can take longer than an election timeout. A
             // peer with a shorter log and no pre-vote would then disrupt every election, as it does in etcd.
             if self.conditions.uplink.is_some() {
@@ -103,7 +103,7 @@ impl Plan {
     }
 
     /// The flags of a machine.
-    pub(super) fn flags_of(&self, machine: usize) -> Flags {
-        self.flags.get(machine).copied().unwrap_or(Flags::DEFAULT)
+    pub(super) fn flags_of(&self, machine: usize) -> MachineFlags {
+        self.flags.get(machine).copied().unwrap_or(MachineFlags::DEFAULT)
     }
 }

@@ -3,12 +3,12 @@
 //! Raft relies on what a member has acknowledged. The data is therefore lost only when a quorum of the other
 //! members has all of it. Then nothing that was acknowledged may be lost, whatever the forgetful member does.
 
-use super::{Death, Event, MILLI, Phase, SECOND, World};
+use super::{ProcessDeath, WorldEvent, MILLI, RunPhase, SECOND, World};
 use etchd_stdx::simulated_disk::SimDisk;
 
 /// How a disk loses data that it has acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Forgets {
+pub enum LossMode {
     /// The device keeps synced data in a volatile cache and loses it at the next power cut.
     Syncs,
     /// An older copy of the whole disk replaces the disk.
@@ -17,7 +17,7 @@ pub enum Forgets {
 
 /// The state of a disk that may lose data.
 #[derive(Clone, Debug, Default)]
-pub(super) enum Memory {
+pub(super) enum LossyDisk {
     #[default]
     Good,
     /// The device reports syncs as done and does nothing.
@@ -34,17 +34,17 @@ impl World {
     /// Advances the fault by one step. First the disk starts to lie, or is copied. Later it loses data, as
     /// soon as the other members no longer need it.
     pub(super) fn disk_fails(&mut self, member: usize) {
-        let Some((_, forgets)) = self.plan.forgetful.filter(|_| self.phase == Phase::Faults) else { return };
+        let Some((_, forgets)) = self.plan.forgetful.filter(|_| self.phase == RunPhase::Faults) else { return };
         let machine = &mut self.machines[member];
         let delay = match std::mem::take(&mut machine.memory) {
-            Memory::Good if !machine.running => 100 * MILLI,
-            Memory::Good => {
+            LossyDisk::Good if !machine.running => 100 * MILLI,
+            LossyDisk::Good => {
                 machine.memory = match forgets {
-                    Forgets::Syncs => {
+                    LossMode::Syncs => {
                         machine.disk.set_lying(true);
-                        Memory::Lies
+                        LossyDisk::Lies
                     }
-                    Forgets::Days => Memory::Copied(Box::new(machine.disk.copy())),
+                    LossMode::Days => LossyDisk::Copied(Box::new(machine.disk.copy())),
                 };
                 SECOND / 4 + self.later.below(4 * SECOND)
             }
@@ -57,21 +57,21 @@ impl World {
                 }
             }
         };
-        self.after(delay, Event::DiskFails { member });
+        self.after(delay, WorldEvent::DiskFails { member });
     }
 
     fn forget(&mut self, member: usize) {
         let machine = &mut self.machines[member];
         if machine.dying.is_some() {
-            return self.after(20 * MILLI, Event::DiskFails { member });
+            return self.after(20 * MILLI, WorldEvent::DiskFails { member });
         }
         self.counts.forgotten += 1;
         machine.memory = match std::mem::take(&mut machine.memory) {
-            Memory::Copied(copy) => Memory::Fails(Some(copy)),
-            _ => Memory::Fails(None),
+            LossyDisk::Copied(copy) => LossyDisk::Fails(Some(copy)),
+            _ => LossyDisk::Fails(None),
         };
         machine.is_faulty = true;
-        self.die(member, Death::PowerCut);
+        self.die(member, ProcessDeath::PowerCut);
     }
 
     /// True if a quorum of the other members has applied everything that this member may have acknowledged,
@@ -92,15 +92,15 @@ impl World {
         let machine = &mut self.machines[member];
         match std::mem::take(&mut machine.memory) {
             // The other members still need the data, so its volatile cache survives this power cut.
-            Memory::Lies => machine.memory = Memory::Lies,
-            Memory::Fails(copy) => {
+            LossyDisk::Lies => machine.memory = LossyDisk::Lies,
+            LossyDisk::Fails(copy) => {
                 self.power_cut(member);
                 let machine = &mut self.machines[member];
                 machine.disk.set_lying(false);
                 if let Some(copy) = copy {
                     machine.disk = *copy;
                 }
-                machine.memory = Memory::Lost;
+                machine.memory = LossyDisk::Lost;
                 machine.last_write = None;
                 machine.rotten = Vec::new();
             }
@@ -114,9 +114,9 @@ impl World {
     /// Repairs all disks that have not lost data yet. They will not lose any later.
     pub(super) fn heal_disks(&mut self) {
         for machine in &mut self.machines {
-            if matches!(machine.memory, Memory::Lies | Memory::Copied(_)) {
+            if matches!(machine.memory, LossyDisk::Lies | LossyDisk::Copied(_)) {
                 machine.disk.set_lying(false);
-                machine.memory = Memory::Good;
+                machine.memory = LossyDisk::Good;
             }
         }
     }

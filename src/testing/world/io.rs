@@ -7,31 +7,31 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::machine::{Process, segment_name};
+use super::machine::{SimProcess, segment_name};
 use super::network::SimSocket;
-use super::{Death, Event, FIRST, LogWrite, MILLI, Phase, World};
-use crate::history::{Time, WrittenCheckpoint};
+use super::{ProcessDeath, WorldEvent, FIRST, LogWrite, MILLI, RunPhase, World};
+use crate::history::{SimTime, WrittenCheckpoint};
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::wal;
 use etchd_platform::io::{
     AlignedBuffer, Completion, ConnId, CredentialIo, FileError, FileIo, Io, LogIo, SendPieces, SocketIo,
-    Wake, Waker,
+    WakeBackend, Waker,
 };
 use etchd_state::checkpoint::Manifest;
 use etchd_state::credentials::CredentialJob;
-use etchd_state::usage::ProcessorWaits;
+use etchd_state::usage::RunQueueWaits;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::simulated_disk::{DiskError, SECTOR_BYTES};
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, FileName, JobToken, ReceiveJob};
 
 /// The longest time that a turn of the event loop takes.
-const TURN_COST: Time = MILLI / 20;
+const TURN_COST: SimTime = MILLI / 20;
 
 /// The I/O of one core, for one life of the process.
 pub(super) struct SimIo {
     world: Rc<RefCell<World>>,
-    process: Process,
+    process: SimProcess,
     core: usize,
     now: Monotonic,
 }
@@ -39,7 +39,7 @@ pub(super) struct SimIo {
 /// Records that a core was woken. The world delivers the wake later.
 struct SimWake(Arc<AtomicBool>);
 
-impl Wake for SimWake {
+impl WakeBackend for SimWake {
     fn wake(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -51,11 +51,11 @@ impl SimIo {
             let world = world.borrow();
             (world.machines[member].life, world.machines[member].clock(world.now))
         };
-        SimIo { world: Rc::clone(world), process: Process { member, life }, core, now }
+        SimIo { world: Rc::clone(world), process: SimProcess { member, life }, core, now }
     }
 
     /// Runs `body` in the world, unless this life is over.
-    fn alive(&self, body: impl FnOnce(&mut World, Process)) {
+    fn alive(&self, body: impl FnOnce(&mut World, SimProcess)) {
         let mut world = self.world.borrow_mut();
         let machine = &world.machines[self.process.member];
         if machine.life == self.process.life && !machine.is_dead() {
@@ -77,8 +77,8 @@ impl Io for SimIo {
         Duration::ZERO
     }
 
-    fn processor_waits(&self) -> ProcessorWaits {
-        ProcessorWaits::default()
+    fn run_queue_waits(&self) -> RunQueueWaits {
+        RunQueueWaits::default()
     }
 
     fn unix_time(&self) -> Duration {
@@ -148,7 +148,7 @@ impl SocketIo for SimIo {
 
     fn limit_unacknowledged(&mut self, conn: ConnId, time: Duration) {
         self.alive(|world, process| {
-            world.limit_unacknowledged(process.member, conn.0, time.as_nanos() as Time)
+            world.limit_unacknowledged(process.member, conn.0, time.as_nanos() as SimTime)
         });
     }
 
@@ -196,7 +196,7 @@ impl FileIo for SimIo {
             }
             let most = 5 * world.plan.disk_delay;
             let delay = world.delay(MILLI / 2, most) + world.install_time(&job);
-            world.after(delay, Event::FileJob { process, token, job });
+            world.after(delay, WorldEvent::FileJob { process, token, job });
         });
     }
 }
@@ -209,14 +209,14 @@ impl CredentialIo for SimIo {
             let drawn = u128::from(world.prng.next_u64()) << 64 | u128::from(world.prng.next_u64());
             let result = job.carry_out(drawn.to_le_bytes());
             let delay = world.delay(MILLI, 200 * MILLI);
-            world.after(delay, Event::CredentialDone { process, core, token, result });
+            world.after(delay, WorldEvent::CredentialDone { process, core, token, result });
         });
     }
 }
 
 impl World {
     /// Delivers a completion to a core, unless its process has ended.
-    pub(super) fn notify(&mut self, process: Process, core: usize, completion: Completion<SimSocket>) {
+    pub(super) fn notify(&mut self, process: SimProcess, core: usize, completion: Completion<SimSocket>) {
         let machine = &mut self.machines[process.member];
         if machine.lives(process) {
             machine.completions[core].push(completion);
@@ -224,17 +224,17 @@ impl World {
     }
 
     /// Schedules the delivery of the wakes that cores have requested.
-    fn carry_wakes(&mut self, process: Process) {
+    fn carry_wakes(&mut self, process: SimProcess) {
         for core in 0..self.plan.cores {
             if self.machines[process.member].wakes[core].swap(false, Ordering::Relaxed) {
                 let most = self.plan.wake_delay;
                 let delay = self.delay(MILLI / 1_000, most);
-                self.after(delay, Event::Wake { process, core });
+                self.after(delay, WorldEvent::Wake { process, core });
             }
         }
     }
 
-    fn log_write(&mut self, process: Process, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
+    fn log_write(&mut self, process: SimProcess, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
         self.note(7, &buffer);
         let machine = &mut self.machines[process.member];
         assert!(machine.write.is_none(), "the writer has one write in flight");
@@ -257,12 +257,12 @@ impl World {
         let most = self.plan.disk_delay;
         let taken = stuck + self.delay(MILLI / 50, most);
         let synced = self.delay(MILLI / 50, most);
-        self.after(taken, Event::LogTake { process });
-        self.after(taken + synced, Event::LogDone { process });
+        self.after(taken, WorldEvent::LogTake { process });
+        self.after(taken + synced, WorldEvent::LogDone { process });
     }
 
     /// Writes the bytes to the disk, without making them durable.
-    pub(super) fn log_take(&mut self, process: Process) {
+    pub(super) fn log_take(&mut self, process: SimProcess) {
         let machine = &mut self.machines[process.member];
         if machine.life != process.life {
             return;
@@ -285,7 +285,7 @@ impl World {
         machine.write = Some(write);
     }
 
-    pub(super) fn log_done(&mut self, process: Process) {
+    pub(super) fn log_done(&mut self, process: SimProcess) {
         let machine = &mut self.machines[process.member];
         if machine.life != process.life {
             return;
@@ -311,15 +311,15 @@ impl World {
     /// Makes a kill or a power cut more likely while the member's state is about to be replaced, because that
     /// is the most dangerous moment.
     fn threaten(&mut self, member: usize) {
-        if self.phase == Phase::Faults && self.plan.has_deaths() && self.prng.chance(1, 20) {
-            let death = if self.prng.chance(1, 2) { Death::Kill } else { Death::PowerCut };
+        if self.phase == RunPhase::Faults && self.plan.has_deaths() && self.prng.chance(1, 20) {
+            let death = if self.prng.chance(1, 2) { ProcessDeath::Kill } else { ProcessDeath::PowerCut };
             let delay = self.delay(0, 200 * MILLI);
-            self.after(delay, Event::Death { member, death });
+            self.after(delay, WorldEvent::Death { member, death });
         }
     }
 
     /// Carries out a file job. The bytes that it writes become durable a little later.
-    pub(super) fn file_job(&mut self, process: Process, token: JobToken, job: FileJob) {
+    pub(super) fn file_job(&mut self, process: SimProcess, token: JobToken, job: FileJob) {
         let machine = &mut self.machines[process.member];
         if machine.life != process.life {
             return;
@@ -364,14 +364,14 @@ impl World {
         self.sync_later(process, token, unsynced);
     }
 
-    fn sync_later(&mut self, process: Process, token: JobToken, unsynced: Vec<String>) {
+    fn sync_later(&mut self, process: SimProcess, token: JobToken, unsynced: Vec<String>) {
         let most = 5 * self.plan.disk_delay;
         let delay = self.delay(MILLI / 50, most);
-        self.after(delay, Event::FileSync { process, token, unsynced });
+        self.after(delay, WorldEvent::FileSync { process, token, unsynced });
     }
 
     /// Syncs the next file of a batch. The power may fail between any two of them.
-    pub(super) fn file_sync(&mut self, process: Process, token: JobToken, mut unsynced: Vec<String>) {
+    pub(super) fn file_sync(&mut self, process: SimProcess, token: JobToken, mut unsynced: Vec<String>) {
         let machine = &mut self.machines[process.member];
         if machine.life != process.life {
             return;
@@ -382,7 +382,7 @@ impl World {
         }
     }
 
-    pub(super) fn file_done(&mut self, process: Process, token: JobToken, done: Result<(), DiskError>) {
+    pub(super) fn file_done(&mut self, process: SimProcess, token: JobToken, done: Result<(), DiskError>) {
         let result = done.map_err(|error| match error {
             DiskError::NoSpace => FileError::NoSpace,
             _ => FileError::Failed(std::io::Error::from_raw_os_error(libc::EIO)),
@@ -390,7 +390,7 @@ impl World {
         self.file_job_ends(process, token, result);
     }
 
-    fn file_job_ends(&mut self, process: Process, token: JobToken, result: Result<(), FileError>) {
+    fn file_job_ends(&mut self, process: SimProcess, token: JobToken, result: Result<(), FileError>) {
         self.machines[process.member].file_jobs -= 1;
         self.note(9, &[u8::from(result.is_ok())]);
         self.notify(process, FIRST, Completion::FileDone { token, result, writes: Vec::new() });

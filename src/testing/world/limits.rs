@@ -9,11 +9,11 @@
 use bytes::Bytes;
 
 use super::outages::FlowLimits;
-use super::plan::{Fault, Plan};
-use super::{Event, MILLI, Phase, SECOND, World};
-use crate::history::{Outcome, Rejection, Request, Time};
+use super::plan::{FaultKind, RunPlan};
+use super::{WorldEvent, MILLI, RunPhase, SECOND, World};
+use crate::history::{CallOutcome, DefiniteError, RecordedRequest, SimTime};
 use crate::injected_bug::InjectedBug;
-use etchd_sequencer::node::{Held, MemoryUse};
+use etchd_sequencer::node::{HeldMemory, MemoryUse};
 use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
@@ -27,14 +27,14 @@ const REQUEST_PART: u64 = 64;
 const BURST_PART: u64 = 4;
 /// How long a member may reject writes although its keys leave free memory, because it measures only once a
 /// second.
-const NOTICE_MAX: Time = 3 * SECOND;
+const NOTICE_MAX: SimTime = 3 * SECOND;
 
 /// The limits of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct RunLimits {
     /// The limit that the members begin with, in bytes.
     pub(super) bytes: u64,
-    growth: Growth,
+    growth: GrowthKind,
     /// True if limits are raised and lowered while faults happen.
     are_changing: bool,
     /// The member that has half the limit for the whole run.
@@ -43,7 +43,7 @@ pub struct Limits {
     overruns_small_member: bool,
 }
 
-impl Limits {
+impl RunLimits {
     /// The limit of the members that are not small. To overrun a small one, a leader has to keep the log for it.
     fn large_bytes(self) -> u64 {
         if self.overruns_small_member { 4 * self.bytes } else { self.bytes }
@@ -52,7 +52,7 @@ impl Limits {
 
 /// What the clients fill the memory with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Growth {
+enum GrowthKind {
     ShortKeys,
     LongKeys,
     /// Versions of a hundred keys, all of which each transaction writes.
@@ -63,7 +63,7 @@ enum Growth {
 
 /// The state of the clients and the checker in such a run.
 #[derive(Default)]
-pub(super) struct Filling {
+pub(super) struct FillState {
     /// All keys that fill the memory have a lower number.
     keys: u64,
     /// True once a member has rejected writes. Clients then try to delete keys, all at once.
@@ -76,7 +76,7 @@ pub(super) struct Filling {
 /// The operator who empties the store after the faults, as the manual says.
 #[derive(Default)]
 struct WayOut {
-    step: Step,
+    step: FillStep,
     /// The call of that step, once it was made.
     call: Option<usize>,
     /// The keys below this number are deleted.
@@ -86,7 +86,7 @@ struct WayOut {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Step {
+enum FillStep {
     #[default]
     Read,
     Compact,
@@ -99,21 +99,21 @@ fn key(number: u64) -> Bytes {
     format!("g{number:06}").into()
 }
 
-fn delete(from: u64, to: u64) -> Request {
-    Request::Delete(DeleteRangeRequest { key: key(from), range_end: key(to), prev_kv: false })
+fn delete(from: u64, to: u64) -> RecordedRequest {
+    RecordedRequest::Delete(DeleteRangeRequest { key: key(from), range_end: key(to), prev_kv: false })
 }
 
-impl Plan {
+impl RunPlan {
     /// Makes this a run with small limits. It keeps the faults of processes, disks and links.
     pub(super) fn draw_limits(&mut self, prng: &mut Prng, bug: Option<InjectedBug>) {
-        let growth = [Growth::ShortKeys, Growth::LongKeys, Growth::History, Growth::Values];
+        let growth = [GrowthKind::ShortKeys, GrowthKind::LongKeys, GrowthKind::History, GrowthKind::Values];
         let (bytes, growth) = ((256 + prng.below(256)) << 10, growth[prng.below(4) as usize]);
         let small_member = (self.members > 1 && prng.chance(1, 4)).then(|| prng.below(3) as usize);
         let are_changing = prng.chance(1, 3);
         self.members = self.members.min(if prng.chance(1, 2) { 3 } else { 5 });
-        self.faults[Fault::NoSpace as usize] = 0;
-        if self.members > 1 && growth == Growth::Values {
-            (self.faults[Fault::StickDisk as usize], self.fault_every) = (4, SECOND);
+        self.faults[FaultKind::NoSpace as usize] = 0;
+        if self.members > 1 && growth == GrowthKind::Values {
+            (self.faults[FaultKind::StickDisk as usize], self.fault_every) = (4, SECOND);
         }
         self.clients = 2 + prng.below(3) as usize;
         self.calls_at_once = 1 + prng.below(8) as usize;
@@ -135,15 +135,15 @@ impl Plan {
         self.calm_time = 30 * SECOND;
         self.rest_time = 10 * SECOND;
         self.rot = false;
-        let overruns_small_member = self.members > 1 && growth != Growth::Values && prng.chance(1, 4);
+        let overruns_small_member = self.members > 1 && growth != GrowthKind::Values && prng.chance(1, 4);
         let small_member = small_member.or(overruns_small_member.then_some(0));
         let are_changing = are_changing && !overruns_small_member;
-        self.limits = Some(Limits { bytes, growth, are_changing, small_member, overruns_small_member });
+        self.limits = Some(RunLimits { bytes, growth, are_changing, small_member, overruns_small_member });
         if bug == Some(InjectedBug::M54) {
             // Only reservations protect a member that is alone. Under this limit, one transaction takes the
             // last free slot of each key, and the chunks for the next one do not fit.
-            let (bytes, growth) = (280 << 10, Growth::History);
-            self.limits = Some(Limits {
+            let (bytes, growth) = (280 << 10, GrowthKind::History);
+            self.limits = Some(RunLimits {
                 bytes,
                 growth,
                 are_changing: false,
@@ -167,12 +167,12 @@ impl World {
                 if limits.small_member == Some(number) { limits.bytes / 2 } else { limits.large_bytes() };
         }
         if limits.are_changing {
-            self.after(SECOND, Event::LimitChanges);
+            self.after(SECOND, WorldEvent::LimitChanges);
         }
     }
 
     /// The memory usage that a member would measure if it held `held`.
-    pub(super) fn measure(&self, member: usize, held: Option<Held>) -> Option<MemoryUse> {
+    pub(super) fn measure(&self, member: usize, held: Option<HeldMemory>) -> Option<MemoryUse> {
         let (base, limit) = (self.plan.limits?.bytes / BASE_PART, self.machines[member].memory_limit);
         let used = base + held.map_or(0, |held| held.keys + held.records + held.log + held.response);
         Some(MemoryUse::within(limit, used, Some(limit)))
@@ -180,11 +180,11 @@ impl World {
 
     /// Draws a new limit for a running member.
     pub(super) fn change_limit(&mut self) {
-        if self.phase != Phase::Faults {
+        if self.phase != RunPhase::Faults {
             return;
         }
         let Some(limits) = self.plan.limits else { return };
-        self.after(SECOND, Event::LimitChanges);
+        self.after(SECOND, WorldEvent::LimitChanges);
         let member = self.later.below(self.machines.len() as u64) as usize;
         let wanted = limits.bytes / 2 + self.later.below(limits.bytes);
         if self.machines[member].running && limits.small_member != Some(member) {
@@ -197,7 +197,7 @@ impl World {
     pub(super) fn set_next_limit(&mut self, member: usize) {
         let machine = &mut self.machines[member];
         if let Some(wanted) = machine.next_memory_limit.take()
-            && self.phase == Phase::Faults
+            && self.phase == RunPhase::Faults
         {
             machine.memory_limit = wanted.max((machine.memory_needed * 4 / 3).min(machine.memory_limit));
             self.counts.limits_changed += 1;
@@ -221,17 +221,17 @@ impl World {
     }
 
     /// Checks a member that has just read its data.
-    pub(super) fn check_start(&mut self, member: usize, held: Held) {
-        self.check_fit(member, Held { keys: held.keys + held.start, ..held }, "at its start");
+    pub(super) fn check_start(&mut self, member: usize, held: HeldMemory) {
+        self.check_fit(member, HeldMemory { keys: held.keys + held.start, ..held }, "at its start");
     }
 
     /// Checks a member after a turn of its first core.
-    pub(super) fn check_memory(&mut self, member: usize, held: Held, is_rejecting: bool, leads: bool) {
+    pub(super) fn check_memory(&mut self, member: usize, held: HeldMemory, is_rejecting: bool, leads: bool) {
         self.check_fit(member, held, "while it runs");
-        let lasting = Held { keys: held.keys + held.start, records: 0, log: 0, response: 0, ..held };
+        let lasting = HeldMemory { keys: held.keys + held.start, records: 0, log: 0, response: 0, ..held };
         let Some(memory) = self.measure(member, Some(lasting)) else { return };
         self.counts.turns_short += u64::from(is_rejecting);
-        let is_overrun = |limits: Limits| limits.overruns_small_member && limits.small_member == Some(member);
+        let is_overrun = |limits: RunLimits| limits.overruns_small_member && limits.small_member == Some(member);
         if self.plan.limits.is_some_and(is_overrun) {
             self.check_burst(
                 member,
@@ -256,9 +256,9 @@ impl World {
 
     /// Checks that keys and log leave headroom for the entries that the leader keeps sending. Bulk deletes and
     /// snapshots may use that headroom.
-    fn check_burst(&mut self, member: usize, leads: bool, held: Held, memory: MemoryUse) {
+    fn check_burst(&mut self, member: usize, leads: bool, held: HeldMemory, memory: MemoryUse) {
         let is_only_growing =
-            self.phase == Phase::Faults && !self.filling.has_been_short && self.counts.restored == 0;
+            self.phase == RunPhase::Faults && !self.filling.has_been_short && self.counts.restored == 0;
         self.filling.has_small_member_led |= leads;
         if is_only_growing
             && !self.filling.has_small_member_led
@@ -271,7 +271,7 @@ impl World {
         }
     }
 
-    fn check_fit(&mut self, member: usize, held: Held, when: &str) {
+    fn check_fit(&mut self, member: usize, held: HeldMemory, when: &str) {
         let Some(MemoryUse { used, limit, .. }) = self.measure(member, Some(held)) else { return };
         self.machines[member].memory_needed = used + held.start;
         if used > limit {
@@ -282,7 +282,7 @@ impl World {
     /// Checks that the operator has had time to empty the store.
     pub(super) fn check_way_out(&mut self) {
         let WayOut { step, from, rejections, .. } = self.filling.way_out;
-        if self.plan.limits.is_some() && step != Step::Done {
+        if self.plan.limits.is_some() && step != FillStep::Done {
             let keys = self.filling.keys;
             self.violation(
                 "C28",
@@ -292,8 +292,8 @@ impl World {
     }
 
     /// Lets a connected client do one thing in a run with limits.
-    pub(super) fn fill(&mut self, id: usize, limits: Limits) {
-        if self.phase != Phase::Faults {
+    pub(super) fn fill(&mut self, id: usize, limits: RunLimits) {
+        if self.phase != RunPhase::Faults {
             if id == 0 {
                 self.seek_way_out(id, limits);
             }
@@ -303,8 +303,8 @@ impl World {
         }
     }
 
-    fn filling_request(&mut self, id: usize, limits: Limits) -> Request {
-        let (client, Filling { keys, has_been_short, .. }) = (&mut self.clients[id], &mut self.filling);
+    fn filling_request(&mut self, id: usize, limits: RunLimits) -> RecordedRequest {
+        let (client, FillState { keys, has_been_short, .. }) = (&mut self.clients[id], &mut self.filling);
         let dice = client.prng.below(100);
         if dice < 10 {
             return client.request(&self.plan);
@@ -315,10 +315,10 @@ impl World {
         }
         let bytes = limits.bytes / REQUEST_PART;
         let (first, count, padding, value_bytes) = match limits.growth {
-            Growth::ShortKeys => (*keys, 24, 0, 1),
-            Growth::LongKeys => (*keys, 2, client.prng.below(bytes / 2), 1),
-            Growth::History => (0, 100, 0, 1),
-            Growth::Values => (client.prng.below(8), 1, 0, bytes),
+            GrowthKind::ShortKeys => (*keys, 24, 0, 1),
+            GrowthKind::LongKeys => (*keys, 2, client.prng.below(bytes / 2), 1),
+            GrowthKind::History => (0, 100, 0, 1),
+            GrowthKind::Values => (client.prng.below(8), 1, 0, bytes),
         };
         *keys = (first + count).max(*keys);
         let value = client.value_of(value_bytes);
@@ -327,63 +327,63 @@ impl World {
             RequestOp::Put(PutRequest { key, value: value.clone(), ..PutRequest::default() })
         };
         let mut success: Vec<RequestOp> = (first..first + count).map(put).collect();
-        if dice == 99 && limits.growth == Growth::ShortKeys {
+        if dice == 99 && limits.growth == GrowthKind::ShortKeys {
             let all = RangeRequest { key: key(0), range_end: key(*keys), ..RangeRequest::default() };
             success.extend(vec![RequestOp::Range(all); 1 << client.prng.below(6)]);
         }
-        Request::Txn(TxnRequest { success, ..TxnRequest::default() })
+        RecordedRequest::Txn(TxnRequest { success, ..TxnRequest::default() })
     }
 
     /// Takes the next step of the operator, who repeatedly deletes some of the keys and compacts.
-    fn seek_way_out(&mut self, id: usize, limits: Limits) {
+    fn seek_way_out(&mut self, id: usize, limits: RunLimits) {
         let (keys, way) = (self.filling.keys, &mut self.filling.way_out);
         let end = |way: &WayOut| way.from + 1 + (keys >> way.rejections.min(20));
         if let Some(call) = way.call.map(|call| &self.history.calls[call]) {
-            if call.returned == Time::MAX {
+            if call.returned == SimTime::MAX {
                 return;
             }
             way.call = None;
             let is_small = limits.small_member.is_some_and(|member| self.machines[member].life == call.life);
             // Another member may have more memory.
-            if matches!(call.outcome, Outcome::Unknown)
-                || is_small && matches!(call.outcome, Outcome::Rejected(Rejection::NoSpace))
+            if matches!(call.outcome, CallOutcome::Unknown)
+                || is_small && matches!(call.outcome, CallOutcome::Rejected(DefiniteError::NoSpace))
             {
                 let link = self.clients[id].link.expect("the client is connected");
                 return self.hang_up(link, false);
             }
             way.step = match (way.step, &call.outcome) {
-                (Step::Read, Outcome::Responded { .. }) => Step::Compact,
-                (Step::Compact, _) if way.from >= keys => Step::Put,
-                (Step::Compact, _) => Step::Delete,
-                (Step::Delete, Outcome::Responded { .. }) => {
+                (FillStep::Read, CallOutcome::Responded { .. }) => FillStep::Compact,
+                (FillStep::Compact, _) if way.from >= keys => FillStep::Put,
+                (FillStep::Compact, _) => FillStep::Delete,
+                (FillStep::Delete, CallOutcome::Responded { .. }) => {
                     way.from = end(way);
                     // Deletes may have been rejected only until a stalled snapshot was aborted.
                     way.rejections = way.rejections.saturating_sub(u32::from(self.plan.has_stalled_reader));
-                    Step::Compact
+                    FillStep::Compact
                 }
-                (Step::Delete, Outcome::Rejected(Rejection::NoSpace)) => {
+                (FillStep::Delete, CallOutcome::Rejected(DefiniteError::NoSpace)) => {
                     way.rejections += 1;
                     self.counts.deletes_rejected += 1;
-                    Step::Read
+                    FillStep::Read
                 }
-                (Step::Put, Outcome::Responded { .. }) => Step::Done,
-                (_, _) => Step::Read,
+                (FillStep::Put, CallOutcome::Responded { .. }) => FillStep::Done,
+                (_, _) => FillStep::Read,
             };
         }
         let request = match way.step {
-            Step::Read => {
-                Request::Range(RangeRequest { key: key(0), count_only: true, ..RangeRequest::default() })
+            FillStep::Read => {
+                RecordedRequest::Range(RangeRequest { key: key(0), count_only: true, ..RangeRequest::default() })
             }
-            Step::Compact => {
-                Request::Compact(CompactionRequest { revision: self.clients[id].latest, physical: true })
+            FillStep::Compact => {
+                RecordedRequest::Compact(CompactionRequest { revision: self.clients[id].latest, physical: true })
             }
-            Step::Delete => delete(0, end(way)),
-            Step::Put => Request::Put(PutRequest {
+            FillStep::Delete => delete(0, end(way)),
+            FillStep::Put => RecordedRequest::Put(PutRequest {
                 key: key(0),
                 value: self.clients[id].value_of(1),
                 ..PutRequest::default()
             }),
-            Step::Done => return,
+            FillStep::Done => return,
         };
         way.call = Some(self.history.calls.len());
         self.call(id, request);

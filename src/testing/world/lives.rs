@@ -4,35 +4,35 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use super::forgetful::Memory;
-use super::logs::Logs;
-use super::machine::{Process, segment_name};
-use super::member::Member;
-use super::{Death, FOREVER, MILLI, Options, Report, SECOND, World};
+use super::forgetful::LossyDisk;
+use super::logs::LogChecker;
+use super::machine::{SimProcess, segment_name};
+use super::member::SimMember;
+use super::{ProcessDeath, FOREVER, MILLI, RunOptions, SeedReport, SECOND, World};
 use crate::checkers;
-use crate::history::Time;
+use crate::history::SimTime;
 use etchd_consensus::wal;
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::prng::Prng;
-use etchd_stdx::simulated_disk::Survival;
+use etchd_stdx::simulated_disk::SectorSurvival;
 
 /// The longest time for which a member is down when the faults are about to end.
-pub(super) const DOWN_TIME: Time = 2 * SECOND;
+pub(super) const DOWN_TIME: SimTime = 2 * SECOND;
 /// After the run all members have to be ready again within this time.
-const LAST_START: Time = 60 * SECOND;
+const LAST_START: SimTime = 60 * SECOND;
 
 /// Runs a seed and checks the run.
-pub fn run(seed: u64, options: Options) -> Report {
-    let logs = Logs::default();
+pub fn run(seed: u64, options: RunOptions) -> SeedReport {
+    let logs = LogChecker::default();
     let mut report = logs.watch(|| run_unwatched(seed, options));
     report.violations.extend(logs.take());
     report
 }
 
-fn run_unwatched(seed: u64, options: Options) -> Report {
+fn run_unwatched(seed: u64, options: RunOptions) -> SeedReport {
     let world = Rc::new(RefCell::new(World::new(seed, options)));
-    let mut members: Vec<Member> =
-        (0..world.borrow().machines.len()).map(|number| Member::new(number, options)).collect();
+    let mut members: Vec<SimMember> =
+        (0..world.borrow().machines.len()).map(|number| SimMember::new(number, options)).collect();
     while !world.borrow().over && world.borrow().violations.is_empty() {
         step(&world, &mut members);
     }
@@ -43,7 +43,7 @@ fn run_unwatched(seed: u64, options: Options) -> Report {
 }
 
 /// Gives one core a turn, or lets time pass until a core has something to do.
-fn step(world: &Rc<RefCell<World>>, members: &mut [Member]) {
+fn step(world: &Rc<RefCell<World>>, members: &mut [SimMember]) {
     world.borrow_mut().step_due();
     for member in &mut *members {
         member.start_or_end(world);
@@ -55,11 +55,11 @@ fn step(world: &Rc<RefCell<World>>, members: &mut [Member]) {
 }
 
 /// The member and the core that have the next turn; `None` if only time passed, or if the run is over.
-fn next(world: &mut World, members: &[Member]) -> Option<(usize, usize)> {
+fn next(world: &mut World, members: &[SimMember]) -> Option<(usize, usize)> {
     if world.over || !world.violations.is_empty() {
         return None;
     }
-    let (now, mut runnable, mut wait) = (world.now, Vec::new(), Time::MAX);
+    let (now, mut runnable, mut wait) = (world.now, Vec::new(), SimTime::MAX);
     for (member, machine) in members.iter().zip(&world.machines) {
         let Some(cores) = &member.cores else {
             wait = wait.min(machine.down_until);
@@ -73,7 +73,7 @@ fn next(world: &mut World, members: &[Member]) -> Option<(usize, usize)> {
         }
     }
     if runnable.is_empty() {
-        let next = world.events.first_key_value().map_or(Time::MAX, |((time, _), _)| *time);
+        let next = world.events.first_key_value().map_or(SimTime::MAX, |((time, _), _)| *time);
         world.now = now.max(next.min(wait));
         return None;
     }
@@ -83,7 +83,7 @@ fn next(world: &mut World, members: &[Member]) -> Option<(usize, usize)> {
 
 /// Cuts the power of all machines once more after the run, restarts them, and checks that everything that was
 /// published is there.
-fn finish(world: &Rc<RefCell<World>>, members: &mut [Member], seed: u64) -> Report {
+fn finish(world: &Rc<RefCell<World>>, members: &mut [SimMember], seed: u64) -> SeedReport {
     let failed = !world.borrow().violations.is_empty() || world.borrow().corruption.has_stopped;
     members.iter_mut().for_each(|member| member.end(world));
     if !failed {
@@ -101,7 +101,7 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [Member], seed: u64) -> Repo
             world.over = false;
             world.now + LAST_START + world.plan.recovery()
         };
-        let are_ready = |members: &[Member]| {
+        let are_ready = |members: &[SimMember]| {
             let machines = &world.borrow().machines;
             members
                 .iter()
@@ -149,7 +149,7 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [Member], seed: u64) -> Repo
         world.now / SECOND,
     );
     let trace = world.trace.clone();
-    Report { violations: std::mem::take(&mut world.violations), trace, summary, counts }
+    SeedReport { violations: std::mem::take(&mut world.violations), trace, summary, counts }
 }
 
 impl World {
@@ -167,19 +167,19 @@ impl World {
         let machine = &mut self.machines[member];
         machine.running = false;
         machine.serving = false;
-        let (death, process) = (machine.dying.take(), Process { member, life: machine.life });
+        let (death, process) = (machine.dying.take(), SimProcess { member, life: machine.life });
         match death {
-            Some(Death::PowerCut) => self.counts.power_cuts += 1,
-            Some(Death::Stop) => self.counts.stops += 1,
-            Some(Death::Kill) => self.counts.kills += 1,
+            Some(ProcessDeath::PowerCut) => self.counts.power_cuts += 1,
+            Some(ProcessDeath::Stop) => self.counts.stops += 1,
+            Some(ProcessDeath::Kill) => self.counts.kills += 1,
             None => {}
         }
-        if death == Some(Death::Stop) && self.now > self.truth.calm {
+        if death == Some(ProcessDeath::Stop) && self.now > self.truth.calm {
             // Requests in flight to this member get no response until their clients time out.
             self.truth.settled = self.truth.settled.max(self.now + self.plan.recovery());
         }
         self.abandon_write(member);
-        if death == Some(Death::PowerCut) {
+        if death == Some(ProcessDeath::PowerCut) {
             self.lose_disk_data(member);
         }
         self.process_gone(process);
@@ -210,9 +210,9 @@ impl World {
         // One probability for the whole power cut makes it likely that all sectors survive, or none.
         let (old, new) = [(1, 1), (9, 1), (1, 9), (1, 0), (0, 1)][dice.below(5) as usize];
         disk.power_cut(names, |_| match dice.below(old + new) {
-            _ if dice.chance(1, 50) => Survival::Garbage,
-            at if at < old => Survival::Old,
-            _ => Survival::New,
+            _ if dice.chance(1, 50) => SectorSurvival::Garbage,
+            at if at < old => SectorSurvival::Old,
+            _ => SectorSurvival::New,
         });
         if self.plan.rot && self.has_faults() {
             self.rot(member);
@@ -257,7 +257,7 @@ impl World {
             machine.is_given_up |= is_removed;
             return;
         }
-        if machine.rotten.is_empty() && matches!(machine.memory, Memory::Lost) {
+        if machine.rotten.is_empty() && matches!(machine.memory, LossyDisk::Lost) {
             // The rejection is right, because the disk has lost data. The operator takes the machine out of
             // service.
             self.counts.forgotten_found += 1;

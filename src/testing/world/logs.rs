@@ -11,9 +11,9 @@ use crate::history::Violation;
 
 /// A log writer that checks each line and keeps only violations.
 #[derive(Clone, Default)]
-pub(super) struct Logs(Arc<Mutex<Vec<Violation>>>);
+pub(super) struct LogChecker(Arc<Mutex<Vec<Violation>>>);
 
-impl Logs {
+impl LogChecker {
     /// Runs `body` and checks everything that it logs, at every level.
     pub(super) fn watch<T>(&self, body: impl FnOnce() -> T) -> T {
         let lines = tracing_subscriber::fmt().with_max_level(Level::TRACE).with_writer(self.clone()).finish();
@@ -26,15 +26,15 @@ impl Logs {
     }
 }
 
-impl<'a> MakeWriter<'a> for Logs {
-    type Writer = &'a Logs;
+impl<'a> MakeWriter<'a> for LogChecker {
+    type Writer = &'a LogChecker;
 
-    fn make_writer(&'a self) -> &'a Logs {
+    fn make_writer(&'a self) -> &'a LogChecker {
         self
     }
 }
 
-impl Write for &Logs {
+impl Write for &LogChecker {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         let violation = permissions::check_text("the log", &String::from_utf8_lossy(line));
         self.0.lock().expect("no thread panics with it").extend(violation);
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn keys_and_values_are_found_in_any_event() {
-        let logs = Logs::default();
+        let logs = LogChecker::default();
         logs.watch(|| tracing::trace!(revision = 17, "compacted"));
         assert_eq!(logs.take(), []);
         let found = |write: &dyn Fn()| {

@@ -9,43 +9,43 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use super::corruption::Integrity;
-use super::forgetful::Memory;
+use super::corruption::DataIntegrity;
+use super::forgetful::LossyDisk;
 use super::network::SimSocket;
 use super::operator::MemberConfig;
-use super::{Death, LogWrite, SECOND};
-use crate::history::Time;
+use super::{ProcessDeath, LogWrite, SECOND};
+use crate::history::SimTime;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::wal;
 use etchd_platform::io::Completion;
 use etchd_platform::io::FileError;
 use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_state::checkpoint::check_file;
-use etchd_state::shadow::Verdict;
-use etchd_stdx::append::{Appender, PageSource};
+use etchd_state::shadow::ShadowVerdict;
+use etchd_stdx::append::{BufAppender, PageSource};
 use etchd_stdx::fetch::cold::Cache;
 use etchd_stdx::simulated_disk::{DiskError, SimDisk};
 use etchd_stdx::slab::Slab;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::StoredFile;
-use etchd_store::files::{Batch, FileJob, RESERVE, ReceiveJob};
+use etchd_store::files::{SyncBatch, FileJob, RESERVE, ReceiveJob};
 
 /// One life of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Process {
+pub(super) struct SimProcess {
     pub(super) member: usize,
     /// The number of this life, counted over all members.
     pub(super) life: usize,
 }
 
 /// The state of one machine.
-pub(super) struct Machine {
+pub(super) struct SimMachine {
     pub(super) disk: SimDisk,
     /// The member that runs on the machine; `None` if the machine is a spare.
     pub(super) member_config: Option<MemberConfig>,
     /// When the operator noticed that the member was removed and left it running. The member then has to
     /// learn of its removal and stop by itself.
-    pub(super) left_alone: Option<Time>,
+    pub(super) left_alone: Option<SimTime>,
     /// True if the member was removed. The machine is wiped when its process has ended.
     pub(super) is_given_up: bool,
     /// True if the machine stays faulty after the other faults are over.
@@ -59,15 +59,15 @@ pub(super) struct Machine {
     /// True while the process accepts clients.
     pub(super) serving: bool,
     /// How the process dies, from the moment at which this is decided until the process has ended.
-    pub(super) dying: Option<Death>,
+    pub(super) dying: Option<ProcessDeath>,
     /// The process is not started before this time.
-    pub(super) down_until: Time,
+    pub(super) down_until: SimTime,
     /// The process does nothing before this time, as if it were stopped by a signal.
-    pub(super) paused_until: Time,
+    pub(super) paused_until: SimTime,
     pub(super) stop_requested: Arc<AtomicBool>,
-    pub(super) integrity: Integrity,
+    pub(super) integrity: DataIntegrity,
     /// When the process last received bytes.
-    pub(super) received_at: Time,
+    pub(super) received_at: SimTime,
     /// The completions that wait for each core.
     pub(super) completions: Vec<Vec<Completion<SimSocket>>>,
     /// The most receive buffers that a core has got in one turn.
@@ -79,11 +79,11 @@ pub(super) struct Machine {
     pub(super) write: Option<LogWrite>,
     pub(super) skip_sync: bool,
     /// The disk completes nothing before this time.
-    pub(super) disk_stuck_until: Time,
+    pub(super) disk_stuck_until: SimTime,
     /// The member applies no entry before this time.
-    pub(super) applies_from: Time,
+    pub(super) applies_from: SimTime,
     /// The proxy in front of the peer port rejects connections before this time.
-    pub(super) proxy_down_until: Time,
+    pub(super) proxy_down_until: SimTime,
     /// The number of file jobs in flight.
     pub(super) file_jobs: u32,
     /// In a run with limits: the memory limit, and the member's usage after its last turn, in bytes.
@@ -92,7 +92,7 @@ pub(super) struct Machine {
     /// The limit that the member gets at its next measurement.
     pub(super) next_memory_limit: Option<u64>,
     /// The time since which clients have kept too much compacted data alive.
-    pub(super) pinned_since: Option<Time>,
+    pub(super) pinned_since: Option<SimTime>,
     /// The page cache for mapped files.
     pub(super) page_cache: Arc<Cache>,
     /// The number of page fetches in flight, including those of earlier lives.
@@ -100,19 +100,19 @@ pub(super) struct Machine {
     /// True if a core has more work to do immediately, or reads that wait for a slice.
     pub(super) is_reading: bool,
     /// The number of steps after which the process dies during recovery, and how it dies.
-    pub(super) fuse: Option<(u32, Death)>,
+    pub(super) fuse: Option<(u32, ProcessDeath)>,
     /// The number of files that recovery can read before one is unreadable.
     pub(super) unreadable: Option<u32>,
     /// The segment and the offset of the last complete write. Everything before it in the WAL is proven durable.
     pub(super) last_write: Option<(u64, u64)>,
     /// Whether the disk keeps what it reports as durable.
-    pub(super) memory: Memory,
+    pub(super) memory: LossyDisk,
     /// The newest term that the member has known, and the greatest index that its log ever had.
     pub(super) known: (u64, u64),
     /// The index of the last entry that its log has now.
     pub(super) last_index: u64,
     /// Since when the log has had entries that are not on disk.
-    pub(super) unwritten_since: Option<Time>,
+    pub(super) unwritten_since: Option<SimTime>,
     /// An earlier copy of the disk, and the members at that time.
     pub(super) old_copy: Option<(SimDisk, Arc<Vec<Member>>)>,
     /// The index of the last entry that the member has applied.
@@ -124,12 +124,12 @@ pub(super) struct Machine {
     /// A snapshot that is being received into memory.
     pub(super) snapshot_in_memory: Option<Vec<u8>>,
     /// A job of an install that is due, and what such jobs have produced in this life.
-    pub(super) install_job: Option<(Process, ReceiveJob)>,
+    pub(super) install_job: Option<(SimProcess, ReceiveJob)>,
     pub(super) outputs: SharedOutputs,
     /// When the last such job ran.
-    pub(super) installed_at: Time,
+    pub(super) installed_at: SimTime,
     /// The content of the file in which a shadow keeps its verdict.
-    pub(super) verdict: Verdict,
+    pub(super) verdict: ShadowVerdict,
     /// The life and the applied index of the view that was last examined.
     pub(super) seen_applied: (usize, u64),
     /// Nanoseconds by which the wall clock is ahead of true time.
@@ -143,9 +143,9 @@ pub(super) fn segment_name(number: u64) -> String {
     format!("{number:016x}.log")
 }
 
-impl Machine {
-    pub(super) fn new(life: usize, cores: usize) -> Machine {
-        Machine {
+impl SimMachine {
+    pub(super) fn new(life: usize, cores: usize) -> SimMachine {
+        SimMachine {
             disk: SimDisk::default(),
             member_config: None,
             left_alone: None,
@@ -156,11 +156,11 @@ impl Machine {
             running: false,
             serving: false,
             dying: None,
-            down_until: Time::MAX,
+            down_until: SimTime::MAX,
             paused_until: 0,
             stop_requested: Arc::default(),
             received_at: 0,
-            integrity: Integrity::default(),
+            integrity: DataIntegrity::default(),
             buffers_of_turn_max: 0,
             completions: (0..cores).map(|_| Vec::new()).collect(),
             wakes: (0..cores).map(|_| Arc::default()).collect(),
@@ -181,7 +181,7 @@ impl Machine {
             fuse: None,
             unreadable: None,
             last_write: None,
-            memory: Memory::Good,
+            memory: LossyDisk::Good,
             known: (0, 0),
             last_index: 0,
             unwritten_since: None,
@@ -193,7 +193,7 @@ impl Machine {
             install_job: None,
             installed_at: 0,
             outputs: SharedOutputs::default(),
-            verdict: Verdict::default(),
+            verdict: ShadowVerdict::default(),
             seen_applied: (usize::MAX, 0),
             wall_ahead: 0,
             gains: 0,
@@ -201,23 +201,23 @@ impl Machine {
     }
 
     /// The monotonic clock of the machine at a true time.
-    pub(super) fn clock(&self, now: Time) -> Monotonic {
+    pub(super) fn clock(&self, now: SimTime) -> Monotonic {
         let gained = i128::from(now) * i128::from(self.gains) / i128::from(SECOND);
         Monotonic(now.saturating_add_signed(i64::try_from(gained).expect("runs are short")))
     }
 
     /// True if the process was killed and therefore does nothing more.
     pub(super) fn is_dead(&self) -> bool {
-        self.dying.is_some_and(|death| death != Death::Stop)
+        self.dying.is_some_and(|death| death != ProcessDeath::Stop)
     }
 
     /// True if the process serves clients, and is neither paused nor about to end.
-    pub(super) fn is_up(&self, now: Time) -> bool {
+    pub(super) fn is_up(&self, now: SimTime) -> bool {
         self.serving && self.dying.is_none() && self.paused_until <= now
     }
 
     /// True if this life has not ended.
-    pub(super) fn lives(&self, process: Process) -> bool {
+    pub(super) fn lives(&self, process: SimProcess) -> bool {
         self.running && self.life == process.life
     }
 
@@ -325,7 +325,7 @@ impl Machine {
                 wal::verify(number, bytes.unwrap_or(0), content).map_err(|it| it.to_string())
             }
             StoredFile::Checkpoint(name) => {
-                let mut image = Appender::new(content.len(), PageSource::HEAP);
+                let mut image = BufAppender::new(content.len(), PageSource::HEAP);
                 image.append(&[content]);
                 check_file(name, bytes, Arc::clone(image.buffer()))
                     .map_err(|corruption| corruption.to_string())
@@ -335,7 +335,7 @@ impl Machine {
     }
 
     /// Writes files to a directory without syncing them, and returns their paths.
-    pub(super) fn write_batch(&mut self, directory: &str, files: Batch) -> Result<Vec<String>, DiskError> {
+    pub(super) fn write_batch(&mut self, directory: &str, files: SyncBatch) -> Result<Vec<String>, DiskError> {
         let mut paths = Vec::new();
         for (name, content) in files {
             let path = format!("{directory}{name}");

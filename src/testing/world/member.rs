@@ -7,28 +7,28 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::cores::Cores;
-use super::corruption::Corrupts;
-use super::forgetful::Memory;
+use super::cores::SimCores;
+use super::corruption::CorruptionTarget;
+use super::forgetful::LossyDisk;
 use super::received::OWN;
-use super::start::{NotStarted, Store, start};
-use super::{Death, FIRST, Options, Outage, Phase, SECOND, World};
+use super::start::{NotStarted, SimStore, start};
+use super::{ProcessDeath, FIRST, RunOptions, Outage, RunPhase, SECOND, World};
 use crate::checkers;
 use crate::checkers::liveness::DEPARTURE_MAX;
 use crate::history::{
-    AppliedState, Call, Change, Committed, Departure, KeyValue, LateLead, LeaseLife, Life, Outcome,
-    Published, RaftStatus, Request, Seen, SentRaftState, Time,
+    AppliedState, RecordedCall, StoredChange, CommittedEntry, MemberDeparture, KeyValue, LateLead, LeaseLife, LeadershipPeriod, CallOutcome,
+    PublishedRevision, RaftStatus, RecordedRequest, SeenRevisions, SentRaftState, SimTime,
 };
 use crate::injected_bug::InjectedBug;
 use etchd_clients::front;
 use etchd_consensus::cluster;
 use etchd_consensus::peers;
-use etchd_consensus::raft::{self, Message, MessageKind, Role};
+use etchd_consensus::raft::{self, Message, MessageKind, RaftRole};
 use etchd_member::recovery::RepairStore;
-use etchd_member::shard::Stopped;
-use etchd_protocol::session::Bound;
+use etchd_member::shard::LoopExit;
+use etchd_protocol::session::ClientLimit;
 use etchd_protocol::wire::h2::frame::HEAD_BYTES;
-use etchd_sequencer::node::{self, Install, View};
+use etchd_sequencer::node::{self, InstallPhase, View};
 use etchd_state::api::requests::CompactionRequest;
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::limits;
@@ -36,11 +36,11 @@ use etchd_stdx::types::{LogIndex, Revision};
 use etchd_store::mvcc::LogCursor;
 
 /// One member of the cluster.
-pub(super) struct Member {
+pub(super) struct SimMember {
     pub(super) number: usize,
-    options: Options,
+    options: RunOptions,
     /// The cores of the running process; `None` if no process runs.
-    pub(super) cores: Option<Cores>,
+    pub(super) cores: Option<SimCores>,
     /// True if the member has published its attributes in this life.
     pub(super) is_ready: bool,
     /// The last revision that any member had published when this one was started. When it is ready, it has to
@@ -62,11 +62,11 @@ pub(super) struct Member {
     leader: Option<raft::MemberId>,
 }
 
-impl Member {
-    pub(super) fn new(number: usize, options: Options) -> Member {
+impl SimMember {
+    pub(super) fn new(number: usize, options: RunOptions) -> SimMember {
         let observed = LogCursor::default();
         let known = (0, false, LogIndex(0));
-        Member {
+        SimMember {
             number,
             options,
             cores: None,
@@ -156,7 +156,7 @@ impl Member {
             world.borrow_mut().check_memory(self.number, cores.node().testing().held(), is_rejecting, leads);
             let pinned = cores.fronts().filter_map(|front| front.oldest_pinned()).min();
             let aborted =
-                cores.fronts().map(|front| front.counters().bounds_reached()[Bound::Pinned as usize]).sum();
+                cores.fronts().map(|front| front.counters().bounds_reached()[ClientLimit::Pinned as usize]).sum();
             world.borrow_mut().check_pins(self.number, cores.views().enter().load(), pinned, aborted);
         }
         world.borrow_mut().machines[self.number].last_index = cores.node().testing().raft().last_index().0;
@@ -175,7 +175,7 @@ impl Member {
         }
         let diverges = world.borrow().machines[self.number].integrity.diverges;
         if cores.node().status().has_other_data()
-            && matches!(world.borrow().plan.corrupts, Some(Corrupts::Values(_)))
+            && matches!(world.borrow().plan.corrupts, Some(CorruptionTarget::Values(_)))
         {
             // The server exits.
             return self.end(world);
@@ -198,7 +198,7 @@ impl Member {
             let views = cores.views().enter();
             (views.load().generation, views.load().install)
         };
-        if install == Install::NoData {
+        if install == InstallPhase::NoData {
             // The view has no state to examine.
         } else if is_shadow && world.borrow().injected_bug == Some(InjectedBug::M37) {
             // The shadow has to find the difference by itself.
@@ -223,7 +223,7 @@ impl Member {
                 self.see_leader(&mut world.borrow_mut());
                 self.see_removal(&mut world.borrow_mut());
             }
-            Err(Stopped::Removed) => {
+            Err(LoopExit::Removed) => {
                 if world.borrow().is_listed(self.number) {
                     let text = format!("member {} ended as if it were removed", self.number);
                     world.borrow_mut().violation("C12", text);
@@ -234,9 +234,9 @@ impl Member {
             Err(stopped) => {
                 if let Some(marker) = self.cores.as_mut().expect("it runs").node().repair_marker() {
                     // If the write fails, the next start finds the same corruption again.
-                    _ = Store { world, member: self.number, directory: OWN }.write_marker(&marker);
+                    _ = SimStore { world, member: self.number, directory: OWN }.write_marker(&marker);
                 }
-                if let Stopped::Fatal(invalid) = stopped {
+                if let LoopExit::Fatal(invalid) = stopped {
                     world.borrow_mut().rejected(self.number, &format!("{invalid:?}"));
                 }
                 self.end(world);
@@ -257,7 +257,7 @@ impl Member {
             world.machines[self.number].left_alone = None;
         }
         world.departs(self.number);
-        world.die(self.number, Death::Kill);
+        world.die(self.number, ProcessDeath::Kill);
     }
 
     /// Records for checker C9 what this member has learned of the log.
@@ -274,7 +274,7 @@ impl Member {
         let sent_states = sent.iter().filter(is_binding).map(|said| sent_state(said, member, on_disk));
         let machine = &mut world.machines[self.number];
         // A member that has lost its vote may legitimately vote again.
-        if !matches!(machine.memory, Memory::Lost) {
+        if !matches!(machine.memory, LossyDisk::Lost) {
             world.truth.sent_states.extend(sent_states);
         }
         let raft = node.testing().raft();
@@ -285,7 +285,7 @@ impl Member {
         {
             world.truth.lost_leaders.push((world.now, self.number));
         }
-        let known = (raft.term().0, raft.role() == Role::Leader, raft.committed());
+        let known = (raft.term().0, raft.role() == RaftRole::Leader, raft.committed());
         let before = std::mem::replace(&mut self.known, known);
         if known == before {
             return;
@@ -293,7 +293,7 @@ impl Member {
         if world.plan.has_shadows && known.1 {
             raft.committed_since(before.2).for_each(|entry| world.check_author(entry));
         }
-        let committed = raft.committed_since(before.2).map(|entry| Committed {
+        let committed = raft.committed_since(before.2).map(|entry| CommittedEntry {
             index: entry.index.0,
             term: entry.term.0,
             crc: crc32c::crc32c(&entry.payload),
@@ -365,7 +365,7 @@ impl Member {
             None if leads => {
                 self.leads = Some(world.truth.lives.len());
                 self.expires_leases = false;
-                world.truth.lives.push(Life { ready: world.now, ended: Time::MAX });
+                world.truth.lives.push(LeadershipPeriod { ready: world.now, ended: SimTime::MAX });
             }
             Some(life) if leads && !self.expires_leases => {
                 let node = self.cores.as_mut().expect("it leads").node();
@@ -386,7 +386,7 @@ impl Member {
         self.is_ready = true;
         let views = self.cores.as_mut().expect("it runs").views().enter();
         let view = views.load();
-        let mut found: BTreeMap<Revision, Vec<Change>> = BTreeMap::new();
+        let mut found: BTreeMap<Revision, Vec<StoredChange>> = BTreeMap::new();
         (self.observed, self.generation) = (LogCursor::default(), view.generation);
         take_records(view, &mut self.observed, |revision, change| {
             found.entry(revision).or_default().push(change);
@@ -395,7 +395,7 @@ impl Member {
         let violations = checkers::durable::recovered(&world.truth, self.least, &found, revision, compacted);
         world.violations.extend(violations);
         for (_, changes) in found.split_off(&(world.truth.revision() + 1)) {
-            world.truth.revisions.push(Published { at: world.now, changes });
+            world.truth.revisions.push(PublishedRevision { at: world.now, changes });
         }
         world.see(self.number, view);
         world.check_admin_call(self.number, view);
@@ -408,14 +408,14 @@ impl Member {
     fn observe(&mut self, world: &mut World) {
         let views = self.cores.as_mut().expect("it runs").views().enter();
         let view = views.load();
-        let mut found: Vec<(Revision, Vec<Change>)> = Vec::new();
+        let mut found: Vec<(Revision, Vec<StoredChange>)> = Vec::new();
         take_records(view, &mut self.observed, |revision, change| match found.last_mut() {
             Some((last, changes)) if *last == revision => changes.push(change),
             _ => found.push((revision, vec![change])),
         });
         for (revision, changes) in found {
             match world.truth.at(revision) {
-                None => world.truth.revisions.push(Published { at: world.now, changes }),
+                None => world.truth.revisions.push(PublishedRevision { at: world.now, changes }),
                 Some(published) if published.changes == changes => {}
                 // A compaction in the same turn may have removed some of the changes.
                 Some(published)
@@ -436,7 +436,7 @@ impl Member {
 }
 
 /// Switches on the injected bugs that are in the node, and lets it apply slowly if the plan says so.
-fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
+fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut SimCores) {
     let world = world.borrow();
     cores.node().testing().hold_applies(world.machines[member].applies_from > world.now);
     cores.node().testing().inject(node::InjectedBugs {
@@ -492,16 +492,16 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
 }
 
 /// Occasionally repeats a message of another member, at any later time.
-fn repeat(world: &mut World, cores: &mut Cores) {
+fn repeat(world: &mut World, cores: &mut SimCores) {
     let every = world.plan.repeat_every;
-    if every > 0 && world.phase == Phase::Faults && world.later.chance(1, every) {
+    if every > 0 && world.phase == RunPhase::Faults && world.later.chance(1, every) {
         world.counts.repeated += 1;
         cores.node().testing().repeat_message(world.later.below(1 << 16) as usize);
     }
 }
 
 /// Records for checker C13 how full all queues are after a turn.
-fn look_at_queues(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores, core: usize) {
+fn look_at_queues(world: &Rc<RefCell<World>>, member: usize, cores: &mut SimCores, core: usize) {
     let links = match cores.links() {
         Some(links) if core == FIRST => links.queues(),
         _ => Default::default(),
@@ -515,26 +515,26 @@ fn look_at_queues(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores, 
     let node = cores.node();
     let raft = node.testing().raft();
     let raft = (raft.reads_waiting(), raft.stranded_bytes());
-    let shared = Shared { node: node.testing().queues(), raft, links, file_jobs, buffers };
+    let shared = SharedQueueLevels { node: node.testing().queues(), raft, links, file_jobs, buffers };
     for front in cores.fronts() {
         look_at_shard(&mut world.borrow_mut(), front.queues(), &shared);
     }
 }
 
 /// The fill levels of queues that all shards of a member share.
-struct Shared {
-    node: node::Queues,
+struct SharedQueueLevels {
+    node: node::SequencerQueues,
     /// The member's own reads, and all reads, that wait for their ReadIndex; and the bytes of proposals that
     /// wait for a leader.
     raft: ((usize, usize), usize),
-    links: peers::Queues,
+    links: peers::PeerQueues,
     file_jobs: usize,
     /// The most receive buffers in one turn.
     buffers: usize,
 }
 
-fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
-    let Shared { node, raft: ((own_reads, reads), stranded_bytes), links, file_jobs, buffers } = *shared;
+fn look_at_shard(world: &mut World, front: front::FrontQueues, shared: &SharedQueueLevels) {
+    let SharedQueueLevels { node, raft: ((own_reads, reads), stranded_bytes), links, file_jobs, buffers } = *shared;
     let plan = &world.plan;
     let response = plan.response_bytes_max();
     let watch_bytes = plan.queue_bytes_max as u64 + response;
@@ -613,7 +613,7 @@ fn name_and_part(member: &cluster::Member) -> String {
     if member.is_learner { format!("{} (learner)", member.name) } else { member.name.clone() }
 }
 
-fn take_records(view: &View, cursor: &mut LogCursor, mut each: impl FnMut(Revision, Change)) {
+fn take_records(view: &View, cursor: &mut LogCursor, mut each: impl FnMut(Revision, StoredChange)) {
     while let Some(record) = view.kv.next_record(cursor) {
         let copy = Bytes::copy_from_slice;
         let is_delete = record.is_tombstone();
@@ -625,7 +625,7 @@ fn take_records(view: &View, cursor: &mut LogCursor, mut each: impl FnMut(Revisi
             value: copy(record.value()),
             lease: record.lease(),
         };
-        each(record.main(), Change { is_delete, kv });
+        each(record.main(), StoredChange { is_delete, kv });
     }
 }
 
@@ -636,7 +636,7 @@ impl World {
         machine.is_given_up = true;
         if let Some(removed) = machine.left_alone {
             self.counts.departures += 1;
-            self.truth.departures.push(Departure { removed, ended: self.now });
+            self.truth.departures.push(MemberDeparture { removed, ended: self.now });
         }
     }
 
@@ -684,7 +684,7 @@ impl World {
         }
         self.see_state(view);
         self.check_tokens(member, view);
-        if view.alarms.has(kind::CORRUPT) && !matches!(self.plan.corrupts, Some(Corrupts::Values(_))) {
+        if view.alarms.has(kind::CORRUPT) && !matches!(self.plan.corrupts, Some(CorruptionTarget::Values(_))) {
             self.violation("C6", format!("the members say that their data differs at entry {applied}"));
         }
         if self.plan.has_others() && applied <= self.frontier {
@@ -694,7 +694,7 @@ impl World {
         self.see_members(view);
         self.see_users(&view.auth, view.kv.revision());
         let seen =
-            Seen { at: self.now, revision: view.kv.revision(), compact_revision: view.kv.compact_revision() };
+            SeenRevisions { at: self.now, revision: view.kv.revision(), compact_revision: view.kv.compact_revision() };
         let last = self.truth.seen.last().map(|last| (last.revision, last.compact_revision));
         let has_compacted = last.is_none_or(|(_, compacted)| compacted < seen.compact_revision);
         if has_compacted
@@ -703,9 +703,9 @@ impl World {
         {
             // To the checkers, an automatic compaction is a call whose client did not wait for the response.
             let request =
-                Request::Compact(CompactionRequest { revision: seen.compact_revision, physical: false });
-            let (client, life, outcome) = (usize::MAX, usize::MAX, Outcome::Unknown);
-            self.history.calls.push(Call {
+                RecordedRequest::Compact(CompactionRequest { revision: seen.compact_revision, physical: false });
+            let (client, life, outcome) = (usize::MAX, usize::MAX, CallOutcome::Unknown);
+            self.history.calls.push(RecordedCall {
                 client,
                 life,
                 invoked: self.now - 1,

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use super::machine::Process;
-use super::{Event, MILLI, World};
-use etchd_sequencer::node::{Held, MemoryUse};
+use super::machine::SimProcess;
+use super::{WorldEvent, MILLI, World};
+use etchd_sequencer::node::{HeldMemory, MemoryUse};
 use etchd_stdx::append::AppendBuf;
 use etchd_stdx::fetch::Fetch;
 use etchd_store::files::FileName;
@@ -16,7 +16,7 @@ use etchd_store::revfile::HEADER_BYTES;
 impl World {
     /// The memory usage that a member measures if it holds `held`, in a run with a budget. Without limits, only
     /// the budget is small.
-    pub(super) fn memory_use(&self, member: usize, held: Option<Held>) -> Option<MemoryUse> {
+    pub(super) fn memory_use(&self, member: usize, held: Option<HeldMemory>) -> Option<MemoryUse> {
         self.measure(member, held)
             .or_else(|| Some(MemoryUse::within(1 << 50, 0, Some(self.plan.memory_budget?))))
     }
@@ -46,15 +46,15 @@ impl World {
         }
     }
 
-    pub(super) fn begin_fetch(&mut self, process: Process, core: usize, fetch: Fetch) {
+    pub(super) fn begin_fetch(&mut self, process: SimProcess, core: usize, fetch: Fetch) {
         self.machines[process.member].fetches += 1;
         let most = self.plan.fetch_delay;
         let delay = self.delay(MILLI / 20, most);
-        self.after(delay, Event::Fetch { process, core, fetch });
+        self.after(delay, WorldEvent::Fetch { process, core, fetch });
     }
 
     /// Completes a fetch. Sometimes the kernel evicts the pages at once.
-    pub(super) fn end_fetch(&mut self, process: Process, core: usize, fetch: Fetch) {
+    pub(super) fn end_fetch(&mut self, process: SimProcess, core: usize, fetch: Fetch) {
         let machine = &mut self.machines[process.member];
         machine.fetches -= 1;
         let cache = Arc::clone(&machine.page_cache);
@@ -63,7 +63,7 @@ impl World {
         if self.prng.chance(1, 2) {
             cache.evict();
         }
-        self.after(0, Event::Wake { process, core });
+        self.after(0, WorldEvent::Wake { process, core });
     }
 
     /// Checks the turn of a core that has just ended.

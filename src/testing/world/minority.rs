@@ -1,9 +1,9 @@
 //! A minority of the members that stays faulty when the other faults are over. The other members have to
 //! serve all the same.
 
-use super::{Death, FOREVER, Phase, World};
+use super::{ProcessDeath, FOREVER, RunPhase, World};
 use crate::checkers::liveness::RESPONSE_MAX;
-use crate::history::Time;
+use crate::history::SimTime;
 use etchd_stdx::prng::Prng;
 
 /// What is wrong with a member from the last fault to the end of the run.
@@ -54,7 +54,7 @@ impl World {
             match fault {
                 LastingFault::Dead if machine.running => {
                     machine.is_lost = true;
-                    self.die(member, Death::Kill);
+                    self.die(member, ProcessDeath::Kill);
                 }
                 LastingFault::Dead => (machine.is_lost, machine.down_until) = (true, FOREVER),
                 LastingFault::Paused => machine.paused_until = self.truth.rest + self.plan.rest_time / 2,
@@ -77,8 +77,8 @@ impl World {
 
     /// How long a client waits for a response. While some members stay faulty, clients wait long enough for the
     /// checker to see which member was slow.
-    pub(super) fn call_timeout(&self) -> Time {
-        let is_checked = !self.truth.faulty_lives.is_empty() && self.phase != Phase::Faults;
+    pub(super) fn call_timeout(&self) -> SimTime {
+        let is_checked = !self.truth.faulty_lives.is_empty() && self.phase != RunPhase::Faults;
         if is_checked { RESPONSE_MAX } else { self.plan.call_timeout }
     }
 

@@ -9,20 +9,20 @@
 use std::collections::BTreeMap;
 
 use super::admin_calls::AdminCall;
-use super::plan::{Fault, Plan};
-use super::returns::{self, Return};
-use super::{Death, Event, FOREVER, MILLI, SECOND, World};
-use crate::history::Time;
+use super::plan::{FaultKind, RunPlan};
+use super::returns::{self, MemberReturn};
+use super::{ProcessDeath, WorldEvent, FOREVER, MILLI, SECOND, World};
+use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_sequencer::node::View;
 use etchd_stdx::prng::Prng;
 
 /// The operator polls the cluster at this interval.
-const POLL: Time = 20 * MILLI;
+const POLL: SimTime = 20 * MILLI;
 /// Each step has to end within this time. No fault lasts meanwhile.
-const STEP_MAX: Time = 60 * SECOND;
+const STEP_MAX: SimTime = 60 * SECOND;
 /// The operator abandons a call after this time, which is longer than a member's own timeout.
-const CALL_MAX: Time = 9 * SECOND;
+const CALL_MAX: SimTime = 9 * SECOND;
 
 const GROWN: &str = "clusters grown to all machines";
 const SHRUNK: &str = "clusters shrunk to one member";
@@ -30,30 +30,30 @@ const BARE_MAJORITY: &str = "restarts of a bare majority";
 
 /// What the operator waits for.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) enum Step {
+pub(super) enum OperatorStep {
     /// The run has no episode left, or never had one.
     #[default]
     Done,
     /// Clients work and faults happen until this time.
-    Traffic(Time),
+    Traffic(SimTime),
     /// All members serve and have applied the whole log.
     Settling,
     /// The response to a call.
     Calling { call: AdminCall, client: usize, link: usize, stream: u32 },
     /// Nothing is written until this time.
-    Idling(AdminCall, Time),
+    Idling(AdminCall, SimTime),
     /// The members that were restarted serve again.
     Restarting(AdminCall),
     /// A member with a replaced disk has caught up or was removed.
-    Returning(Return),
+    Returning(MemberReturn),
 }
 
 /// The operator's state.
 #[derive(Default)]
-pub(super) struct Mistakes {
-    pub(super) step: Step,
+pub(super) struct OperatorMistakes {
+    pub(super) step: OperatorStep,
     /// When the step began.
-    pub(super) since: Time,
+    pub(super) since: SimTime,
     episodes_left: u32,
     shrinks: bool,
     /// The call that the next episode has to make.
@@ -63,21 +63,21 @@ pub(super) struct Mistakes {
     pub(super) counts: BTreeMap<&'static str, u64>,
 }
 
-impl Mistakes {
+impl OperatorMistakes {
     pub(super) fn count(&mut self, event: &'static str) {
         *self.counts.get_mut(event).expect("all events are listed") += 1;
     }
 
     pub(super) fn allows_faults(&self) -> bool {
-        matches!(self.step, Step::Done | Step::Traffic(_))
+        matches!(self.step, OperatorStep::Done | OperatorStep::Traffic(_))
     }
 
     pub(super) fn allows_traffic(&self) -> bool {
-        self.allows_faults() || matches!(self.step, Step::Returning(Return { has_traffic: true, .. }))
+        self.allows_faults() || matches!(self.step, OperatorStep::Returning(MemberReturn { has_traffic: true, .. }))
     }
 }
 
-impl Plan {
+impl RunPlan {
     /// Turns a plan with changing members into one with operator mistakes.
     pub(super) fn draw_mistakes(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         self.episodes = 16 + prng.below(10) as u32;
@@ -90,7 +90,7 @@ impl Plan {
         self.flood = 0;
         self.rest_time = 60 * SECOND;
         self.window = self.window.max(65_535);
-        self.faults[Fault::NoSpace as usize] = prng.below(2);
+        self.faults[FaultKind::NoSpace as usize] = prng.below(2);
         self.draw_flags(prng, injected_bug);
     }
 }
@@ -103,10 +103,10 @@ impl World {
         self.mistakes.episodes_left = self.plan.episodes;
         self.truth.settled = FOREVER;
         self.begin_episode();
-        self.after(POLL, Event::Mistake);
+        self.after(POLL, WorldEvent::Mistake);
     }
 
-    pub(super) fn enter(&mut self, step: Step) {
+    pub(super) fn enter(&mut self, step: OperatorStep) {
         (self.mistakes.step, self.mistakes.since) = (step, self.now);
     }
 
@@ -114,12 +114,12 @@ impl World {
     pub(super) fn begin_episode(&mut self) {
         self.disturb(self.now);
         if self.mistakes.episodes_left == 0 {
-            self.enter(Step::Done);
+            self.enter(OperatorStep::Done);
             return self.schedule_end(self.now);
         }
         self.mistakes.episodes_left -= 1;
         self.truth.calm = self.now + self.later.below(2 * SECOND);
-        self.enter(Step::Traffic(self.truth.calm));
+        self.enter(OperatorStep::Traffic(self.truth.calm));
     }
 
     /// Advances to the next step if the current one is complete.
@@ -127,28 +127,28 @@ impl World {
         let (step, waited) = (self.mistakes.step, self.now - self.mistakes.since);
         (0..self.machines.len()).for_each(|machine| self.assign_member(machine));
         match step {
-            Step::Done => return,
+            OperatorStep::Done => return,
             _ if waited > STEP_MAX => {
                 let checker = match step {
-                    Step::Returning(_) => "C29",
-                    Step::Restarting(_) => "C30",
+                    OperatorStep::Returning(_) => "C29",
+                    OperatorStep::Restarting(_) => "C30",
                     _ => "C12",
                 };
                 let down: Vec<usize> = self.listed().filter(|it| !self.machines[*it].serving).collect();
                 self.violation(checker, format!("{step:?} does not end, and members {down:?} do not serve"));
             }
-            Step::Traffic(until) if until <= self.now => {
+            OperatorStep::Traffic(until) if until <= self.now => {
                 self.end_faults();
-                self.enter(Step::Settling);
+                self.enter(OperatorStep::Settling);
             }
-            Step::Settling if self.is_settled() => self.make_mistake(),
-            Step::Calling { .. } if waited > CALL_MAX => self.begin_episode(),
-            Step::Idling(call, until) if until <= self.now => self.restart_some(call),
-            Step::Restarting(_) => self.poll_restart(),
-            Step::Returning(returning) => self.poll_return(returning),
-            Step::Traffic(_) | Step::Settling | Step::Calling { .. } | Step::Idling(..) => {}
+            OperatorStep::Settling if self.is_settled() => self.make_mistake(),
+            OperatorStep::Calling { .. } if waited > CALL_MAX => self.begin_episode(),
+            OperatorStep::Idling(call, until) if until <= self.now => self.restart_some(call),
+            OperatorStep::Restarting(_) => self.poll_restart(),
+            OperatorStep::Returning(returning) => self.poll_return(returning),
+            OperatorStep::Traffic(_) | OperatorStep::Settling | OperatorStep::Calling { .. } | OperatorStep::Idling(..) => {}
         }
-        self.after(POLL, Event::Mistake);
+        self.after(POLL, WorldEvent::Mistake);
     }
 
     /// The machines whose members belong to the cluster.
@@ -205,13 +205,13 @@ impl World {
         let client = ready[self.later.below(ready.len() as u64) as usize];
         let stream = self.send_admin_call(client, call);
         let link = self.clients[client].link.expect("it is ready");
-        self.enter(Step::Calling { call, client, link, stream });
+        self.enter(OperatorStep::Calling { call, client, link, stream });
         self.flush(client);
     }
 
     /// Handles the end of any stream of a client, with its gRPC status.
     pub(super) fn admin_call_ended(&mut self, of_client: usize, of_stream: u32, code: u32) {
-        let Step::Calling { call, client, link, stream } = self.mistakes.step else { return };
+        let OperatorStep::Calling { call, client, link, stream } = self.mistakes.step else { return };
         if (of_client, self.clients[of_client].link, of_stream) != (client, Some(link), stream) {
             return;
         }
@@ -223,7 +223,7 @@ impl World {
             return self.restart_some(call);
         }
         let until = self.now + self.later.below(3 * SECOND);
-        self.enter(Step::Idling(call, until));
+        self.enter(OperatorStep::Idling(call, until));
     }
 
     /// Wipes removed members, and restarts any set of the others. If all have applied the call, a minority may
@@ -243,11 +243,11 @@ impl World {
                         self.mistakes.count(BARE_MAJORITY);
                     }
                 }
-                let death = [Death::Kill, Death::PowerCut, Death::Stop][self.later.below(3) as usize];
+                let death = [ProcessDeath::Kill, ProcessDeath::PowerCut, ProcessDeath::Stop][self.later.below(3) as usize];
                 self.die(number, death);
             }
         }
-        self.enter(Step::Restarting(call));
+        self.enter(OperatorStep::Restarting(call));
     }
 
     /// Starts the minority when the majority serves, and ends the episode when all do.
@@ -267,7 +267,7 @@ impl World {
 
     /// Checks the first view that a member serves.
     pub(super) fn check_admin_call(&mut self, number: usize, view: &View) {
-        if let Step::Restarting(call) = self.mistakes.step
+        if let OperatorStep::Restarting(call) = self.mistakes.step
             && self.machines[number].life >= self.mistakes.first_life_after_call
             && !call.is_in_effect(view)
         {

@@ -1,7 +1,7 @@
 //! A cluster and its clients in a simulated world that is generated from a seed.
 //!
 //! Owns: true time, the event queue, the network links, the members' machines, the clients, and scheduled faults.
-//! Takes: a seed, and a bug to inject. Gives: a [`Report`].
+//! Takes: a seed, and a bug to inject. Gives: a [`SeedReport`].
 //! Always true: everything runs on one thread, on which the cores of all members take turns. The seed decides
 //! everything that happens. Time passes only between turns and while a member starts. A member that was
 //! killed does nothing more, whatever its code still tries.
@@ -48,20 +48,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use client::Client;
-use contests::{CONTENDERS, Contender};
-use dials::Dials;
-pub use forgetful::Forgets;
+use client::SimClient;
+use contests::{CONTENDERS, SimContender};
+use dials::DialAttempts;
+pub use forgetful::LossMode;
 pub use lives::run;
-use machine::{Machine, Process};
+use machine::{SimMachine, SimProcess};
 pub use minority::LastingFault;
-use network::{LinkFault, Network};
-use operations::Operation;
+use network::{LinkFault, SimNetwork};
+use operations::TestedFeature;
 use operator::MemberConfig;
 pub use outages::{FlowLimits, Outage};
-pub use plan::{Plan, REMOVABLE_FAULTS};
+pub use plan::{RunPlan, REMOVABLE_FAULTS};
 
-use super::history::{GroundTruth, Guest, History, Time, Trace, TraceEvent, Violation};
+use super::history::{GroundTruth, RestrictedClient, History, SimTime, TraceHash, TraceEvent, Violation};
 use super::injected_bug::InjectedBug;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::peers::DialFailed;
@@ -70,15 +70,15 @@ use etchd_state::credentials::CredentialResult;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits::request::PROPOSALS_OUTSTANDING_MAX;
 use etchd_stdx::prng::Prng;
-use etchd_stdx::simulated_disk::Faults;
+use etchd_stdx::simulated_disk::DiskFaults;
 use etchd_store::files::{FileJob, JobToken};
 
 /// The core that sequences requests and accepts connections.
 const FIRST: usize = 0;
 /// Nanoseconds in a millisecond.
-pub(super) const MILLI: Time = 1_000_000;
+pub(super) const MILLI: SimTime = 1_000_000;
 /// Nanoseconds in a second.
-pub(super) const SECOND: Time = 1_000 * MILLI;
+pub(super) const SECOND: SimTime = 1_000 * MILLI;
 
 /// From this seed on, members join and leave the cluster.
 pub const CHANGING_FROM: u64 = 1 << 32;
@@ -90,24 +90,24 @@ pub const MISTAKES_FROM: u64 = 1 << 34;
 pub const CORRUPT_FROM: u64 = 1 << 36;
 
 /// A time later than the end of every run.
-const FOREVER: Time = Time::MAX / 4;
+const FOREVER: SimTime = SimTime::MAX / 4;
 
 /// The time that a cluster has after the last fault to recover: to connect, to elect a leader, and to let
 /// slow members catch up.
-const RECOVERY: Time = 8 * SECOND;
+const RECOVERY: SimTime = 8 * SECOND;
 /// By then the cluster has a leader again, whose disk may hang for the rest of the recovery time.
-const LEADER_BACK: Time = 4 * SECOND;
+const LEADER_BACK: SimTime = 4 * SECOND;
 
 /// While a leader's disk hangs, the other members have to serve again after this time, which is when it transfers
 /// leadership.
-const LEADERLESS_MAX: Time = 2 * SECOND;
+const LEADERLESS_MAX: SimTime = 2 * SECOND;
 
 /// The largest error of a clock in nanoseconds per second: 500 ppm.
-const GAIN_MAX: Time = SECOND / 2_000;
+const GAIN_MAX: SimTime = SECOND / 2_000;
 
 /// The options of a run besides its seed.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
+pub struct RunOptions {
     /// The bug to inject.
     pub injected_bug: Option<InjectedBug>,
     /// Real entropy, for the one injected bug that must be nondeterministic.
@@ -120,11 +120,11 @@ pub struct Options {
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct SeedReport {
     /// The violated guarantees.
     pub violations: Vec<Violation>,
     /// Everything that went into or out of the members, in order, with its times.
-    pub trace: Trace,
+    pub trace: TraceHash,
     /// What happened, in one line.
     pub summary: String,
     /// How often each kind of event happened.
@@ -133,7 +133,7 @@ pub struct Report {
 
 /// How a process dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Death {
+enum ProcessDeath {
     /// `kill -9`: data that is already in the page cache survives.
     Kill,
     /// Loss of power: unsynced data may survive or not.
@@ -144,7 +144,7 @@ enum Death {
 
 /// An event that will happen at some time.
 #[derive(Debug)]
-enum Event {
+enum WorldEvent {
     /// Bytes arrive at one end of a link.
     Arrival { link: usize, end: usize },
     /// All of one end's pending send is in the socket's buffer.
@@ -164,19 +164,19 @@ enum Event {
     /// A client's call times out.
     Timeout { client: usize, link: usize, stream: u32 },
     /// The disk receives the bytes of the WAL write in flight.
-    LogTake { process: Process },
+    LogTake { process: SimProcess },
     /// The WAL write in flight completes.
-    LogDone { process: Process },
+    LogDone { process: SimProcess },
     /// A file job is carried out.
-    FileJob { process: Process, token: JobToken, job: FileJob },
+    FileJob { process: SimProcess, token: JobToken, job: FileJob },
     /// The bytes that a file job has written are synced.
-    FileSync { process: Process, token: JobToken, unsynced: Vec<String> },
+    FileSync { process: SimProcess, token: JobToken, unsynced: Vec<String> },
     /// The result of hashing or comparing a password arrives at a core.
-    CredentialDone { process: Process, core: usize, token: u64, result: CredentialResult },
+    CredentialDone { process: SimProcess, core: usize, token: u64, result: CredentialResult },
     /// Records were read from their files for a core.
-    Fetch { process: Process, core: usize, fetch: Fetch },
+    Fetch { process: SimProcess, core: usize, fetch: Fetch },
     /// A core notices that another one has woken it.
-    Wake { process: Process, core: usize },
+    Wake { process: SimProcess, core: usize },
     /// The next fault happens.
     Fault,
     /// This many machines fall silent.
@@ -184,7 +184,7 @@ enum Event {
     /// One of the members that are not silent is cut off for some seconds.
     Interruption,
     /// The process of a member dies.
-    Death { member: usize, death: Death },
+    Death { member: usize, death: ProcessDeath },
     /// The leader's disk hangs while all other members work.
     LeaderSticks,
     /// The operator changes the membership.
@@ -194,7 +194,7 @@ enum Event {
     /// Operators make some calls.
     Errands,
     /// The next cycle of a run-wide condition begins.
-    Recurs(conditions::Recurrence),
+    Recurs(conditions::CycleStart),
     /// The operator creates users, until all users of the plan exist, and may revoke and regrant their permissions
     /// later.
     Users,
@@ -227,32 +227,32 @@ struct LogWrite {
     last: Option<u64>,
     skip_sync: bool,
     failed: bool,
-    began: Time,
+    began: SimTime,
 }
 
 /// Everything outside of the members.
 struct World {
-    now: Time,
+    now: SimTime,
     next_event: u64,
-    events: BTreeMap<(Time, u64), Event>,
+    events: BTreeMap<(SimTime, u64), WorldEvent>,
     prng: Prng,
     /// A second PRNG for newer features, so that the first one still gives the same numbers for a seed.
     later: Prng,
-    plan: Plan,
+    plan: RunPlan,
     injected_bug: Option<InjectedBug>,
-    trace: Trace,
-    machines: Vec<Machine>,
+    trace: TraceHash,
+    machines: Vec<SimMachine>,
     /// The number of the next life of any member.
     next_life: usize,
-    network: Network,
+    network: SimNetwork,
     /// The attempts to connect, by the life of their member.
-    dials: BTreeMap<usize, Dials>,
-    clients: Vec<Client>,
-    contenders: [Contender; CONTENDERS],
+    dials: BTreeMap<usize, DialAttempts>,
+    clients: Vec<SimClient>,
+    contenders: [SimContender; CONTENDERS],
     history: History,
     truth: GroundTruth,
     violations: Vec<Violation>,
-    phase: Phase,
+    phase: RunPhase,
     over: bool,
     /// The greatest index that any ready member has applied.
     frontier: u64,
@@ -262,18 +262,18 @@ struct World {
     members_index: u64,
     /// The member that last became the leader.
     leader: usize,
-    counts: Counts,
-    streams: streams::Streams,
+    counts: EventCounts,
+    streams: streams::EndedStreams,
     /// Whether authentication was on in the newest view, and its revision of users and roles.
     auth_seen: (bool, u64),
-    observations: operations::Observations,
-    filling: limits::Filling,
-    mistakes: mistakes::Mistakes,
-    corruption: corruption::Corruption,
+    observations: operations::OperationObservations,
+    filling: limits::FillState,
+    mistakes: mistakes::OperatorMistakes,
+    corruption: corruption::CorruptionState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Phase {
+enum RunPhase {
     Faults,
     Calm,
     Rest,
@@ -281,7 +281,7 @@ enum Phase {
 
 /// How often each kind of event happened.
 #[derive(Clone, Copy, Debug, Default)]
-struct Counts {
+struct EventCounts {
     kills: u64,
     power_cuts: u64,
     stops: u64,
@@ -350,9 +350,9 @@ struct Counts {
     turns: u64,
 }
 
-impl Counts {
+impl EventCounts {
     /// The counts that can differ from 0 in this kind of run. With spare machines no minority stays faulty.
-    fn list(&self, plan: &Plan) -> Vec<(&'static str, u64)> {
+    fn list(&self, plan: &RunPlan) -> Vec<(&'static str, u64)> {
         if plan.limits.is_some() {
             return vec![
                 ("kills", self.kills),
@@ -443,16 +443,16 @@ impl Counts {
 }
 
 /// Everything that is drawn from the seed before the run begins.
-pub fn plan(seed: u64, options: Options) -> Plan {
+pub fn plan(seed: u64, options: RunOptions) -> RunPlan {
     begin(seed, options).1
 }
 
 /// Draws the plan of a seed. Also returns the PRNG with which the run continues.
-fn begin(seed: u64, options: Options) -> (Prng, Plan) {
+fn begin(seed: u64, options: RunOptions) -> (Prng, RunPlan) {
     let mut prng = Prng::new(seed ^ 0x005E_ED0F_E7C4_D000);
     if options.injected_bug.map_or(seed >= CORRUPT_FROM, InjectedBug::is_of_repairs) {
         let mut plan =
-            Plan::draw(&mut prng, options.injected_bug, seed >= CORRUPT_FROM && seed.is_multiple_of(5));
+            RunPlan::draw(&mut prng, options.injected_bug, seed >= CORRUPT_FROM && seed.is_multiple_of(5));
         plan.draw_corruption(&mut Prng::new(seed ^ 0x0000_C022_0B70), options.injected_bug);
         if options.injected_bug.is_none() {
             plan.draw_memory(&mut Prng::new(seed ^ 0x0000_C01D_0000), None);
@@ -462,13 +462,13 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
         return (prng, plan);
     }
     if options.injected_bug.map_or(seed >= MISTAKES_FROM, |bug| matches!(bug.checker(), "C29" | "C30")) {
-        let mut plan = Plan::draw(&mut prng, options.injected_bug, true);
+        let mut plan = RunPlan::draw(&mut prng, options.injected_bug, true);
         plan.draw_mistakes(&mut Prng::new(seed ^ 0x0000_3157_A4E5), options.injected_bug);
         plan.leave_out(options.without);
         return (prng, plan);
     }
     if options.injected_bug.map_or(seed >= LIMITED_FROM, |bug| matches!(bug.checker(), "C28" | "C32")) {
-        let mut plan = Plan::draw(&mut prng, options.injected_bug, false);
+        let mut plan = RunPlan::draw(&mut prng, options.injected_bug, false);
         plan.draw_limits(&mut Prng::new(seed ^ 0x0000_11A1_7500), options.injected_bug);
         plan.draw_stalled_reader(&mut Prng::new(seed ^ 0x0000_57A1_1ED0), options.injected_bug);
         plan.leave_out(options.without);
@@ -476,7 +476,7 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     }
     let changes = seed >= CHANGING_FROM
         || matches!(options.injected_bug, Some(InjectedBug::M21 | InjectedBug::M50 | InjectedBug::M70));
-    let mut plan = Plan::draw(&mut prng, options.injected_bug, changes);
+    let mut plan = RunPlan::draw(&mut prng, options.injected_bug, changes);
     if options.injected_bug.is_none() {
         plan.draw_more(&mut Prng::new(seed ^ 0x0000_517E_5000), changes);
         plan.draw_ill(&mut Prng::new(seed ^ 0x0000_0111_5000), changes);
@@ -510,43 +510,43 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
 
 /// Draws a delay between `least` and `most`, mostly near `least`. If `least` is the greater one, the delay is
 /// `least`.
-fn delay(prng: &mut Prng, least: Time, most: Time) -> Time {
+fn delay(prng: &mut Prng, least: SimTime, most: SimTime) -> SimTime {
     let spread = most.saturating_sub(least) + 1;
     let (a, b, c) = (prng.below(spread), prng.below(spread), prng.below(spread));
     least + a.min(b).min(c)
 }
 
 impl World {
-    fn new(seed: u64, options: Options) -> World {
+    fn new(seed: u64, options: RunOptions) -> World {
         let (mut prng, plan) = begin(seed, options);
         let mut world = World {
             now: SECOND,
             next_event: 0,
             events: BTreeMap::new(),
             clients: (0..plan.clients)
-                .map(|id| Client::new(id, prng.next_u64(), options.injected_bug))
+                .map(|id| SimClient::new(id, prng.next_u64(), options.injected_bug))
                 .collect(),
             contenders: Default::default(),
-            network: Network::default(),
+            network: SimNetwork::default(),
             dials: BTreeMap::new(),
             prng,
             later: Prng::new(seed ^ 0x001A_7E12_5000),
             injected_bug: options.injected_bug,
-            trace: Trace::new(options.keep_trace_events),
+            trace: TraceHash::new(options.keep_trace_events),
             machines: (0..plan.members + plan.spares)
-                .map(|member| Machine::new(member, plan.cores))
+                .map(|member| SimMachine::new(member, plan.cores))
                 .collect(),
             next_life: plan.members + plan.spares,
             history: History::default(),
             truth: GroundTruth::default(),
             violations: Vec::new(),
-            phase: Phase::Faults,
+            phase: RunPhase::Faults,
             over: false,
             frontier: 0,
             members: Arc::new(start::first_members(plan.members)),
             members_index: 0,
             leader: 0,
-            counts: Counts::default(),
+            counts: EventCounts::default(),
             observations: Default::default(),
             filling: Default::default(),
             mistakes: Default::default(),
@@ -565,21 +565,21 @@ impl World {
             machine.down_until = 0;
         }
         if world.plan.spares > 0 && world.plan.episodes == 0 {
-            world.after(SECOND, Event::Operator);
+            world.after(SECOND, WorldEvent::Operator);
         }
         if world.plan.has_errands {
-            world.after(SECOND, Event::Errands);
+            world.after(SECOND, WorldEvent::Errands);
         }
         for client in 0..world.clients.len() {
-            world.after(MILLI, Event::Client { client });
+            world.after(MILLI, WorldEvent::Client { client });
         }
         if let Some(client) = world.plan.guest() {
             if options.injected_bug.is_none() && world.later.chance(1, 2) {
                 world.clients[client].watch_style = watch_style::WatchStyle::IgnoresCanceled;
             }
             let grants = world.plan.grants.clone();
-            world.truth.guest = Some(Guest { client, grants, ..Guest::default() });
-            world.after(SECOND, Event::Users);
+            world.truth.guest = Some(RestrictedClient { client, grants, ..RestrictedClient::default() });
+            world.after(SECOND, WorldEvent::Users);
         }
         world.truth.modest_wait_max = (world.plan.greed > 0).then(|| world.plan.modest_wait_max());
         world.truth.lacks_credits = world.plan.credits < PROPOSALS_OUTSTANDING_MAX;
@@ -588,7 +588,7 @@ impl World {
         }
         if let Some((member, _)) = world.plan.forgetful {
             let delay = SECOND + world.later.below(world.plan.fault_time / 2);
-            world.after(delay, Event::DiskFails { member });
+            world.after(delay, WorldEvent::DiskFails { member });
         }
         if world.plan.episodes > 0 {
             world.begin_mistakes();
@@ -604,28 +604,28 @@ impl World {
     }
 
     /// Schedules the end of the faults at `calm`, and the phases after it.
-    fn schedule_end(&mut self, calm: Time) {
+    fn schedule_end(&mut self, calm: SimTime) {
         let rest = calm + self.plan.calm_time;
         self.truth.calm = calm;
         self.truth.settled = calm + self.plan.recovery();
         self.truth.rest = rest;
-        self.at(calm, Event::Calm);
-        self.at(rest, Event::Rest);
-        self.at(rest + self.plan.rest_time, Event::LastWords);
-        self.at(rest + self.plan.rest_time + 2 * SECOND, Event::End);
+        self.at(calm, WorldEvent::Calm);
+        self.at(rest, WorldEvent::Rest);
+        self.at(rest + self.plan.rest_time, WorldEvent::LastWords);
+        self.at(rest + self.plan.rest_time + 2 * SECOND, WorldEvent::End);
     }
 
-    fn at(&mut self, time: Time, event: Event) {
+    fn at(&mut self, time: SimTime, event: WorldEvent) {
         self.next_event += 1;
         self.events.insert((time, self.next_event), event);
     }
 
-    fn after(&mut self, delay: Time, event: Event) {
+    fn after(&mut self, delay: SimTime, event: WorldEvent) {
         self.at(self.now + delay, event);
     }
 
     /// Draws a delay between `least` and `most`, mostly near `least`.
-    fn delay(&mut self, least: Time, most: Time) -> Time {
+    fn delay(&mut self, least: SimTime, most: SimTime) -> SimTime {
         delay(&mut self.prng, least, most)
     }
 
@@ -643,7 +643,7 @@ impl World {
     fn step_due(&mut self) -> bool {
         let mut stepped = false;
         while let Some(entry) = self.events.first_entry() {
-            if entry.key().0 > self.now || self.machines.iter().any(Machine::is_dead) {
+            if entry.key().0 > self.now || self.machines.iter().any(SimMachine::is_dead) {
                 break;
             }
             let event = entry.remove();
@@ -653,65 +653,65 @@ impl World {
         stepped
     }
 
-    fn carry_out(&mut self, event: Event) {
+    fn carry_out(&mut self, event: WorldEvent) {
         match event {
-            Event::Arrival { link, end } => self.arrive(link, end),
-            Event::Sent { link, end } => self.sent(link, end),
-            Event::Connect { link } => self.connect(link),
-            Event::DialEnds { link, result } => self.dial_ends(link, result),
-            Event::Broken { link, end } => self.broken(link, end),
-            Event::Reset { link } => self.reset(link),
-            Event::LinkTimeout { client, link } => self.deadline(client, link),
-            Event::Client { client } => self.client_acts(client),
-            Event::Timeout { client, link, stream } => self.call_timed_out(client, link, stream),
-            Event::LogTake { process } => self.log_take(process),
-            Event::LogDone { process } => self.log_done(process),
-            Event::FileJob { process, token, job } => self.file_job(process, token, job),
-            Event::FileSync { process, token, unsynced } => self.file_sync(process, token, unsynced),
-            Event::CredentialDone { process, core, token, result } => {
+            WorldEvent::Arrival { link, end } => self.arrive(link, end),
+            WorldEvent::Sent { link, end } => self.sent(link, end),
+            WorldEvent::Connect { link } => self.connect(link),
+            WorldEvent::DialEnds { link, result } => self.dial_ends(link, result),
+            WorldEvent::Broken { link, end } => self.broken(link, end),
+            WorldEvent::Reset { link } => self.reset(link),
+            WorldEvent::LinkTimeout { client, link } => self.deadline(client, link),
+            WorldEvent::Client { client } => self.client_acts(client),
+            WorldEvent::Timeout { client, link, stream } => self.call_timed_out(client, link, stream),
+            WorldEvent::LogTake { process } => self.log_take(process),
+            WorldEvent::LogDone { process } => self.log_done(process),
+            WorldEvent::FileJob { process, token, job } => self.file_job(process, token, job),
+            WorldEvent::FileSync { process, token, unsynced } => self.file_sync(process, token, unsynced),
+            WorldEvent::CredentialDone { process, core, token, result } => {
                 self.notify(process, core, Completion::CredentialDone { token, result });
             }
-            Event::Fetch { process, core, fetch } => self.end_fetch(process, core, fetch),
-            Event::Wake { process, core } => self.notify(process, core, Completion::Woken),
-            Event::Fault => self.fault(),
-            Event::Silence { machines } => self.fall_silent(machines),
-            Event::Interruption => self.interrupt_majority(),
-            Event::Death { member, death } => self.die(member, death),
-            Event::LeaderSticks => self.stick_leader(),
-            Event::Operator => self.operate(),
-            Event::Mistake => self.poll_mistakes(),
-            Event::Errands => self.run_errands(),
-            Event::Recurs(recurrence) => self.recur(recurrence),
-            Event::Users => self.make_users(),
-            Event::DiskFails { member } => self.disk_fails(member),
-            Event::Corruption => self.poll_corruption(),
-            Event::LimitChanges => self.change_limit(),
-            Event::SpaceAvailable { member } => {
+            WorldEvent::Fetch { process, core, fetch } => self.end_fetch(process, core, fetch),
+            WorldEvent::Wake { process, core } => self.notify(process, core, Completion::Woken),
+            WorldEvent::Fault => self.fault(),
+            WorldEvent::Silence { machines } => self.fall_silent(machines),
+            WorldEvent::Interruption => self.interrupt_majority(),
+            WorldEvent::Death { member, death } => self.die(member, death),
+            WorldEvent::LeaderSticks => self.stick_leader(),
+            WorldEvent::Operator => self.operate(),
+            WorldEvent::Mistake => self.poll_mistakes(),
+            WorldEvent::Errands => self.run_errands(),
+            WorldEvent::Recurs(recurrence) => self.recur(recurrence),
+            WorldEvent::Users => self.make_users(),
+            WorldEvent::DiskFails { member } => self.disk_fails(member),
+            WorldEvent::Corruption => self.poll_corruption(),
+            WorldEvent::LimitChanges => self.change_limit(),
+            WorldEvent::SpaceAvailable { member } => {
                 self.set_capacity(member, None);
                 self.disturb(self.now);
             }
-            Event::Calm => {
-                self.phase = Phase::Calm;
+            WorldEvent::Calm => {
+                self.phase = RunPhase::Calm;
                 self.end_faults();
                 self.heal_disks();
                 if self.plan.has_others() && !self.plan.is_steady {
                     self.disturb(self.now + self.plan.recovery());
                 }
                 if self.plan.leader_sticks {
-                    self.after(LEADER_BACK, Event::LeaderSticks);
+                    self.after(LEADER_BACK, WorldEvent::LeaderSticks);
                 }
                 self.release_all();
                 self.start_lasting_faults();
                 self.even_limits();
             }
-            Event::Rest => {
-                self.phase = Phase::Rest;
+            WorldEvent::Rest => {
+                self.phase = RunPhase::Rest;
                 self.leave_faulty_members();
                 self.check_way_out();
                 self.dismiss_stalled_reader();
             }
-            Event::LastWords => self.request_progress_at_end(),
-            Event::End => {
+            WorldEvent::LastWords => self.request_progress_at_end(),
+            WorldEvent::End => {
                 self.truth.ended = self.now;
                 self.over = true;
                 self.check_errands();
@@ -724,7 +724,7 @@ impl World {
     /// Ends the faults of the network and of the disks.
     fn end_faults(&mut self) {
         for machine in &mut self.machines {
-            machine.disk.set_faults(Faults::default());
+            machine.disk.set_faults(DiskFaults::default());
             machine.fuse = None;
             machine.disk_stuck_until = 0;
         }
@@ -733,19 +733,19 @@ impl World {
 
     /// True while new faults may begin.
     fn has_faults(&self) -> bool {
-        self.phase == Phase::Faults && self.mistakes.allows_faults()
+        self.phase == RunPhase::Faults && self.mistakes.allows_faults()
     }
 
     fn schedule_fault(&mut self) {
         if self.plan.fault_every > 0 {
             let every = self.plan.fault_every;
             let delay = every / 4 + self.prng.below(every * 3 / 2);
-            self.after(delay, Event::Fault);
+            self.after(delay, WorldEvent::Fault);
         }
     }
 
     fn fault(&mut self) {
-        if self.phase != Phase::Faults {
+        if self.phase != RunPhase::Faults {
             return;
         }
         self.schedule_fault();
@@ -756,17 +756,17 @@ impl World {
         }
         let member = self.prng.below(self.machines.len() as u64) as usize;
         match self.plan.draw_fault(&mut self.prng) {
-            plan::Fault::Kill => self.die(member, Death::Kill),
-            plan::Fault::PowerCut if self.plan.has_others() && self.prng.chance(1, 3) => {
+            plan::FaultKind::Kill => self.die(member, ProcessDeath::Kill),
+            plan::FaultKind::PowerCut if self.plan.has_others() && self.prng.chance(1, 3) => {
                 self.counts.blackouts += 1;
-                (0..self.machines.len()).for_each(|member| self.die(member, Death::PowerCut));
+                (0..self.machines.len()).for_each(|member| self.die(member, ProcessDeath::PowerCut));
             }
-            plan::Fault::PowerCut => self.die(member, Death::PowerCut),
-            plan::Fault::Stop => self.die(member, Death::Stop),
-            plan::Fault::WriteError => {
+            plan::FaultKind::PowerCut => self.die(member, ProcessDeath::PowerCut),
+            plan::FaultKind::Stop => self.die(member, ProcessDeath::Stop),
+            plan::FaultKind::WriteError => {
                 let (writes, syncs) = self.machines[member].disk.counts();
                 let ahead = 1 + self.prng.below(3);
-                let mut faults = Faults::default();
+                let mut faults = DiskFaults::default();
                 match self.prng.below(3) {
                     0 => faults.fail_sync = Some(syncs + ahead),
                     1 => faults.short_write = Some(writes + ahead),
@@ -776,11 +776,11 @@ impl World {
                 if self.injected_bug == Some(InjectedBug::M17) {
                     // The bug shows only if the machine loses power before the same blocks are written again.
                     let delay = self.delay(50 * MILLI, SECOND);
-                    self.after(delay, Event::Death { member, death: Death::PowerCut });
+                    self.after(delay, WorldEvent::Death { member, death: ProcessDeath::PowerCut });
                 }
             }
-            plan::Fault::NoSpace => {
-                let (member, delay) = if self.plan.operation == Operation::FullDisk {
+            plan::FaultKind::NoSpace => {
+                let (member, delay) = if self.plan.operation == TestedFeature::FullDisk {
                     (operations::FULL_MACHINE, self.truth.calm - self.now)
                 } else {
                     (member, self.delay(500 * MILLI, 4 * SECOND))
@@ -788,21 +788,21 @@ impl World {
                 let used = self.machines[member].disk_bytes();
                 self.counts.no_space += 1;
                 self.set_capacity(member, Some(used));
-                self.after(delay, Event::SpaceAvailable { member });
+                self.after(delay, WorldEvent::SpaceAvailable { member });
             }
-            plan::Fault::CloseLink => self.link_fault(LinkFault::Close),
-            plan::Fault::ResetLink => self.link_fault(LinkFault::Reset),
-            plan::Fault::LoseLink => self.link_fault(LinkFault::Lose),
-            plan::Fault::StickLink => self.link_fault(LinkFault::Stick),
-            plan::Fault::Jump => {
+            plan::FaultKind::CloseLink => self.link_fault(LinkFault::Close),
+            plan::FaultKind::ResetLink => self.link_fault(LinkFault::Reset),
+            plan::FaultKind::LoseLink => self.link_fault(LinkFault::Lose),
+            plan::FaultKind::StickLink => self.link_fault(LinkFault::Stick),
+            plan::FaultKind::Jump => {
                 // Clocks jump by up to an hour in either direction.
                 self.counts.jumps += 1;
                 let hour = 3_600 * SECOND;
                 let by = self.prng.below(2 * hour).cast_signed() - hour.cast_signed();
                 self.machines[member].wall_ahead += by;
             }
-            plan::Fault::RefuseConnections => self.refuse_connections(),
-            plan::Fault::Stall => {
+            plan::FaultKind::RefuseConnections => self.refuse_connections(),
+            plan::FaultKind::Stall => {
                 // A cluster continues without one member. A leader that was paused does not know this when it
                 // wakes.
                 let is_long = self.plan.members > 2 && self.prng.chance(1, 3);
@@ -820,14 +820,14 @@ impl World {
                 }
                 self.machines[member].paused_until = self.now + time;
             }
-            plan::Fault::StickDisk => {
+            plan::FaultKind::StickDisk => {
                 self.counts.disks_stuck += 1;
                 let until = self.now + self.delay(10 * MILLI, 4 * SECOND);
                 self.machines[member].disk_stuck_until = until;
                 self.truth.unheard += until - self.now;
                 self.disturb(until);
             }
-            plan::Fault::Part => self.part_members(),
+            plan::FaultKind::Part => self.part_members(),
         }
     }
 
@@ -847,22 +847,22 @@ impl World {
     }
 
     fn set_capacity(&mut self, member: usize, bytes: Option<u64>) {
-        let faults = Faults { capacity_bytes: bytes, ..Faults::default() };
+        let faults = DiskFaults { capacity_bytes: bytes, ..DiskFaults::default() };
         self.machines[member].disk.set_faults(faults);
     }
 
     /// Allows leases to outlive their TTL until shortly after this time.
-    fn disturb(&mut self, until: Time) {
+    fn disturb(&mut self, until: SimTime) {
         self.truth.disturbed_until = self.truth.disturbed_until.max(until + 2 * SECOND);
     }
 
-    fn die(&mut self, member: usize, death: Death) {
+    fn die(&mut self, member: usize, death: ProcessDeath) {
         let machine = &mut self.machines[member];
         if machine.dying.is_some() || !machine.running {
             return;
         }
         machine.dying = Some(death);
-        if death == Death::Stop {
+        if death == ProcessDeath::Stop {
             self.streams.stopped_lives.insert(machine.life);
             machine.stop_requested.store(true, Ordering::Relaxed);
             machine.completions[FIRST].push(Completion::Woken);

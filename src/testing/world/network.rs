@@ -7,14 +7,14 @@
 
 use std::collections::VecDeque;
 
-use super::machine::Process;
-use super::streams::Cause;
-use super::{Event, FIRST, FOREVER, MILLI, Phase, SECOND, World};
-use crate::history::Time;
+use super::machine::SimProcess;
+use super::streams::StreamEndCause;
+use super::{WorldEvent, FIRST, FOREVER, MILLI, RunPhase, SECOND, World};
+use crate::history::SimTime;
 use etchd_consensus::peers::DialFailed;
 use etchd_platform::io::{CloseCause, Completion, ConnId, ReceivedBytes};
 use etchd_stdx::prng::Prng;
-use etchd_stdx::slab::{Key, Slab};
+use etchd_stdx::slab::{SlabKey, Slab};
 
 /// The largest number of bytes in one receive, which is the size of the ring's buffers.
 const RECEIVE_BYTES_MAX: usize = 16 * 1024;
@@ -29,14 +29,14 @@ const DIALLED: usize = 1;
 
 /// All links of a run.
 #[derive(Default)]
-pub(super) struct Network {
-    links: Vec<Link>,
+pub(super) struct SimNetwork {
+    links: Vec<SimLink>,
     /// All connection requests are rejected before this time.
-    refuse_connections_until: Time,
+    refuse_connections_until: SimTime,
     /// True if rejected connection requests are silently dropped.
     silently: bool,
     /// One-way partitions between members, as `(from, to, until)`.
-    cuts: Vec<(usize, usize, Time)>,
+    cuts: Vec<(usize, usize, SimTime)>,
     /// Members that are partitioned from their clients.
     unreachable: Vec<usize>,
 }
@@ -48,7 +48,7 @@ pub(super) fn peer_url(member: usize) -> String {
 
 /// How one direction of a link cuts its data into segments.
 #[derive(Clone, Copy, Debug, Default)]
-enum Cut {
+enum Segmentation {
     #[default]
     Whole,
     Ethernet,
@@ -57,33 +57,33 @@ enum Cut {
 
 /// One direction of a link.
 #[derive(Default)]
-struct Pipe {
+struct LinkPipe {
     bytes: VecDeque<u8>,
     /// The segments in flight: when each of them arrives, and its length.
-    segments: VecDeque<(Time, usize)>,
+    segments: VecDeque<(SimTime, usize)>,
     /// True if the next arrival is scheduled.
     is_scheduled: bool,
     /// The maximum random delay of a segment, and the fixed latency on top of it.
-    delay: Time,
-    latency: Time,
+    delay: SimTime,
+    latency: SimTime,
     /// Bytes per second; `None` for no limit.
     bandwidth: Option<u64>,
     /// When the last byte queued so far will have been transmitted.
-    busy_until: Time,
-    cut: Cut,
+    busy_until: SimTime,
+    cut: Segmentation,
     /// Nothing arrives any more, and the sender does not know it.
     is_lost: bool,
     /// Nothing arrives before this time. The path is down, and TCP sends the data again afterwards.
-    stuck_until: Time,
+    stuck_until: SimTime,
     /// The connection is reset after this many more bytes.
     reset_after: Option<usize>,
     /// True if the sender has closed this direction.
     is_closed: bool,
 }
 
-impl Pipe {
+impl LinkPipe {
     /// Sends bytes. True if the connection is reset within them.
-    fn send(&mut self, bytes: &[u8], now: Time, prng: &mut Prng) -> bool {
+    fn send(&mut self, bytes: &[u8], now: SimTime, prng: &mut Prng) -> bool {
         let passed = self.reset_after.map_or(bytes.len(), |left| left.min(bytes.len()));
         let is_reset = self.reset_after.is_some_and(|left| left < bytes.len());
         self.reset_after = self.reset_after.map(|left| left - passed);
@@ -91,10 +91,10 @@ impl Pipe {
         let mut count = 0;
         while !rest.is_empty() {
             let length = match self.cut {
-                Cut::Whole => rest.len(),
-                Cut::Ethernet => ETHERNET_BYTES,
-                Cut::Small if count < SMALL_SEGMENTS_MAX => 1 + prng.below(64) as usize,
-                Cut::Small => 1 + prng.below(16_384) as usize,
+                Segmentation::Whole => rest.len(),
+                Segmentation::Ethernet => ETHERNET_BYTES,
+                Segmentation::Small if count < SMALL_SEGMENTS_MAX => 1 + prng.below(64) as usize,
+                Segmentation::Small => 1 + prng.below(16_384) as usize,
             };
             let (segment, after) = rest.split_at(length.min(rest.len()));
             let last = self.segments.back().map_or(0, |(at, _)| *at);
@@ -111,13 +111,13 @@ impl Pipe {
     }
 
     /// When the next bytes, or the end of the data, can be read; `None` if nothing will arrive.
-    fn next_arrival(&self, now: Time) -> Option<Time> {
+    fn next_arrival(&self, now: SimTime) -> Option<SimTime> {
         let at = self.segments.front().map(|(at, _)| *at).or(self.is_closed.then_some(now))?;
         (!self.is_lost).then_some(at.max(self.stuck_until).max(now))
     }
 
     /// Takes the bytes that have arrived, up to `bytes_max`.
-    fn take(&mut self, now: Time, bytes_max: usize) -> Vec<u8> {
+    fn take(&mut self, now: SimTime, bytes_max: usize) -> Vec<u8> {
         let mut length = 0;
         while let Some((at, segment)) = self.segments.front_mut() {
             let part = (*segment).min(bytes_max - length);
@@ -145,23 +145,23 @@ impl Pipe {
 }
 
 /// One link. Its number is never used again.
-struct Link {
-    ends: [End; 2],
+struct SimLink {
+    ends: [LinkEnd; 2],
 }
 
 /// The owner of one end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LinkOwner {
     Client(usize),
-    Member(Process),
+    Member(SimProcess),
 }
 
-struct End {
+struct LinkEnd {
     owner: LinkOwner,
     /// The data that this end sends to the other one.
-    out: Pipe,
+    out: LinkPipe,
     /// The connection of a member; `None` before the member adopted it and after it closed it.
-    conn: Option<Key>,
+    conn: Option<SlabKey>,
     /// The core that adopted the connection.
     core: usize,
     /// True while a send of the member does not fit into the socket's buffer.
@@ -169,18 +169,18 @@ struct End {
     sent_scheduled: bool,
     paused: bool,
     /// This end reads nothing before this time.
-    reads_from: Time,
+    reads_from: SimTime,
     /// The link breaks at this end if bytes that it sends do not arrive within this time.
-    unacknowledged_max: Option<Time>,
+    unacknowledged_max: Option<SimTime>,
     /// True if the member knows that no more data will arrive.
     is_reported: bool,
     /// True if this end was closed or abandoned, or if its process has ended.
     is_gone: bool,
 }
 
-impl End {
-    fn new(owner: LinkOwner, out: Pipe) -> End {
-        End {
+impl LinkEnd {
+    fn new(owner: LinkOwner, out: LinkPipe) -> LinkEnd {
+        LinkEnd {
             owner,
             out,
             conn: None,
@@ -213,7 +213,7 @@ pub(super) enum LinkFault {
 #[derive(Debug)]
 pub(super) struct SimSocket(usize, usize);
 
-impl Network {
+impl SimNetwork {
     /// The client that opened a link.
     pub(super) fn client(&self, link: usize) -> usize {
         match self.links[link].ends[DIALLER].owner {
@@ -230,7 +230,7 @@ impl Network {
         }
     }
 
-    pub(super) fn is_cut(&self, from: usize, to: usize, now: Time) -> bool {
+    pub(super) fn is_cut(&self, from: usize, to: usize, now: SimTime) -> bool {
         self.cuts.iter().any(|(a, b, until)| (*a, *b) == (from, to) && *until > now)
     }
 }
@@ -245,23 +245,23 @@ impl World {
     fn new_link(&mut self, dialler: LinkOwner, member: usize) -> usize {
         let link = self.network.links.len();
         let most = self.plan.network_delay;
-        let mut pipe = || Pipe {
+        let mut pipe = || LinkPipe {
             delay: MILLI / 20 + self.prng.below(most),
-            cut: [Cut::Whole, Cut::Ethernet, Cut::Small][self.prng.below(3) as usize],
-            ..Pipe::default()
+            cut: [Segmentation::Whole, Segmentation::Ethernet, Segmentation::Small][self.prng.below(3) as usize],
+            ..LinkPipe::default()
         };
         let (mut there, back) = (pipe(), pipe());
         let may_send_state = matches!(dialler, LinkOwner::Member(_)) && self.plan.has_short_log();
-        if may_send_state && self.phase == Phase::Faults && self.prng.chance(1, 20) {
+        if may_send_state && self.phase == RunPhase::Faults && self.prng.chance(1, 20) {
             // If a member uses this link to send a snapshot, the reset comes in the middle of the database.
             there.reset_after = Some(self.prng.below(200_000) as usize);
         }
         let delay = super::delay(&mut self.prng, MILLI / 20, there.delay);
-        let dialled = LinkOwner::Member(Process { member, life: self.machines[member].life });
-        let ends = [End::new(dialler, there), End::new(dialled, back)];
-        self.network.links.push(Link { ends });
+        let dialled = LinkOwner::Member(SimProcess { member, life: self.machines[member].life });
+        let ends = [LinkEnd::new(dialler, there), LinkEnd::new(dialled, back)];
+        self.network.links.push(SimLink { ends });
         self.shape(link);
-        self.after(delay + self.network.links[link].ends[DIALLER].out.latency, Event::Connect { link });
+        self.after(delay + self.network.links[link].ends[DIALLER].out.latency, WorldEvent::Connect { link });
         link
     }
 
@@ -281,18 +281,18 @@ impl World {
     pub(super) fn dial(&mut self, client: usize) -> usize {
         let mut member = self.prng.below(self.machines.len() as u64) as usize;
         // In a steady run connections stay open, so no client would otherwise reach a learner, which joins later.
-        let tries_learner = self.plan.is_steady && self.plan.operation == super::Operation::LearnersServe;
-        if tries_learner && client % 2 == 1 && self.phase == Phase::Faults {
+        let tries_learner = self.plan.is_steady && self.plan.operation == super::TestedFeature::LearnersServe;
+        if tries_learner && client % 2 == 1 && self.phase == RunPhase::Faults {
             member = self.plan.members;
         }
-        while self.phase == Phase::Rest && self.machines[member].is_faulty {
+        while self.phase == RunPhase::Rest && self.machines[member].is_faulty {
             member = (member + 1) % self.machines.len();
         }
         self.new_link(LinkOwner::Client(client), member)
     }
 
     /// Begins a link from a member to another one.
-    pub(super) fn new_member_link(&mut self, from: Process, to: usize) -> usize {
+    pub(super) fn new_member_link(&mut self, from: SimProcess, to: usize) -> usize {
         self.new_link(LinkOwner::Member(from), to)
     }
 
@@ -319,7 +319,7 @@ impl World {
         let machine = &self.machines[process.member];
         let (is_served, is_cut) = match dialler.owner {
             LinkOwner::Client(_) => (machine.serving, self.network.unreachable.contains(&process.member)),
-            LinkOwner::Member(Process { member, .. }) => {
+            LinkOwner::Member(SimProcess { member, .. }) => {
                 let cut = |from, to| self.network.is_cut(from, to, self.now);
                 (true, cut(member, process.member) || cut(process.member, member))
             }
@@ -350,7 +350,7 @@ impl World {
         };
         if let LinkOwner::Member(_) = dialler.owner {
             let delay = dialled.out.latency + self.delay(MILLI / 20, self.plan.network_delay);
-            self.after(delay, Event::DialEnds { link, result: Ok(()) });
+            self.after(delay, WorldEvent::DialEnds { link, result: Ok(()) });
         }
         self.notify(process, FIRST, Completion::Incoming { socket: SimSocket(link, DIALLED), listener });
     }
@@ -417,7 +417,7 @@ impl World {
     }
 
     /// Separates one member from all others until a time. `direction` is that of `cut`.
-    pub(super) fn cut_off(&mut self, member: usize, direction: u64, until: Time) {
+    pub(super) fn cut_off(&mut self, member: usize, direction: u64, until: SimTime) {
         let others: Vec<usize> = (0..self.machines.len()).filter(|other| *other != member).collect();
         self.cut(&[member], &others, direction, until);
     }
@@ -425,8 +425,8 @@ impl World {
     /// Partitions a member from its clients until the network is healed.
     pub(super) fn cut_off_clients(&mut self, member: usize) {
         self.network.unreachable.push(member);
-        let dialled = LinkOwner::Member(Process { member, life: self.machines[member].life });
-        for Link { ends } in self.network.links.iter_mut().filter(|link| link.ends[DIALLED].owner == dialled)
+        let dialled = LinkOwner::Member(SimProcess { member, life: self.machines[member].life });
+        for SimLink { ends } in self.network.links.iter_mut().filter(|link| link.ends[DIALLED].owner == dialled)
         {
             ends.iter_mut().for_each(|end| end.out.stuck_until = FOREVER);
         }
@@ -434,7 +434,7 @@ impl World {
 
     /// Cuts the network between two groups of members. Direction 0 cuts from the inside to the outside, 1 the
     /// opposite, and any other number both.
-    fn cut(&mut self, inside: &[usize], outside: &[usize], direction: u64, until: Time) {
+    fn cut(&mut self, inside: &[usize], outside: &[usize], direction: u64, until: SimTime) {
         for inside in inside.iter().copied() {
             for outside in outside.iter().copied() {
                 if direction != 1 {
@@ -445,8 +445,8 @@ impl World {
                 }
             }
         }
-        let Network { links, cuts, .. } = &mut self.network;
-        for Link { ends } in links {
+        let SimNetwork { links, cuts, .. } = &mut self.network;
+        for SimLink { ends } in links {
             let (LinkOwner::Member(a), LinkOwner::Member(b)) = (ends[DIALLER].owner, ends[DIALLED].owner)
             else {
                 continue;
@@ -460,7 +460,7 @@ impl World {
     }
 
     /// The process at one end of a link, and its connection.
-    fn conn_of(&self, link: usize, end: usize) -> Option<(Process, Key)> {
+    fn conn_of(&self, link: usize, end: usize) -> Option<(SimProcess, SlabKey)> {
         let state = &self.network.links[link].ends[end];
         let LinkOwner::Member(process) = state.owner else { return None };
         Some((process, state.conn.filter(|_| self.machines[process.member].lives(process))?))
@@ -481,7 +481,7 @@ impl World {
     fn reset_soon(&mut self, link: usize) {
         self.counts.resets += 1;
         let delay = self.delay(MILLI / 20, self.plan.network_delay);
-        self.after(delay, Event::Reset { link });
+        self.after(delay, WorldEvent::Reset { link });
     }
 
     /// Schedules the arrival of data that the other end has sent.
@@ -498,7 +498,7 @@ impl World {
         }
         let Some(at) = pipe.next_arrival(now) else { return };
         pipe.is_scheduled = true;
-        self.at(at.max(reads_from), Event::Arrival { link, end });
+        self.at(at.max(reads_from), WorldEvent::Arrival { link, end });
     }
 
     pub(super) fn arrive(&mut self, link: usize, end: usize) {
@@ -539,22 +539,22 @@ impl World {
     }
 
     /// Sends bytes of a member.
-    pub(super) fn member_sends(&mut self, member: usize, conn: Key, bytes: &[u8]) {
+    pub(super) fn member_sends(&mut self, member: usize, conn: SlabKey, bytes: &[u8]) {
         let Some((link, end)) = self.machines[member].connections.get(conn).copied() else { return };
         self.note(4, bytes);
         let now = self.now;
         let ends = &mut self.network.links[link].ends;
         assert!(!ends[end].sending, "one send at a time for each connection");
         ends[end].sending = true;
-        let End { out, unacknowledged_max, .. } = &mut ends[end];
+        let LinkEnd { out, unacknowledged_max, .. } = &mut ends[end];
         if let Some(time) = unacknowledged_max.take_if(|time| out.is_lost || out.stuck_until > now + *time) {
-            self.after(time, Event::Broken { link, end });
+            self.after(time, WorldEvent::Broken { link, end });
         }
         let ends = &mut self.network.links[link].ends;
         if ends[1 - end].is_gone && !ends[end].out.is_lost {
             // The other side is gone: the socket takes the bytes, and a reset comes back.
             let delay = self.delay(MILLI / 20, self.plan.network_delay);
-            self.after(delay, Event::Reset { link });
+            self.after(delay, WorldEvent::Reset { link });
         } else if ends[end].out.send(bytes, now, &mut self.prng) {
             self.reset_soon(link);
         }
@@ -567,7 +567,7 @@ impl World {
         let has_space = state.out.bytes.len() <= self.plan.socket_bytes;
         if state.sending && has_space && !std::mem::replace(&mut state.sent_scheduled, true) {
             let delay = self.delay(MILLI / 100, MILLI / 5);
-            self.after(delay, Event::Sent { link, end });
+            self.after(delay, WorldEvent::Sent { link, end });
         }
     }
 
@@ -582,7 +582,7 @@ impl World {
     }
 
     /// Stops reading a client's connection for a while.
-    pub(super) fn stop_reading(&mut self, link: usize, time: Time) {
+    pub(super) fn stop_reading(&mut self, link: usize, time: SimTime) {
         self.network.links[link].ends[DIALLER].reads_from = self.now + time;
     }
 
@@ -647,7 +647,7 @@ impl World {
         if end.out.is_lost {
             // The member notices only by its own timeout.
             let delay = self.delay(SECOND, 20 * SECOND);
-            self.after(delay, Event::Reset { link });
+            self.after(delay, WorldEvent::Reset { link });
             self.broken(link, DIALLER);
         } else if abort {
             self.reset(link);
@@ -737,14 +737,14 @@ impl World {
         }
     }
 
-    pub(super) fn set_paused(&mut self, member: usize, conn: Key, paused: bool) {
+    pub(super) fn set_paused(&mut self, member: usize, conn: SlabKey, paused: bool) {
         let Some((link, end)) = self.machines[member].connections.get(conn).copied() else { return };
         self.network.links[link].ends[end].paused = paused;
         self.schedule_arrival(link, end);
     }
 
     /// Lets a member's connection break when its bytes do not arrive within this time.
-    pub(super) fn limit_unacknowledged(&mut self, member: usize, conn: Key, time: Time) {
+    pub(super) fn limit_unacknowledged(&mut self, member: usize, conn: SlabKey, time: SimTime) {
         if let Some((link, end)) = self.machines[member].connections.get(conn).copied() {
             self.network.links[link].ends[end].unacknowledged_max = Some(time);
         }
@@ -752,14 +752,14 @@ impl World {
 
     /// The address of the client at the other end of a member's connection. `None` if another member is
     /// there.
-    pub(super) fn client_address(&self, member: usize, conn: Key) -> Option<[u8; 4]> {
+    pub(super) fn client_address(&self, member: usize, conn: SlabKey) -> Option<[u8; 4]> {
         let (link, _) = self.machines[member].connections.get(conn)?;
         let LinkOwner::Client(client) = self.network.links[*link].ends[DIALLER].owner else { return None };
         Some([10, 0, 0, self.plan.address_of(client, self.injected_bug)])
     }
 
     /// A member closes a connection.
-    pub(super) fn member_closes(&mut self, member: usize, conn: Key) {
+    pub(super) fn member_closes(&mut self, member: usize, conn: SlabKey) {
         let machine = &mut self.machines[member];
         let Some((link, end)) = machine.connections.remove(conn) else { return };
         let ends = &self.network.links[link].ends;
@@ -767,7 +767,7 @@ impl World {
             && ends.iter().all(|end| !end.is_gone && !end.is_reported && !end.out.is_lost)
             && self.clients[id].link == Some(link)
         {
-            self.see_stream_ends(id, &Cause::ConnectionClosed, |_| true);
+            self.see_stream_ends(id, &StreamEndCause::ConnectionClosed, |_| true);
         }
         let machine = &mut self.machines[member];
         let state = &mut self.network.links[link].ends[end];
@@ -787,7 +787,7 @@ impl World {
     }
 
     /// Breaks the links of a process that has ended, after a delay.
-    pub(super) fn process_gone(&mut self, process: Process) {
+    pub(super) fn process_gone(&mut self, process: SimProcess) {
         self.machines[process.member].connections = Slab::default();
         for link in 0..self.network.links.len() {
             let ends = &mut self.network.links[link].ends;
@@ -804,18 +804,18 @@ impl World {
                 continue;
             }
             let delay = self.delay(MILLI, 300 * MILLI);
-            self.after(delay, Event::Broken { link, end: 1 - end });
+            self.after(delay, WorldEvent::Broken { link, end: 1 - end });
         }
     }
 
     /// Ends all actions of the clients.
     pub(super) fn dismiss_clients(&mut self) {
-        for Link { ends } in &mut self.network.links {
-            let is_client = |end: &&mut End| matches!(end.owner, LinkOwner::Client(_));
+        for SimLink { ends } in &mut self.network.links {
+            let is_client = |end: &&mut LinkEnd| matches!(end.owner, LinkOwner::Client(_));
             ends.iter_mut().filter(is_client).for_each(|end| end.is_gone = true);
         }
         self.events.retain(|_, event| {
-            !matches!(event, Event::Client { .. } | Event::LinkTimeout { .. } | Event::Timeout { .. })
+            !matches!(event, WorldEvent::Client { .. } | WorldEvent::LinkTimeout { .. } | WorldEvent::Timeout { .. })
         });
     }
 }

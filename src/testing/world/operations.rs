@@ -10,10 +10,10 @@
 
 use std::collections::BTreeMap;
 
-use super::machine::Machine;
-use super::plan::{Fault, Plan};
-use super::{Death, MILLI, SECOND, World};
-use crate::history::Time;
+use super::machine::SimMachine;
+use super::plan::{FaultKind, RunPlan};
+use super::{ProcessDeath, MILLI, SECOND, World};
+use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_sequencer::node::View;
 use etchd_state::apply::alarms::kind;
@@ -22,12 +22,12 @@ use etchd_stdx::prng::Prng;
 /// The quota of a member with `--auto-disarm`, which a few dozen versions fill.
 pub(super) const SMALL_QUOTA: u64 = 3_000;
 
-/// The machine whose disk is full in [`Operation::FullDisk`].
+/// The machine whose disk is full in [`TestedFeature::FullDisk`].
 pub(super) const FULL_MACHINE: usize = 0;
 
 /// Which of these features a run tests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Operation {
+pub enum TestedFeature {
     /// None of them.
     #[default]
     None,
@@ -43,13 +43,13 @@ pub enum Operation {
 
 /// The checkers' state.
 #[derive(Default)]
-pub(super) struct Observations {
+pub(super) struct OperationObservations {
     /// When each entry was first applied anywhere.
-    applied: Vec<(Time, u64)>,
+    applied: Vec<(SimTime, u64)>,
     /// Since when a condition has held without a break, by the machine and its life.
-    since: BTreeMap<(usize, usize), Time>,
+    since: BTreeMap<(usize, usize), SimTime>,
     /// Since when only members with `--avoid-leading` have led.
-    reluctant: Option<Time>,
+    reluctant: Option<SimTime>,
     has_alarm: bool,
     applied_max: u64,
     /// The applied index of [`FULL_MACHINE`] at its last turn.
@@ -58,42 +58,42 @@ pub(super) struct Observations {
     led_when_full: bool,
 }
 
-impl Plan {
+impl RunPlan {
     /// Draws which of these features the run tests, with a separate PRNG.
     pub(super) fn draw_operation(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         let is_plain = injected_bug.is_none() && self.flood == 0 && self.greed == 0;
         self.operation = match injected_bug {
-            Some(InjectedBug::M41) => Operation::Stops,
-            Some(InjectedBug::M42 | InjectedBug::M51) => Operation::LearnersServe,
-            Some(InjectedBug::M44) => Operation::Disarms,
-            Some(InjectedBug::M69) => Operation::FullDisk,
-            _ if !is_plain => Operation::None,
-            _ if self.only_learners_join && self.spares > 0 && !self.has_shadows => Operation::LearnersServe,
+            Some(InjectedBug::M41) => TestedFeature::Stops,
+            Some(InjectedBug::M42 | InjectedBug::M51) => TestedFeature::LearnersServe,
+            Some(InjectedBug::M44) => TestedFeature::Disarms,
+            Some(InjectedBug::M69) => TestedFeature::FullDisk,
+            _ if !is_plain => TestedFeature::None,
+            _ if self.only_learners_join && self.spares > 0 && !self.has_shadows => TestedFeature::LearnersServe,
             _ if !self.has_others() && prng.chance(1, 10) => {
-                [Operation::Stops, Operation::Disarms][prng.below(2) as usize]
+                [TestedFeature::Stops, TestedFeature::Disarms][prng.below(2) as usize]
             }
-            _ if self.is_plain_cluster() && prng.chance(1, 5) => Operation::FullDisk,
-            _ => Operation::None,
+            _ if self.is_plain_cluster() && prng.chance(1, 5) => TestedFeature::FullDisk,
+            _ => TestedFeature::None,
         };
         match self.operation {
-            Operation::Stops => {
+            TestedFeature::Stops => {
                 // Each stop costs an election timeout without clients at the next start.
                 self.fault_time *= 3;
                 self.faults.fill(0);
-                (self.faults[Fault::Stop as usize], self.faults[Fault::StickLink as usize]) = (1, 2);
+                (self.faults[FaultKind::Stop as usize], self.faults[FaultKind::StickLink as usize]) = (1, 2);
             }
-            Operation::LearnersServe => (self.spares, self.only_learners_join) = (self.spares.max(1), true),
-            Operation::Disarms => {
+            TestedFeature::LearnersServe => (self.spares, self.only_learners_join) = (self.spares.max(1), true),
+            TestedFeature::Disarms => {
                 self.compact_every = 20;
                 self.calm_time = self.calm_time.max(15 * SECOND);
             }
-            Operation::FullDisk => {
+            TestedFeature::FullDisk => {
                 // The WAL first uses up its segments and the reserve.
                 (self.fault_time, self.fault_every, self.segment_bytes) = (20 * SECOND, SECOND, 256 << 10);
                 self.faults.fill(0);
-                self.faults[Fault::NoSpace as usize] = 1;
+                self.faults[FaultKind::NoSpace as usize] = 1;
             }
-            Operation::None => {}
+            TestedFeature::None => {}
         }
     }
 
@@ -111,7 +111,7 @@ impl Plan {
 
 impl World {
     /// How long a condition has held at a machine, counted from the end of its last pause at the earliest.
-    pub(super) fn lasted(&mut self, number: usize, holds: bool) -> Time {
+    pub(super) fn lasted(&mut self, number: usize, holds: bool) -> SimTime {
         let (machine, since) = (&self.machines[number], &mut self.observations.since);
         if !holds {
             since.remove(&(number, machine.life));
@@ -125,17 +125,17 @@ impl World {
     /// Checks a member after a turn of its first core.
     pub(super) fn see_operation(&mut self, number: usize, view: &View, has_watchers: bool) {
         match self.plan.operation {
-            Operation::None => {}
-            Operation::Stops => {
+            TestedFeature::None => {}
+            TestedFeature::Stops => {
                 // A client that is still sending is not frozen. One that stops is found a second later.
-                let stopping = self.lasted(number, self.machines[number].dying == Some(Death::Stop));
+                let stopping = self.lasted(number, self.machines[number].dying == Some(ProcessDeath::Stop));
                 if stopping > 2_500 * MILLI && self.now - self.machines[number].received_at > 1_200 * MILLI {
                     self.violation("C20", "the stop of a lone member waits for a frozen client".to_owned());
                 }
             }
-            Operation::LearnersServe => self.see_age(number, view, has_watchers),
-            Operation::Disarms => self.see_alarm(number, view),
-            Operation::FullDisk => self.see_full_disk(number, view, has_watchers),
+            TestedFeature::LearnersServe => self.see_age(number, view, has_watchers),
+            TestedFeature::Disarms => self.see_alarm(number, view),
+            TestedFeature::FullDisk => self.see_full_disk(number, view, has_watchers),
         }
     }
 
@@ -175,7 +175,7 @@ impl World {
             );
             return self.violation("C21", text);
         }
-        let is_too_old = machine.clock(self.now).since(fresh_at).as_nanos() as Time > self.plan.election;
+        let is_too_old = machine.clock(self.now).since(fresh_at).as_nanos() as SimTime > self.plan.election;
         if self.lasted(number, is_too_old) > 4 * self.plan.election + self.truth.slack && has_watchers {
             self.violation("C21", format!("learner {number} keeps watchers although its data is too old"));
         }
@@ -190,7 +190,7 @@ impl World {
             self.observations.reluctant = None;
             return;
         }
-        let is_willing = |(other, machine): (usize, &Machine)| {
+        let is_willing = |(other, machine): (usize, &SimMachine)| {
             let id = machine.member_config.as_ref().map(|config| config.id);
             let votes = self.members.iter().any(|member| Some(member.id) == id && !member.is_learner);
             votes && !machine.is_faulty && !self.plan.flags_of(other).avoids_leading

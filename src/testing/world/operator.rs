@@ -9,11 +9,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::machine::Machine;
+use super::machine::SimMachine;
 use super::network::peer_url;
 use super::start::first_members;
-use super::{Death, Event, Phase, SECOND, World};
-use crate::history::{AccessPeriod, Guest, Time};
+use super::{ProcessDeath, WorldEvent, RunPhase, SECOND, World};
+use crate::history::{AccessPeriod, RestrictedClient, SimTime};
 use etchd_consensus::cluster::Member;
 use etchd_sequencer::node::View;
 use etchd_state::api::codec::encode;
@@ -23,7 +23,7 @@ use etchd_state::api::requests::{
     AuthUserRevokeRoleRequest, AuthenticateRequest, MemberAddRequest, MemberPromoteRequest,
     MemberRemoveRequest, Permission, Secret, UserAddOptions,
 };
-use etchd_state::auth::{Auth, ROOT};
+use etchd_state::auth::{AuthState, ROOT};
 use etchd_stdx::types::Revision;
 
 /// The user and the role of the client with restricted permissions.
@@ -55,11 +55,11 @@ impl World {
     /// Takes the operator's due actions, and schedules the next ones.
     pub(super) fn operate(&mut self) {
         let next = self.delay(SECOND / 4, 3 * self.plan.election);
-        self.after(next, Event::Operator);
+        self.after(next, WorldEvent::Operator);
         for machine in 0..self.machines.len() {
             self.assign_member(machine);
         }
-        if self.phase == Phase::Faults
+        if self.phase == RunPhase::Faults
             && let Some((path, message)) = self.draw_change()
         {
             self.send_via_any_client(path, &message);
@@ -91,7 +91,7 @@ impl World {
     pub(super) fn wipe(&mut self, number: usize) {
         self.machines[number].is_given_up = true;
         if self.machines[number].running {
-            self.die(number, Death::Kill);
+            self.die(number, ProcessDeath::Kill);
         } else {
             self.clear(number);
         }
@@ -108,11 +108,11 @@ impl World {
     pub(super) fn clear(&mut self, number: usize) {
         let machine = &mut self.machines[number];
         let cores = machine.completions.len();
-        *machine = Machine {
+        *machine = SimMachine {
             wall_ahead: machine.wall_ahead,
             gains: machine.gains,
             fetches: machine.fetches,
-            ..Machine::new(machine.life, cores)
+            ..SimMachine::new(machine.life, cores)
         };
     }
 
@@ -147,11 +147,11 @@ impl World {
     /// Requests the users of the plan, and authentication. All requests are sent at once, and repeated until
     /// everything exists.
     pub(super) fn make_users(&mut self) {
-        let Some(Guest { since, .. }) = self.truth.guest else { return };
-        if since.is_some() && !self.plan.revokes || self.phase == Phase::Rest {
+        let Some(RestrictedClient { since, .. }) = self.truth.guest else { return };
+        if since.is_some() && !self.plan.revokes || self.phase == RunPhase::Rest {
             return;
         }
-        self.after(SECOND / 4 + self.truth.slack, Event::Users);
+        self.after(SECOND / 4 + self.truth.slack, WorldEvent::Users);
         let ready = (0..self.clients.len()).filter(|client| self.is_ready(*client));
         let Some(client) = ready.into_iter().find(|client| self.plan.guest() != Some(*client)) else {
             return;
@@ -168,7 +168,7 @@ impl World {
     /// Adds users with a password, logs them in and deletes them, so that members have tokens to invalidate.
     fn change_visitor(&mut self, client: usize) {
         let (turn, password) = (self.now / (SECOND / 2), Secret("secret".to_owned()));
-        let name = |age: Time| format!("visitor{}", turn.saturating_sub(age) / 3);
+        let name = |age: SimTime| format!("visitor{}", turn.saturating_sub(age) / 3);
         let (method, message) = match turn % 3 {
             0 => ("UserAdd", encode(&AuthUserAddRequest { name: name(0), password, ..Default::default() })),
             1 => ("Authenticate", encode(&AuthenticateRequest { name: name(0), password })),
@@ -213,7 +213,7 @@ impl World {
 
     /// Revokes one or all permissions of the restricted client when it has had them for a while. In most runs,
     /// they are repeatedly regranted.
-    fn change_permissions(&mut self, client: usize, since: Time) {
+    fn change_permissions(&mut self, client: usize, since: SimTime) {
         if self.now < since + self.plan.election || !self.later.chance(1, 4) {
             return;
         }
@@ -240,7 +240,7 @@ impl World {
     }
 
     /// Records the users as of the newest entry.
-    pub(super) fn see_users(&mut self, auth: &Auth, revision: Revision) {
+    pub(super) fn see_users(&mut self, auth: &AuthState, revision: Revision) {
         let (now, Some(guest)) = (self.now, &mut self.truth.guest) else { return };
         let has_role = auth.user(GUEST).is_some_and(|user| user.has_role(GUEST));
         let granted = auth.role(GUEST).filter(|_| has_role).map_or(&[][..], |role| &role.permissions);

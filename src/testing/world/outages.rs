@@ -1,10 +1,10 @@
 //! Long network faults: machines that are silent for minutes, and a member behind a low-bandwidth link. A run with
 //! one of them has no other faults, so that the healthy majority's guarantees can be checked throughout.
 
-use super::plan::Plan;
-use super::{Event, FOREVER, MILLI, Phase, SECOND, World};
+use super::plan::RunPlan;
+use super::{WorldEvent, FOREVER, MILLI, RunPhase, SECOND, World};
 use crate::checkers::liveness::RESPONSE_MAX;
-use crate::history::{Majority, Time};
+use crate::history::{MajorityPeriod, SimTime};
 use crate::injected_bug::InjectedBug;
 use etchd_stdx::limits::peers::STREAM_BYTES_MAX;
 use etchd_stdx::limits::raft::INFLIGHT_BYTES_MAX;
@@ -12,7 +12,7 @@ use etchd_stdx::limits::slice::APPEND_BYTES;
 use etchd_stdx::prng::Prng;
 
 /// The machines fall silent when the cluster has worked for this long.
-const SILENT_AFTER: Time = 6 * SECOND;
+const SILENT_AFTER: SimTime = 6 * SECOND;
 /// Behind a low-bandwidth link, windows, messages and streams are smaller by this factor, so that a run can fill
 /// them.
 const SCALE: usize = 64;
@@ -48,7 +48,7 @@ impl FlowLimits {
         FlowLimits { window: INFLIGHT_BYTES_MAX, message: APPEND_BYTES, stream: STREAM_BYTES_MAX };
 }
 
-impl Plan {
+impl RunPlan {
     /// Draws the bandwidth between members, and an outage for some clusters, with a separate PRNG.
     pub(super) fn draw_outage(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         self.bandwidth = 10_000_000 << prng.below(7);
@@ -107,10 +107,10 @@ impl Plan {
     }
 
     /// The bandwidth of a new connection from the first member to the second, in bytes per second.
-    pub(super) fn bandwidth_between(&self, members: [usize; 2], phase: Phase) -> u64 {
+    pub(super) fn bandwidth_between(&self, members: [usize; 2], phase: RunPhase) -> u64 {
         match self.outage {
             Some(Outage::Narrow { member, bandwidth })
-                if members.contains(&member) && phase == Phase::Faults =>
+                if members.contains(&member) && phase == RunPhase::Faults =>
             {
                 bandwidth
             }
@@ -123,7 +123,7 @@ impl World {
     /// Schedules the outage of the plan, if it has one.
     pub(super) fn begin_outage(&mut self) {
         match self.plan.outage {
-            Some(Outage::Silence(machines)) => self.after(SILENT_AFTER, Event::Silence { machines }),
+            Some(Outage::Silence(machines)) => self.after(SILENT_AFTER, WorldEvent::Silence { machines }),
             Some(Outage::Narrow { .. }) => self.counts.narrow_links += 1,
             None => {}
         }
@@ -155,13 +155,13 @@ impl World {
 
     /// Records that the members that are not silent can reach each other from `from` on, and schedules the end of
     /// that period.
-    fn expect_majority(&mut self, from: Time, was_parted: bool) {
+    fn expect_majority(&mut self, from: SimTime, was_parted: bool) {
         let mut until = from + 20 * SECOND + self.later.below(25 * SECOND);
         if until + 10 * SECOND < self.truth.calm {
-            self.at(until, Event::Interruption);
+            self.at(until, WorldEvent::Interruption);
         } else {
             until = self.truth.calm;
         }
-        self.truth.majorities.push(Majority { from, until, was_parted });
+        self.truth.majorities.push(MajorityPeriod { from, until, was_parted });
     }
 }

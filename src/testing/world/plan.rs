@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 
-use super::conditions::Conditions;
-use super::corruption::Corrupts;
-use super::flags::Flags;
-use super::forgetful::Forgets;
-use super::limits::Limits;
+use super::conditions::RunConditions;
+use super::corruption::CorruptionTarget;
+use super::flags::MachineFlags;
+use super::forgetful::LossMode;
+use super::limits::RunLimits;
 use super::lives::DOWN_TIME;
 use super::minority::{self, LastingFault};
 use super::outages::{FlowLimits, Outage};
 use super::{GAIN_MAX, LEADER_BACK, MILLI, SECOND, workload};
-use crate::history::Time;
+use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_protocol::wire::h2::connection::SendLimits;
 use etchd_state::api::requests::Permission;
@@ -20,7 +20,7 @@ use etchd_stdx::prng::Prng;
 
 /// Everything that is drawn before a run begins.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct RunPlan {
     /// The number of members.
     pub members: usize,
     /// The number of spare machines. If there are any, members are added and removed.
@@ -30,11 +30,11 @@ pub struct Plan {
     /// The value of `--max-learners`.
     pub learners_max: usize,
     /// The value of `--election-timeout`, in whole seconds.
-    pub election: Time,
+    pub election: SimTime,
     /// The other flags of each machine. Machines beyond the list have the defaults.
-    pub flags: Vec<Flags>,
+    pub flags: Vec<MachineFlags>,
     /// The conditions that last for the whole run.
-    pub conditions: Conditions,
+    pub conditions: RunConditions,
     /// True if the run has no faults besides these conditions.
     pub is_steady: bool,
     /// True if operators make calls as long as faults may happen.
@@ -42,7 +42,7 @@ pub struct Plan {
     /// True if the leader's disk hangs for a while after the other faults.
     pub leader_sticks: bool,
     /// For how long the leader's disk hangs.
-    pub leader_sticks_for: Time,
+    pub leader_sticks_for: SimTime,
     /// Members that stay faulty after the other faults, and what is wrong with each. They are fewer than
     /// half.
     pub lasting_faults: Vec<(usize, LastingFault)>,
@@ -61,13 +61,13 @@ pub struct Plan {
     /// True if a shadow is over its quota from the first key on.
     pub is_shadow_over_quota: bool,
     /// Which shutdown scenario or operator flag the run tests.
-    pub operation: super::operations::Operation,
+    pub operation: super::operations::TestedFeature,
     /// The number of clients.
     pub clients: usize,
     /// The number of cores of each member.
     pub cores: usize,
     /// The longest time until a core notices that it was woken.
-    pub wake_delay: Time,
+    pub wake_delay: SimTime,
     /// One turn in this many is followed by a pause of its core; 0 for no pauses.
     pub pause_every: u64,
     /// The number of keys that clients use.
@@ -75,16 +75,16 @@ pub struct Plan {
     /// The length of the longest value in bytes.
     pub value_bytes: u64,
     /// The mean time between two calls of a client.
-    pub call_every: Time,
+    pub call_every: SimTime,
     /// The number of calls that a client may have in flight.
     pub calls_at_once: usize,
     /// How long a client waits for the response to a call.
-    pub call_timeout: Time,
+    pub call_timeout: SimTime,
     /// How long a client waits for a connection, and how long a connection may be silent, before the client
     /// abandons it.
-    pub timeout: Time,
+    pub timeout: SimTime,
     /// After this time of silence the member checks whether a client is still there; 0 for never.
-    pub keepalive_idle: Time,
+    pub keepalive_idle: SimTime,
     /// The number of streams that a member accepts on a connection. Clients may ignore it, as real ones do.
     pub streams_max: u32,
     /// The size of the stream window that clients announce, in bytes.
@@ -98,27 +98,27 @@ pub struct Plan {
     /// The size of a WAL segment in bytes.
     pub segment_bytes: u64,
     /// The longest delay of the network.
-    pub network_delay: Time,
+    pub network_delay: SimTime,
     /// The longest duration of a WAL write.
-    pub disk_delay: Time,
+    pub disk_delay: SimTime,
     /// The number of bytes of a send that a socket buffers.
     pub socket_bytes: usize,
     /// The mean time between two faults; 0 for no faults.
-    pub fault_every: Time,
-    /// The weights of the faults, in the order of `Fault`.
+    pub fault_every: SimTime,
+    /// The weights of the faults, in the order of `FaultKind`.
     pub faults: [u64; FAULTS],
     /// True if monotonic clocks drift, by up to `clock_error`.
     pub clocks_drift: bool,
     /// The largest error of a clock, in nanoseconds per second.
-    pub clock_error: Time,
+    pub clock_error: SimTime,
     /// How often the log records the remaining TTL of leases. If it does, the TTLs are longer.
-    pub notes_lease_times: Option<Time>,
+    pub notes_lease_times: Option<SimTime>,
     /// After one turn in this many, a message of another member is repeated; 0 for never.
     pub repeat_every: u64,
     /// True if a start may find an unreadable file.
     pub read_errors: bool,
     /// The member whose disk loses synced data, and how that happens.
-    pub forgetful: Option<(usize, Forgets)>,
+    pub forgetful: Option<(usize, LossMode)>,
     /// True if data is corrupted while the power is off, by flipped bits and by misdirected writes.
     pub rot: bool,
     /// True if the power or the disk may fail during recovery.
@@ -126,7 +126,7 @@ pub struct Plan {
     /// One call in this many is a compaction; 0 for no compactions.
     pub compact_every: u64,
     /// The interval of periodic progress notifications.
-    pub progress_interval: Time,
+    pub progress_interval: SimTime,
     /// The number of requests that the member's front may have in flight.
     pub credits: usize,
     /// The limits on unsent data: the real ones, or small ones that a run can reach.
@@ -139,13 +139,13 @@ pub struct Plan {
     /// snapshot.
     pub log_bytes_kept: usize,
     /// The longest time for which a member is down. With a short log it is often long.
-    pub down_time: Time,
+    pub down_time: SimTime,
     /// The memory budget in bytes, beyond which segments move to their files. With `None`, nothing is measured.
     pub memory_budget: Option<u64>,
     /// The memory limits, if they are so small that clients fill them.
-    pub limits: Option<Limits>,
+    pub limits: Option<RunLimits>,
     /// The longest duration of a fetch from a mapped file.
-    pub fetch_delay: Time,
+    pub fetch_delay: SimTime,
     /// True if members compare their data, before they serve and every second.
     pub compares_data: bool,
     /// True if clients sometimes request a defragmentation.
@@ -165,18 +165,18 @@ pub struct Plan {
     /// True if the permissions are also regranted, and revoked again.
     pub regrants: bool,
     /// How long faults happen.
-    pub fault_time: Time,
+    pub fault_time: SimTime,
     /// How long clients continue to work after the last fault.
-    pub calm_time: Time,
+    pub calm_time: SimTime,
     /// How long clients are idle at the end, so that leases expire.
-    pub rest_time: Time,
+    pub rest_time: SimTime,
     /// What becomes corrupt, in a run in which members repair themselves.
-    pub corrupts: Option<Corrupts>,
+    pub corrupts: Option<CorruptionTarget>,
 }
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(super) enum FaultKind {
     Kill,
     PowerCut,
     Stop,
@@ -193,46 +193,46 @@ pub(super) enum Fault {
     Part,
 }
 
-impl Fault {
-    const ALL: [Fault; FAULTS] = [
-        Fault::Kill,
-        Fault::PowerCut,
-        Fault::Stop,
-        Fault::WriteError,
-        Fault::NoSpace,
-        Fault::Stall,
-        Fault::CloseLink,
-        Fault::ResetLink,
-        Fault::LoseLink,
-        Fault::StickLink,
-        Fault::RefuseConnections,
-        Fault::Jump,
-        Fault::StickDisk,
-        Fault::Part,
+impl FaultKind {
+    const ALL: [FaultKind; FAULTS] = [
+        FaultKind::Kill,
+        FaultKind::PowerCut,
+        FaultKind::Stop,
+        FaultKind::WriteError,
+        FaultKind::NoSpace,
+        FaultKind::Stall,
+        FaultKind::CloseLink,
+        FaultKind::ResetLink,
+        FaultKind::LoseLink,
+        FaultKind::StickLink,
+        FaultKind::RefuseConnections,
+        FaultKind::Jump,
+        FaultKind::StickDisk,
+        FaultKind::Part,
     ];
 }
 
 const FAULTS: usize = 14;
 
 /// A fault or feature that can be removed from a plan: its name, and the function that removes it.
-pub(crate) type RemovableFault = (&'static str, fn(&mut Plan));
+pub(crate) type RemovableFault = (&'static str, fn(&mut RunPlan));
 
 /// Everything that can be removed from a plan, to find the shortest run that still shows a violation.
 pub const REMOVABLE_FAULTS: &[RemovableFault] = &[
-    ("kills", |plan| plan.faults[Fault::Kill as usize] = 0),
-    ("power-cuts", |plan| plan.faults[Fault::PowerCut as usize] = 0),
-    ("stops", |plan| plan.faults[Fault::Stop as usize] = 0),
-    ("write-errors", |plan| plan.faults[Fault::WriteError as usize] = 0),
-    ("full-disks", |plan| plan.faults[Fault::NoSpace as usize] = 0),
-    ("pauses", |plan| plan.faults[Fault::Stall as usize] = 0),
-    ("closed-links", |plan| plan.faults[Fault::CloseLink as usize] = 0),
-    ("reset-links", |plan| plan.faults[Fault::ResetLink as usize] = 0),
-    ("lost-links", |plan| plan.faults[Fault::LoseLink as usize] = 0),
-    ("stuck-links", |plan| plan.faults[Fault::StickLink as usize] = 0),
-    ("refused-dials", |plan| plan.faults[Fault::RefuseConnections as usize] = 0),
-    ("clock-jumps", |plan| plan.faults[Fault::Jump as usize] = 0),
-    ("stuck-disks", |plan| plan.faults[Fault::StickDisk as usize] = 0),
-    ("partitions", |plan| plan.faults[Fault::Part as usize] = 0),
+    ("kills", |plan| plan.faults[FaultKind::Kill as usize] = 0),
+    ("power-cuts", |plan| plan.faults[FaultKind::PowerCut as usize] = 0),
+    ("stops", |plan| plan.faults[FaultKind::Stop as usize] = 0),
+    ("write-errors", |plan| plan.faults[FaultKind::WriteError as usize] = 0),
+    ("full-disks", |plan| plan.faults[FaultKind::NoSpace as usize] = 0),
+    ("pauses", |plan| plan.faults[FaultKind::Stall as usize] = 0),
+    ("closed-links", |plan| plan.faults[FaultKind::CloseLink as usize] = 0),
+    ("reset-links", |plan| plan.faults[FaultKind::ResetLink as usize] = 0),
+    ("lost-links", |plan| plan.faults[FaultKind::LoseLink as usize] = 0),
+    ("stuck-links", |plan| plan.faults[FaultKind::StickLink as usize] = 0),
+    ("refused-dials", |plan| plan.faults[FaultKind::RefuseConnections as usize] = 0),
+    ("clock-jumps", |plan| plan.faults[FaultKind::Jump as usize] = 0),
+    ("stuck-disks", |plan| plan.faults[FaultKind::StickDisk as usize] = 0),
+    ("partitions", |plan| plan.faults[FaultKind::Part as usize] = 0),
     ("rot", |plan| plan.rot = false),
     ("cut-starts", |plan| plan.cut_recovery = false),
     ("clock-drift", |plan| plan.clocks_drift = false),
@@ -254,7 +254,7 @@ pub const REMOVABLE_FAULTS: &[RemovableFault] = &[
     ("mapped-files", |plan| plan.memory_budget = None),
     ("shadows", |plan| plan.has_shadows = false),
     ("operations", |plan| plan.operation = Default::default()),
-    ("conditions", |plan| plan.conditions = Conditions::default()),
+    ("conditions", |plan| plan.conditions = RunConditions::default()),
     ("flags", |plan| plan.flags.clear()),
     ("errands", |plan| plan.has_errands = false),
     ("revocations", |plan| plan.revokes = false),
@@ -280,9 +280,9 @@ const SMALL_SEND: SendLimits = SendLimits {
     responses: 64 << 10,
 };
 
-impl Plan {
+impl RunPlan {
     /// Draws a plan. With `changes`, members join and leave the cluster.
-    pub(super) fn draw(prng: &mut Prng, injected_bug: Option<InjectedBug>, changes: bool) -> Plan {
+    pub(super) fn draw(prng: &mut Prng, injected_bug: Option<InjectedBug>, changes: bool) -> RunPlan {
         let big = prng.chance(1, 6);
         let small = prng.chance(1, 2);
         let keys_max = if prng.chance(1, 2) { 6 } else { 40 };
@@ -291,14 +291,14 @@ impl Plan {
             None => [1, 1, 3, 3, 3, 5][prng.below(6) as usize],
             Some(injected_bug) => 1 + 2 * usize::from(injected_bug.is_of_clusters()),
         };
-        let mut plan = Plan {
+        let mut plan = RunPlan {
             members,
             spares: 0,
             episodes: 0,
             learners_max: 1,
             election: SECOND,
             flags: Vec::new(),
-            conditions: Conditions::default(),
+            conditions: RunConditions::default(),
             is_steady: false,
             has_errands: false,
             leader_sticks: false,
@@ -374,7 +374,7 @@ impl Plan {
             *weight = if prng.chance(1, 2) { 1 + prng.below(4) } else { 0 };
         }
         if members == 1 {
-            plan.faults[Fault::Part as usize] = 0;
+            plan.faults[FaultKind::Part as usize] = 0;
         } else {
             if injected_bug.is_none() && prng.chance(1, 2) {
                 plan.shorten_log(prng);
@@ -384,7 +384,7 @@ impl Plan {
                 plan.checkpoint_log_bytes = 1 << 40;
                 plan.defragments = false;
             }
-            plan.faults[Fault::NoSpace as usize] = 0;
+            plan.faults[FaultKind::NoSpace as usize] = 0;
             plan.calm_time += 8 * SECOND;
             if changes {
                 plan.spares = 1 + prng.below(2) as usize;
@@ -426,7 +426,7 @@ impl Plan {
             }
         }
         if self.has_others() && prng.chance(1, 4) {
-            self.faults[Fault::NoSpace as usize] = 1 + prng.below(4);
+            self.faults[FaultKind::NoSpace as usize] = 1 + prng.below(4);
         }
         self.clocks_drift = prng.chance(1, 4);
         self.leader_sticks = self.members > 2 && prng.chance(1, 3);
@@ -471,7 +471,7 @@ impl Plan {
             self.leader_sticks_for = 10 * SECOND;
         }
         if self.members > 2 && !changes && is_well && prng.chance(1, 3) {
-            let forgets = if prng.chance(1, 2) { Forgets::Syncs } else { Forgets::Days };
+            let forgets = if prng.chance(1, 2) { LossMode::Syncs } else { LossMode::Days };
             self.forgetful = Some((prng.below(self.members as u64) as usize, forgets));
         }
     }
@@ -605,7 +605,7 @@ impl Plan {
     /// The longest time that the modest client may wait behind greedy ones: for the WAL write in flight, for its
     /// own, and for one more that the other client fills, plus the network delays to the member and back. A WAL
     /// write takes up to two `disk_delay`.
-    pub(super) fn modest_wait_max(&self) -> Time {
+    pub(super) fn modest_wait_max(&self) -> SimTime {
         3 * 2 * self.disk_delay + 4 * self.network_delay
     }
 
@@ -648,15 +648,15 @@ impl Plan {
     /// Sets the conditions without which an injected bug can't show. The seed decides how and when it shows.
     fn favour(&mut self, injected_bug: Option<InjectedBug>) {
         match injected_bug {
-            Some(InjectedBug::M1 | InjectedBug::M18) => self.expect_fault(Fault::PowerCut),
+            Some(InjectedBug::M1 | InjectedBug::M18) => self.expect_fault(FaultKind::PowerCut),
             Some(InjectedBug::M2) => {
-                self.expect_fault(Fault::Kill);
-                self.expect_fault(Fault::Part);
+                self.expect_fault(FaultKind::Kill);
+                self.expect_fault(FaultKind::Part);
             }
-            Some(InjectedBug::M5) => self.expect_fault(Fault::Part),
+            Some(InjectedBug::M5) => self.expect_fault(FaultKind::Part),
             Some(InjectedBug::M21) => {
-                self.expect_fault(Fault::Part);
-                self.expect_fault(Fault::Kill);
+                self.expect_fault(FaultKind::Part);
+                self.expect_fault(FaultKind::Kill);
             }
             Some(InjectedBug::M22) => (self.leader_sticks, self.leader_sticks_for) = (true, 10 * SECOND),
             Some(InjectedBug::M33) => {
@@ -665,22 +665,22 @@ impl Plan {
                 self.defragments = true;
             }
             Some(InjectedBug::M6 | InjectedBug::M7 | InjectedBug::M12) => {
-                self.crowd(Fault::Part);
+                self.crowd(FaultKind::Part);
                 self.has_bridges = false;
             }
             Some(InjectedBug::M3) => {
-                self.crowd(Fault::PowerCut);
+                self.crowd(FaultKind::PowerCut);
                 self.disk_delay = 60 * MILLI;
             }
             Some(InjectedBug::M27 | InjectedBug::M45 | InjectedBug::M77) => {
                 self.log_bytes_kept = 1 << 10;
                 self.down_time = 8 * SECOND;
-                self.expect_fault(Fault::Kill);
+                self.expect_fault(FaultKind::Kill);
             }
             Some(InjectedBug::M76 | InjectedBug::M78 | InjectedBug::M79) => {
                 self.log_bytes_kept = 1 << 10;
                 self.compact_every = 20;
-                self.crowd(Fault::Part);
+                self.crowd(FaultKind::Part);
                 // The requests have to outlast the partition.
                 self.call_timeout = 8 * SECOND;
                 self.checkpoint_log_bytes = 4 << 10;
@@ -688,13 +688,13 @@ impl Plan {
             Some(InjectedBug::M67) => {
                 self.log_bytes_kept = 1 << 10;
                 self.down_time = 8 * SECOND;
-                self.expect_fault(Fault::PowerCut);
+                self.expect_fault(FaultKind::PowerCut);
             }
-            Some(InjectedBug::M68) => self.expect_fault(Fault::PowerCut),
-            Some(InjectedBug::M17) => self.expect_fault(Fault::WriteError),
+            Some(InjectedBug::M68) => self.expect_fault(FaultKind::PowerCut),
+            Some(InjectedBug::M17) => self.expect_fault(FaultKind::WriteError),
             Some(InjectedBug::M16) => {
                 self.rot = true;
-                self.expect_fault(Fault::PowerCut);
+                self.expect_fault(FaultKind::PowerCut);
             }
             Some(InjectedBug::M8 | InjectedBug::M10) => {
                 self.stalls = true;
@@ -706,17 +706,17 @@ impl Plan {
             }
             Some(InjectedBug::M4) => {
                 self.checkpoint_log_bytes = 32 << 10;
-                self.expect_fault(Fault::Kill);
+                self.expect_fault(FaultKind::Kill);
             }
             Some(InjectedBug::M66) => {
                 self.checkpoint_log_bytes = 32 << 10;
-                self.expect_fault(Fault::PowerCut);
+                self.expect_fault(FaultKind::PowerCut);
             }
             Some(InjectedBug::M9) => self.compact_every = 20,
-            Some(InjectedBug::M13) => self.expect_fault(Fault::Jump),
+            Some(InjectedBug::M13) => self.expect_fault(FaultKind::Jump),
             Some(InjectedBug::M15) => {
                 self.rot = true;
-                self.expect_fault(Fault::PowerCut);
+                self.expect_fault(FaultKind::PowerCut);
             }
             Some(InjectedBug::M74) => {
                 self.compact_every = 20;
@@ -730,7 +730,7 @@ impl Plan {
             }
             Some(InjectedBug::M25) => {
                 self.compact_every = 20;
-                self.expect_fault(Fault::Kill);
+                self.expect_fault(FaultKind::Kill);
             }
             Some(InjectedBug::M26) => {
                 self.credits = 2;
@@ -745,7 +745,7 @@ impl Plan {
     }
 
     /// Lets many clients work on all members, with one kind of fault.
-    fn crowd(&mut self, fault: Fault) {
+    fn crowd(&mut self, fault: FaultKind) {
         // Calls without a response must not keep a client from making further calls.
         self.clients = 6;
         self.call_every = 10 * MILLI;
@@ -760,7 +760,7 @@ impl Plan {
         self.fault_every = 3 * SECOND;
     }
 
-    fn expect_fault(&mut self, fault: Fault) {
+    fn expect_fault(&mut self, fault: FaultKind) {
         self.fault_every = SECOND;
         self.faults[fault as usize] = 4;
     }
@@ -772,12 +772,12 @@ impl Plan {
 
     /// True if processes may die.
     pub(super) fn has_deaths(&self) -> bool {
-        self.fault_every > 0 && self.faults[Fault::Kill as usize] + self.faults[Fault::PowerCut as usize] > 0
+        self.fault_every > 0 && self.faults[FaultKind::Kill as usize] + self.faults[FaultKind::PowerCut as usize] > 0
     }
 
-    pub(super) fn draw_fault(&self, prng: &mut Prng) -> Fault {
+    pub(super) fn draw_fault(&self, prng: &mut Prng) -> FaultKind {
         let mut at = prng.below(self.faults.iter().sum());
-        for (fault, weight) in Fault::ALL.into_iter().zip(self.faults) {
+        for (fault, weight) in FaultKind::ALL.into_iter().zip(self.faults) {
             if at < weight {
                 return fault;
             }

@@ -8,22 +8,22 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use super::machine::Machine;
-use super::start::{NotStarted, Store, wal_config};
-use super::{Death, MILLI, Phase, SECOND, World};
-use crate::history::Time;
+use super::machine::SimMachine;
+use super::start::{NotStarted, SimStore, wal_config};
+use super::{ProcessDeath, MILLI, RunPhase, SECOND, World};
+use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::wal;
 use etchd_member::import::steps::{self, CheckpointFiles, ImportStore, StepError};
 use etchd_member::recovery::{DataStore, RecoverError};
-use etchd_sequencer::etcd::import::{Import, Imported};
-use etchd_sequencer::etcd::received::{self, InstallMark, Replace};
-use etchd_sequencer::etcd::source::Source;
+use etchd_sequencer::etcd::import::{EtcdImport, ImportedState};
+use etchd_sequencer::etcd::received::{self, InstallMark, StateReplacer};
+use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_stdx::append::AppendBuf;
-use etchd_stdx::simulated_disk::{DiskError, Faults};
+use etchd_stdx::simulated_disk::{DiskError, DiskFaults};
 use etchd_stdx::types::{LogIndex, Term};
-use etchd_store::files::{Batch, Content, FileJob, FileName, JobToken, ReceiveJob};
+use etchd_store::files::{SyncBatch, FileContent, FileJob, FileName, JobToken, ReceiveJob};
 
 /// The directory of the member's own data, which a snapshot may replace.
 pub(super) const OWN: &str = "";
@@ -36,7 +36,7 @@ pub(super) const CONVERTED: &str = "received-snapshot/etchd/";
 impl World {
     /// Stores the snapshot that another member sends.
     pub(super) fn receive(&mut self, member: usize, job: ReceiveJob) -> Result<(), DiskError> {
-        if self.phase == Phase::Faults && self.plan.has_deaths() && self.prng.chance(1, 10) {
+        if self.phase == RunPhase::Faults && self.plan.has_deaths() && self.prng.chance(1, 10) {
             self.fail_coming_sync(member, &job);
         }
         let machine = &mut self.machines[member];
@@ -56,10 +56,10 @@ impl World {
     }
 
     /// The extra time that a job takes if it installs a snapshot. Some installs outlast an election.
-    pub(super) fn install_time(&mut self, job: &FileJob) -> Time {
+    pub(super) fn install_time(&mut self, job: &FileJob) -> SimTime {
         let is_install = matches!(job, FileJob::Receive(ReceiveJob::Install { .. }));
         let most = (self.truth.calm.saturating_sub(self.now) / 2).min(6 * SECOND);
-        if is_install && self.phase == Phase::Faults && self.prng.chance(1, 2) {
+        if is_install && self.phase == RunPhase::Faults && self.prng.chance(1, 2) {
             self.prng.below(most + MILLI)
         } else {
             0
@@ -71,7 +71,7 @@ impl World {
         if matches!(job, ReceiveJob::Finish(_) | ReceiveJob::Accept(_) | ReceiveJob::Install { .. }) {
             let disk = &mut self.machines[member].disk;
             let fail_sync = Some(disk.counts().1 + 1 + self.prng.below(3));
-            disk.set_faults(Faults { fail_sync, ..Faults::default() });
+            disk.set_faults(DiskFaults { fail_sync, ..DiskFaults::default() });
         }
     }
 
@@ -86,7 +86,7 @@ impl World {
         };
         let mark = InstallMark::parse(mark).expect("it was just written");
         let skips_syncs = self.injected_bug == Some(InjectedBug::M67);
-        let files = Converted { machine: RefCell::new(machine), skips_syncs };
+        let files = ConvertedSnapshot { machine: RefCell::new(machine), skips_syncs };
         let converted =
             import(&database, mark, self.injected_bug).and_then(|it| copy(it, &files, usize::MAX));
         let (imported, images) = converted.map_err(|error| match error {
@@ -94,7 +94,7 @@ impl World {
             NotStarted::Rejected(why) => panic!("a peer has sent an invalid snapshot: {why}"),
         })?;
         steps::write_checkpoint(&files, &imported)?;
-        let loaded = steps::load_images::<Store<'_>>(&imported, images, self.prng.next_u64());
+        let loaded = steps::load_images::<SimStore<'_>>(&imported, images, self.prng.next_u64());
         self.machines[member].outputs.lock().state = Some(loaded.expect("it was just converted"));
         self.counts.restored_from_memory += 1;
         Ok(())
@@ -107,12 +107,12 @@ impl World {
         else {
             return false;
         };
-        Source::of_database(database)
+        EtcdSource::of_database(database)
             .is_ok_and(|source| source.excess(database.len() as u64, memory).is_some())
     }
 }
 
-impl Machine {
+impl SimMachine {
     fn begin_snapshot(&mut self, fits_in_memory: bool) -> Result<(), DiskError> {
         self.discard_snapshot()?;
         self.snapshot_in_memory = fits_in_memory.then(Vec::new);
@@ -156,9 +156,9 @@ fn import(
     database: &[u8],
     mut mark: InstallMark,
     bug: Option<InjectedBug>,
-) -> Result<Import<'_>, NotStarted> {
+) -> Result<EtcdImport<'_>, NotStarted> {
     let mut source =
-        Source::of_database(database).map_err(|error| NotStarted::Rejected(error.to_string()))?;
+        EtcdSource::of_database(database).map_err(|error| NotStarted::Rejected(error.to_string()))?;
     // The database of etcd 3.5 has a member as it was added, perhaps as a learner.
     if let Some(member) = source.tables.membership.members.last_mut() {
         *member = Member {
@@ -169,34 +169,34 @@ fn import(
         };
     }
     mark.message.take_if(|_| bug == Some(InjectedBug::M45));
-    Ok(mark.import(source, Store::PAGES).map_err(StepError::Source)?)
+    Ok(mark.import(source, SimStore::PAGES).map_err(StepError::Source)?)
 }
 
 /// Writes the remaining segments, and returns them with the rest of the state.
 fn copy(
-    mut import: Import<'_>,
+    mut import: EtcdImport<'_>,
     files: &impl CheckpointFiles<Error = DiskError>,
     step_bytes: usize,
-) -> Result<(Imported, Vec<Arc<AppendBuf>>), NotStarted> {
+) -> Result<(ImportedState, Vec<Arc<AppendBuf>>), NotStarted> {
     let (mut segments, mut images) = (Vec::new(), Vec::new());
     while let Some(segment) = import.next_segment().map_err(StepError::Source)? {
         images.push(Arc::clone(&segment.image));
         segments.push((segment, import.manifest()));
     }
-    steps::write_segments(files, segments, step_bytes, Content::Image)?;
+    steps::write_segments(files, segments, step_bytes, FileContent::Image)?;
     Ok((import.finish(), images))
 }
 
 /// The checkpoint of a snapshot that was received into memory.
-struct Converted<'a> {
-    machine: RefCell<&'a mut Machine>,
+struct ConvertedSnapshot<'a> {
+    machine: RefCell<&'a mut SimMachine>,
     skips_syncs: bool,
 }
 
-impl CheckpointFiles for Converted<'_> {
+impl CheckpointFiles for ConvertedSnapshot<'_> {
     type Error = DiskError;
 
-    fn write(&self, files: Batch) -> Result<(), DiskError> {
+    fn write(&self, files: SyncBatch) -> Result<(), DiskError> {
         let mut machine = self.machine.borrow_mut();
         let paths = machine.write_batch(CONVERTED, files)?;
         paths.iter().filter(|_| !self.skips_syncs).try_for_each(|path| machine.disk.sync(path))
@@ -215,8 +215,8 @@ impl CheckpointFiles for Converted<'_> {
 }
 
 /// Finishes an install that the previous life left incomplete, if there is one.
-pub(super) fn take(own: Store<'_>, salt: u64) -> Result<(), NotStarted> {
-    received::install_received(&Files { own, salt, makes_space: salt.is_multiple_of(3) })
+pub(super) fn take(own: SimStore<'_>, salt: u64) -> Result<(), NotStarted> {
+    received::install_received(&SimMemberFiles { own, salt, makes_space: salt.is_multiple_of(3) })
 }
 
 /// Carries out the job of a running member's install, if one is due. The process may die at any step.
@@ -226,9 +226,9 @@ pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
     if !world.machines[member].lives(process) {
         return;
     }
-    if world.phase == Phase::Faults && world.plan.has_deaths() && world.machines[member].dying.is_none() {
+    if world.phase == RunPhase::Faults && world.plan.has_deaths() && world.machines[member].dying.is_none() {
         let (death, steps) =
-            ([Death::Kill, Death::PowerCut][world.prng.below(2) as usize], world.prng.below(24));
+            ([ProcessDeath::Kill, ProcessDeath::PowerCut][world.prng.below(2) as usize], world.prng.below(24));
         match world.prng.below(16) {
             0 | 1 => world.machines[member].fuse = Some((steps as u32, death)),
             2 => world.fail_coming_sync(member, &job),
@@ -244,8 +244,8 @@ pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
         );
     }
     drop(world);
-    let own = Store { world: shared, member, directory: OWN };
-    let files = |makes_space| Files { own, salt, makes_space };
+    let own = SimStore { world: shared, member, directory: OWN };
+    let files = |makes_space| SimMemberFiles { own, salt, makes_space };
     let is_loaded = outputs.lock().state.is_some();
     let done = match job {
         ReceiveJob::Accept(mark) => {
@@ -276,16 +276,16 @@ pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
 }
 
 /// The files of a member.
-struct Files<'a> {
-    own: Store<'a>,
+struct SimMemberFiles<'a> {
+    own: SimStore<'a>,
     salt: u64,
     /// True if a conversion deletes the old records first.
     makes_space: bool,
 }
 
-impl<'a> Files<'a> {
-    fn converted_store(&self) -> Store<'a> {
-        Store { directory: CONVERTED, ..self.own }
+impl<'a> SimMemberFiles<'a> {
+    fn converted_store(&self) -> SimStore<'a> {
+        SimStore { directory: CONVERTED, ..self.own }
     }
 
     fn has_bug(&self, bug: InjectedBug) -> bool {
@@ -318,7 +318,7 @@ impl From<StepError<DiskError>> for NotStarted {
     }
 }
 
-impl Replace for Files<'_> {
+impl StateReplacer for SimMemberFiles<'_> {
     type Error = NotStarted;
 
     fn mark(&self) -> Result<Option<InstallMark>, NotStarted> {
@@ -340,7 +340,7 @@ impl Replace for Files<'_> {
         Ok(self.own.step(|machine| machine.disk.sync_directory())?)
     }
 
-    fn reset_wal(&self, mark: &InstallMark, position: (Term, LogIndex)) -> Result<wal::Writer, NotStarted> {
+    fn reset_wal(&self, mark: &InstallMark, position: (Term, LogIndex)) -> Result<wal::WalWriter, NotStarted> {
         let config = wal_config(&self.own.world.borrow());
         self.own.step(|machine| {
             // These describe the old WAL.
@@ -403,10 +403,10 @@ impl Replace for Files<'_> {
     }
 }
 
-impl CheckpointFiles for Store<'_> {
+impl CheckpointFiles for SimStore<'_> {
     type Error = DiskError;
 
-    fn write(&self, files: Batch) -> Result<(), DiskError> {
+    fn write(&self, files: SyncBatch) -> Result<(), DiskError> {
         let paths = self.step(|machine| machine.write_batch(self.directory, files))?;
         paths.iter().try_for_each(|path| self.step(|machine| machine.disk.sync(path)))
     }
@@ -420,7 +420,7 @@ impl CheckpointFiles for Store<'_> {
     }
 }
 
-impl ImportStore for Store<'_> {
+impl ImportStore for SimStore<'_> {
     fn remove(&self, name: FileName) -> Result<(), DiskError> {
         self.step(|machine| machine.disk.remove(&self.path_of(name)))
     }

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use crate::history::{Event, Found, KeyValue, LockRpc, Request, ResponseBody};
-use etchd_protocol::wire::protobuf::{Reader, Value};
+use crate::history::{RecordedEvent, RecordedRange, KeyValue, LockRpc, RecordedRequest, ResponseBody};
+use etchd_protocol::wire::protobuf::{FieldReader, FieldValue};
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// Calls `each` for every field of a protobuf message.
-fn fields<'a>(message: &'a [u8], mut each: impl FnMut(u32, Value<'a>)) {
-    let mut reader = Reader::new(message);
+fn fields<'a>(message: &'a [u8], mut each: impl FnMut(u32, FieldValue<'a>)) {
+    let mut reader = FieldReader::new(message);
     while let Some(field) = reader.next().expect("the server sends protobuf") {
         each(field.number, field.value);
     }
@@ -21,12 +21,12 @@ fn signed(value: u64) -> i64 {
 fn key_value(message: &[u8]) -> KeyValue {
     let mut kv = KeyValue::default();
     fields(message, |number, value| match (number, value) {
-        (1, Value::Bytes(key)) => kv.key = Bytes::copy_from_slice(key),
-        (2, Value::Varint(revision)) => kv.create_revision = signed(revision),
-        (3, Value::Varint(revision)) => kv.mod_revision = signed(revision),
-        (4, Value::Varint(version)) => kv.version = signed(version),
-        (5, Value::Bytes(value)) => kv.value = Bytes::copy_from_slice(value),
-        (6, Value::Varint(lease)) => kv.lease = signed(lease),
+        (1, FieldValue::Bytes(key)) => kv.key = Bytes::copy_from_slice(key),
+        (2, FieldValue::Varint(revision)) => kv.create_revision = signed(revision),
+        (3, FieldValue::Varint(revision)) => kv.mod_revision = signed(revision),
+        (4, FieldValue::Varint(version)) => kv.version = signed(version),
+        (5, FieldValue::Bytes(value)) => kv.value = Bytes::copy_from_slice(value),
+        (6, FieldValue::Varint(lease)) => kv.lease = signed(lease),
         _ => {}
     });
     kv
@@ -35,7 +35,7 @@ fn key_value(message: &[u8]) -> KeyValue {
 fn header_revision(message: &[u8]) -> Revision {
     let mut revision = 0;
     fields(message, |number, value| {
-        if let (3, Value::Varint(found)) = (number, value) {
+        if let (3, FieldValue::Varint(found)) = (number, value) {
             revision = signed(found);
         }
     });
@@ -43,21 +43,21 @@ fn header_revision(message: &[u8]) -> Revision {
 }
 
 /// Decodes the response to `request` into its header's revision and its body.
-pub fn decode_response(request: &Request, message: &[u8]) -> (Revision, ResponseBody) {
+pub fn decode_response(request: &RecordedRequest, message: &[u8]) -> (Revision, ResponseBody) {
     let mut revision = 0;
     fields(message, |number, value| {
-        if let (1, Value::Bytes(header)) = (number, value) {
+        if let (1, FieldValue::Bytes(header)) = (number, value) {
             revision = header_revision(header);
         }
     });
     let response = match request {
-        Request::Range(_) => ResponseBody::Range(found(message)),
-        Request::Put(_) => ResponseBody::Put(previous(message)),
-        Request::Delete(_) => deleted(message),
-        Request::Txn(_) => txn(message),
-        Request::Compact(_) => ResponseBody::Compact,
-        Request::Revoke(_) => ResponseBody::Revoke,
-        Request::Grant(_) => {
+        RecordedRequest::Range(_) => ResponseBody::Range(found(message)),
+        RecordedRequest::Put(_) => ResponseBody::Put(previous(message)),
+        RecordedRequest::Delete(_) => deleted(message),
+        RecordedRequest::Txn(_) => txn(message),
+        RecordedRequest::Compact(_) => ResponseBody::Compact,
+        RecordedRequest::Revoke(_) => ResponseBody::Revoke,
+        RecordedRequest::Grant(_) => {
             let (id, ttl) = lease(message);
             ResponseBody::Grant { id, ttl }
         }
@@ -70,7 +70,7 @@ pub(super) fn reported(rpc: LockRpc, message: &[u8]) -> Revision {
     // The revision is the third field of both the header and the leader's key.
     let (wanted, mut revision) = (if rpc == LockRpc::Campaign { 2 } else { 1 }, 0);
     fields(message, |number, value| match value {
-        Value::Bytes(inner) if number == wanted => revision = header_revision(inner),
+        FieldValue::Bytes(inner) if number == wanted => revision = header_revision(inner),
         _ => {}
     });
     revision
@@ -80,8 +80,8 @@ pub(super) fn reported(rpc: LockRpc, message: &[u8]) -> Revision {
 pub(super) fn lease(message: &[u8]) -> (LeaseId, i64) {
     let (mut id, mut ttl) = (0, 0);
     fields(message, |number, value| match (number, value) {
-        (2, Value::Varint(value)) => id = signed(value),
-        (3, Value::Varint(value)) => ttl = signed(value),
+        (2, FieldValue::Varint(value)) => id = signed(value),
+        (3, FieldValue::Varint(value)) => ttl = signed(value),
         _ => {}
     });
     (id, ttl)
@@ -91,19 +91,19 @@ pub(super) fn lease(message: &[u8]) -> (LeaseId, i64) {
 pub(super) fn granted_ttl(message: &[u8]) -> i64 {
     let mut ttl = 0;
     fields(message, |number, value| {
-        if let (4, Value::Varint(found)) = (number, value) {
+        if let (4, FieldValue::Varint(found)) = (number, value) {
             ttl = signed(found);
         }
     });
     ttl
 }
 
-fn found(message: &[u8]) -> Found {
-    let mut found = Found::default();
+fn found(message: &[u8]) -> RecordedRange {
+    let mut found = RecordedRange::default();
     fields(message, |number, value| match (number, value) {
-        (2, Value::Bytes(kv)) => found.kvs.push(key_value(kv)),
-        (3, Value::Varint(more)) => found.more = more != 0,
-        (4, Value::Varint(count)) => found.count = signed(count),
+        (2, FieldValue::Bytes(kv)) => found.kvs.push(key_value(kv)),
+        (3, FieldValue::Varint(more)) => found.more = more != 0,
+        (4, FieldValue::Varint(count)) => found.count = signed(count),
         _ => {}
     });
     found
@@ -112,7 +112,7 @@ fn found(message: &[u8]) -> Found {
 fn previous(message: &[u8]) -> Option<KeyValue> {
     let mut previous = None;
     fields(message, |number, value| {
-        if let (2, Value::Bytes(kv)) = (number, value) {
+        if let (2, FieldValue::Bytes(kv)) = (number, value) {
             previous = Some(key_value(kv));
         }
     });
@@ -122,8 +122,8 @@ fn previous(message: &[u8]) -> Option<KeyValue> {
 fn deleted(message: &[u8]) -> ResponseBody {
     let (mut deleted, mut previous) = (0, Vec::new());
     fields(message, |number, value| match (number, value) {
-        (2, Value::Varint(count)) => deleted = signed(count),
-        (3, Value::Bytes(kv)) => previous.push(key_value(kv)),
+        (2, FieldValue::Varint(count)) => deleted = signed(count),
+        (3, FieldValue::Bytes(kv)) => previous.push(key_value(kv)),
         _ => {}
     });
     ResponseBody::Delete { deleted, previous }
@@ -132,9 +132,9 @@ fn deleted(message: &[u8]) -> ResponseBody {
 fn txn(message: &[u8]) -> ResponseBody {
     let (mut succeeded, mut responses) = (false, Vec::new());
     fields(message, |number, value| match (number, value) {
-        (2, Value::Varint(flag)) => succeeded = flag != 0,
-        (3, Value::Bytes(response)) => fields(response, |number, value| {
-            let Value::Bytes(inner) = value else { return };
+        (2, FieldValue::Varint(flag)) => succeeded = flag != 0,
+        (3, FieldValue::Bytes(response)) => fields(response, |number, value| {
+            let FieldValue::Bytes(inner) = value else { return };
             responses.push(match number {
                 1 => ResponseBody::Range(found(inner)),
                 2 => ResponseBody::Put(previous(inner)),
@@ -158,32 +158,32 @@ pub struct WatchResponse {
     pub compact_revision: Revision,
     pub has_cancel_reason: bool,
     pub fragment: bool,
-    pub events: Vec<Event>,
+    pub events: Vec<RecordedEvent>,
 }
 
 /// Decodes a WatchResponse.
 pub fn watch(message: &[u8]) -> WatchResponse {
     let mut response = WatchResponse::default();
     fields(message, |number, value| match (number, value) {
-        (1, Value::Bytes(header)) => response.revision = header_revision(header),
-        (2, Value::Varint(id)) => response.watch_id = signed(id),
-        (3, Value::Varint(flag)) => response.created = flag != 0,
-        (4, Value::Varint(flag)) => response.canceled = flag != 0,
-        (5, Value::Varint(revision)) => response.compact_revision = signed(revision),
-        (6, Value::Bytes(_)) => response.has_cancel_reason = true,
-        (7, Value::Varint(flag)) => response.fragment = flag != 0,
-        (11, Value::Bytes(event)) => response.events.push(watch_event(event)),
+        (1, FieldValue::Bytes(header)) => response.revision = header_revision(header),
+        (2, FieldValue::Varint(id)) => response.watch_id = signed(id),
+        (3, FieldValue::Varint(flag)) => response.created = flag != 0,
+        (4, FieldValue::Varint(flag)) => response.canceled = flag != 0,
+        (5, FieldValue::Varint(revision)) => response.compact_revision = signed(revision),
+        (6, FieldValue::Bytes(_)) => response.has_cancel_reason = true,
+        (7, FieldValue::Varint(flag)) => response.fragment = flag != 0,
+        (11, FieldValue::Bytes(event)) => response.events.push(watch_event(event)),
         _ => {}
     });
     response
 }
 
-fn watch_event(message: &[u8]) -> Event {
-    let mut event = Event::default();
+fn watch_event(message: &[u8]) -> RecordedEvent {
+    let mut event = RecordedEvent::default();
     fields(message, |number, value| match (number, value) {
-        (1, Value::Varint(kind)) => event.is_delete = kind == 1,
-        (2, Value::Bytes(kv)) => event.kv = key_value(kv),
-        (3, Value::Bytes(kv)) => event.previous = Some(key_value(kv)),
+        (1, FieldValue::Varint(kind)) => event.is_delete = kind == 1,
+        (2, FieldValue::Bytes(kv)) => event.kv = key_value(kv),
+        (3, FieldValue::Bytes(kv)) => event.previous = Some(key_value(kv)),
         _ => {}
     });
     event

@@ -10,14 +10,14 @@
 use std::sync::Arc;
 
 use super::admin_calls::AdminCall;
-use super::forgetful::Memory;
-use super::mistakes::Step;
+use super::forgetful::LossyDisk;
+use super::mistakes::OperatorStep;
 use super::operator::MemberConfig;
-use super::{Death, FOREVER, SECOND, World};
-use crate::history::Time;
+use super::{ProcessDeath, FOREVER, SECOND, World};
+use crate::history::SimTime;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::raft::LOCAL_PEERS_WAIT;
-use etchd_sequencer::node::Core;
+use etchd_sequencer::node::NodeState;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::MoveLeaderRequest;
 use etchd_stdx::prng::Prng;
@@ -47,7 +47,7 @@ pub(super) const EVENTS: [&str; 10] =
 
 /// The return of one member.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Return {
+pub(super) struct MemberReturn {
     machine: usize,
     /// The life that ended with the loss of the disk, and the last entry at that time.
     lost_life: usize,
@@ -60,10 +60,10 @@ pub(super) struct Return {
     is_split: bool,
     has_led: bool,
     /// When it was partitioned again, after it had stopped serving.
-    silent_since: Option<Time>,
+    silent_since: Option<SimTime>,
     /// True if it has stopped since the operator last acted. The operator does not act again before `acts_at`.
     has_stopped: bool,
-    acts_at: Time,
+    acts_at: SimTime,
 }
 
 impl World {
@@ -116,7 +116,7 @@ impl World {
     fn begin_return(&mut self, machine: usize, has_old_copy: bool, is_split: bool) {
         let copy = self.machines[machine].old_copy.clone().filter(|_| has_old_copy);
         let disk = copy.map(|(disk, _)| disk).unwrap_or_default();
-        let returning = Return {
+        let returning = MemberReturn {
             machine,
             lost_life: self.machines[machine].life,
             lost_index: self.frontier,
@@ -129,15 +129,15 @@ impl World {
             has_stopped: false,
             acts_at: 0,
         };
-        self.enter(Step::Returning(returning));
-        self.machines[machine].memory = Memory::Fails(Some(Box::new(disk)));
-        self.die(machine, Death::PowerCut);
+        self.enter(OperatorStep::Returning(returning));
+        self.machines[machine].memory = LossyDisk::Fails(Some(Box::new(disk)));
+        self.die(machine, ProcessDeath::PowerCut);
         if is_split {
             self.cut_off(machine, 2, FOREVER);
         }
     }
 
-    pub(super) fn poll_return(&mut self, mut returning: Return) {
+    pub(super) fn poll_return(&mut self, mut returning: MemberReturn) {
         let number = returning.machine;
         let term = self.machines[self.leader].known.0;
         if term > returning.term_max {
@@ -153,7 +153,7 @@ impl World {
             return;
         }
         if self.machines[number].is_up(self.now) {
-            self.machines[number].memory = Memory::Good;
+            self.machines[number].memory = LossyDisk::Good;
             self.mistakes.count(FOLLOWED);
             return self.begin_episode();
         }
@@ -171,19 +171,19 @@ impl World {
             self.send_request(client, "/etcdserverpb.Maintenance/MoveLeader", &encode(&request));
         }
         self.flush(client);
-        self.enter(Step::Returning(Return { has_stopped: false, acts_at: self.now + SECOND, ..returning }));
+        self.enter(OperatorStep::Returning(MemberReturn { has_stopped: false, acts_at: self.now + SECOND, ..returning }));
     }
 
     /// The time by which a sole voter's wait is shorter at this start. `seed` decides whether the machines count
     /// as one host, and for how long the data was loading.
-    pub(super) fn draw_saved_wait(&mut self, number: usize, is_new: bool, seed: u64) -> Time {
+    pub(super) fn draw_saved_wait(&mut self, number: usize, is_new: bool, seed: u64) -> SimTime {
         let (election, mut prng) = (self.plan.election, Prng::new(seed));
         let may_connect = |peer: usize| {
             peer != number && self.machines[peer].running && !self.network.is_cut(peer, number, self.now)
         };
         let saved = match is_new {
             true if self.plan.conditions == Default::default() && prng.chance(1, 2) => {
-                election.saturating_sub(LOCAL_PEERS_WAIT.as_nanos() as Time)
+                election.saturating_sub(LOCAL_PEERS_WAIT.as_nanos() as SimTime)
             }
             false if !(0..self.machines.len()).any(may_connect) => prng.below(2 * election),
             _ => 0,
@@ -195,8 +195,8 @@ impl World {
     }
 
     /// The return that this machine is making with its new disk.
-    fn return_of(&mut self, number: usize) -> Option<&mut Return> {
-        let Step::Returning(returning) = &mut self.mistakes.step else { return None };
+    fn return_of(&mut self, number: usize) -> Option<&mut MemberReturn> {
+        let OperatorStep::Returning(returning) = &mut self.mistakes.step else { return None };
         (returning.machine == number && returning.lost_life != self.machines[number].life)
             .then_some(returning)
     }
@@ -212,13 +212,13 @@ impl World {
 
     /// Checks a member after a turn. Returns true if it has a history of its own, which no client and no other
     /// checker must see.
-    pub(super) fn see_return(&mut self, number: usize, status: &Core, is_superseded: bool) -> bool {
+    pub(super) fn see_return(&mut self, number: usize, status: &NodeState, is_superseded: bool) -> bool {
         if is_superseded && !self.return_of(number).is_some_and(|returning| returning.is_split) {
             self.violation("C29", format!("member {number} rejects clients without a split brain"));
         }
         let Some(returning) = self.return_of(number) else { return false };
         let had_led = std::mem::replace(&mut returning.has_led, status.leads());
-        let Return { is_split, has_old_copy, lost_index, silent_since, .. } = *returning;
+        let MemberReturn { is_split, has_old_copy, lost_index, silent_since, .. } = *returning;
         if !is_split {
             if status.leads() && self.machines[number].last_index < lost_index {
                 self.violation(

@@ -5,21 +5,21 @@
 //! run continues as if nothing had happened.
 
 use super::World;
-use super::start::Store;
+use super::start::SimStore;
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::cluster::conf_state;
 use etchd_consensus::raft;
-use etchd_consensus::wal::{self, Outcome};
+use etchd_consensus::wal::{self, RecoveryOutcome};
 use etchd_member::recovery;
-use etchd_sequencer::etcd::rollback::Rollback;
-use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
-use etchd_sequencer::etcd::source::{Files, Source};
-use etchd_sequencer::etcd::wal::{Segment, SegmentName};
+use etchd_sequencer::etcd::rollback::RollbackData;
+use etchd_sequencer::etcd::snapshot::{SnapshotParts, SnapshotGenerator};
+use etchd_sequencer::etcd::source::{SourceFiles, EtcdSource};
+use etchd_sequencer::etcd::wal::{EtcdWalSegment, SegmentName};
 use etchd_state::apply::Applier;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 
 /// Checks the disk of a member that is about to start.
-pub(super) fn check(store: Store<'_>, config: wal::Config) {
+pub(super) fn check(store: SimStore<'_>, config: wal::WalConfig) {
     if !store.world.borrow().can_check_rollback(store.member) {
         return;
     }
@@ -33,14 +33,14 @@ pub(super) fn check(store: Store<'_>, config: wal::Config) {
     let machine = &mut world.machines[store.member];
     (world.now, machine.fuse, machine.unreadable) = saved;
 
-    let Ok((restored, Outcome::Log(mut log))) = found else { return };
+    let Ok((restored, RecoveryOutcome::Log(mut log))) = found else { return };
     let Some(mut start) = recovery::take_start(&restored, &mut log) else { return };
     let original = start.clone();
     if world.injected_bug == Some(InjectedBug::M68) {
         start.hard_state.commit = log.last.1;
     }
     let mut state = Applier::new(restored.store, restored.replicated, world.plan.ttl_seconds_min());
-    let rollback = Rollback::new(log.identity, &mut state, start).expect("etchd wrote these entries");
+    let rollback = RollbackData::new(log.identity, &mut state, start).expect("etchd wrote these entries");
     if let Err(text) = world.check_rollback_state(&rollback).and_then(|()| check_files(&rollback, &original))
     {
         world.violation("C33", format!("the rollback of member {}: {text}", store.member));
@@ -59,7 +59,7 @@ impl World {
             && !self.machines[member].is_marked()
     }
 
-    fn check_rollback_state(&mut self, rollback: &Rollback) -> Result<(), String> {
+    fn check_rollback_state(&mut self, rollback: &RollbackData) -> Result<(), String> {
         let view = &rollback.view;
         let committed = self.truth.commit_index.max(self.plan.members as u64);
         if view.applied.0 <= committed {
@@ -72,18 +72,18 @@ impl World {
     }
 }
 
-fn check_files(rollback: &Rollback, log: &raft::Start) -> Result<(), String> {
+fn check_files(rollback: &RollbackData, log: &raft::StartState) -> Result<(), String> {
     let view = &rollback.view;
-    let mut parts = Parts::new(Snapshot::new(view), usize::MAX);
+    let mut parts = SnapshotParts::new(SnapshotGenerator::new(view), usize::MAX);
     let (database, _) =
-        parts.step(&view.kv, &mut Work::new(u32::MAX), |_, _| ()).expect("the state is small");
-    let files = Files {
+        parts.step(&view.kv, &mut WorkBudget::new(u32::MAX), |_, _| ()).expect("the state is small");
+    let files = SourceFiles {
         database: &database,
         received: Vec::new(),
         snapshots: vec![rollback.snap().1.into()],
-        log: vec![Segment { name: SegmentName::FIRST, bytes: rollback.wal().into() }],
+        log: vec![EtcdWalSegment { name: SegmentName::FIRST, bytes: rollback.wal().into() }],
     };
-    let source = Source::of_member(&files).map_err(|error| error.to_string())?;
+    let source = EtcdSource::of_member(&files).map_err(|error| error.to_string())?;
     let (member, applied) = (source.member.expect("it has a WAL"), source.applied.1);
     let mut positions = log.entries.iter().map(|entry| (entry.term, entry.index)).chain([log.before]);
     let hard_state = raft::HardState { commit: log.hard_state.commit.max(applied), ..log.hard_state };

@@ -6,16 +6,16 @@
 use std::time::Duration;
 
 use super::World;
-use super::plan::Plan;
+use super::plan::RunPlan;
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::raft::Entry;
 use etchd_sequencer::node::{ShadowConfig, View};
 use etchd_state::api::log_payload;
-use etchd_state::api::requests::Operation;
-use etchd_state::shadow::Verdict;
+use etchd_state::api::requests::LogOperation;
+use etchd_state::shadow::ShadowVerdict;
 use etchd_stdx::prng::Prng;
 
-impl Plan {
+impl RunPlan {
     /// Draws whether the learners that stay learners are shadows.
     pub(super) fn draw_shadows(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         if matches!(injected_bug, Some(InjectedBug::M37 | InjectedBug::M38)) {
@@ -39,7 +39,7 @@ impl World {
     }
 
     /// A shadow's timing configuration, and the verdict stored in its file.
-    pub(super) fn start_shadow(&self, machine: usize) -> (ShadowConfig, Verdict) {
+    pub(super) fn start_shadow(&self, machine: usize) -> (ShadowConfig, ShadowVerdict) {
         let machine = &self.machines[machine];
         let began = (machine.clock(self.now), Duration::from_nanos(self.now));
         let (delay, present_interval) = (Duration::from_millis(200), Duration::from_secs(2));
@@ -48,7 +48,7 @@ impl World {
 
     /// Checks a verdict that is being written to the file, and stores it.
     pub(super) fn write_verdict(&mut self, machine: usize, text: &str) {
-        let verdict = Verdict::parse(text).expect("it was just written");
+        let verdict = ShadowVerdict::parse(text).expect("it was just written");
         let before = std::mem::replace(&mut self.machines[machine].verdict, verdict);
         self.counts.equal_shadows += verdict.equal.saturating_sub(before.equal);
         let is_reset = verdict.equal == 0 && verdict.snapshot_time > 0;
@@ -77,7 +77,7 @@ impl World {
         };
         let authors: Vec<usize> = (0..self.machines.len()).filter(may_be_of).collect();
         let is_of_shadow = !authors.is_empty() && authors.iter().all(|machine| self.is_shadow(*machine));
-        if is_of_shadow && !matches!(request.operation, Operation::ClusterMemberAttrSet(_)) {
+        if is_of_shadow && !matches!(request.operation, LogOperation::ClusterMemberAttrSet(_)) {
             self.violation(
                 "C18",
                 format!("entry {} comes from a shadow: {:?}", entry.index.0, request.operation),

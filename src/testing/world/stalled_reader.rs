@@ -4,9 +4,9 @@
 //! C32: what such a client keeps alive stays within the budget, and does not keep a member full. C28 counts
 //! it as used memory at every turn.
 
-use super::plan::Plan;
-use super::{Phase, SECOND, World};
-use crate::history::{Request, Time};
+use super::plan::RunPlan;
+use super::{RunPhase, SECOND, World};
+use crate::history::{RecordedRequest, SimTime};
 use crate::injected_bug::InjectedBug;
 use etchd_sequencer::node::View;
 use etchd_state::api::codec::encode;
@@ -21,9 +21,9 @@ use etchd_stdx::types::Revision;
 /// The bytes that the client accepts of each response.
 const WINDOW_BYTES: u32 = 100;
 /// The time for which a limit may be exceeded.
-const EXCESS_MAX: Time = (SNAPSHOT_STALL_SECONDS + 2) * SECOND;
+const EXCESS_MAX: SimTime = (SNAPSHOT_STALL_SECONDS + 2) * SECOND;
 
-impl Plan {
+impl RunPlan {
     /// Adds such a client to some runs.
     pub(super) fn draw_stalled_reader(&mut self, prng: &mut Prng, bug: Option<InjectedBug>) {
         self.has_stalled_reader = bug.map_or(prng.chance(1, 2), |bug| bug == InjectedBug::M65);
@@ -49,7 +49,7 @@ impl Plan {
 impl World {
     /// Lets the client begin one more response, or has another client overwrite or compact what it reads.
     pub(super) fn stall(&mut self, id: usize) {
-        if self.phase != Phase::Faults {
+        if self.phase != RunPhase::Faults {
             return;
         }
         let (key, range_end) =
@@ -65,7 +65,7 @@ impl World {
             }
             61..=90 if self.is_ready(0) => {
                 let revision = self.clients[0].latest;
-                self.call(0, Request::Compact(CompactionRequest { revision, physical: false }));
+                self.call(0, RecordedRequest::Compact(CompactionRequest { revision, physical: false }));
                 return self.flush(0);
             }
             91..=130 if self.is_ready(0) => {
@@ -75,7 +75,7 @@ impl World {
                 // A shorter list would be copied.
                 let success =
                     (0..=WHOLE_RECORDS_MAX).map(|at| RequestOp::Put(put(format!("f{at}")))).collect();
-                self.call(0, Request::Txn(TxnRequest { success, ..TxnRequest::default() }));
+                self.call(0, RecordedRequest::Txn(TxnRequest { success, ..TxnRequest::default() }));
                 return self.flush(0);
             }
             _ => return,
@@ -98,7 +98,7 @@ impl World {
         self.counts.aborted = self.counts.aborted.max(aborted);
         let keeps_full = view.is_full() && pinned.is_some_and(|pinned| pinned < view.kv.compact_revision());
         // During the faults, a checkpoint on a stuck disk keeps segments alive, too.
-        let is_beyond = self.phase != Phase::Faults && (keeps_full || bytes > machine.memory_limit / 2);
+        let is_beyond = self.phase != RunPhase::Faults && (keeps_full || bytes > machine.memory_limit / 2);
         machine.pinned_since = is_beyond.then(|| machine.pinned_since.unwrap_or(self.now));
         if machine.pinned_since.take_if(|since| self.now - *since > EXCESS_MAX).is_some() {
             self.violation(

@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::cores::Cores;
+use super::cores::SimCores;
 use super::corruption::marker_names;
-use super::flags::Flags;
-use super::machine::{Machine, segment_name};
+use super::flags::MachineFlags;
+use super::machine::{SimMachine, segment_name};
 use super::network::peer_url;
-use super::operations::{Operation, SMALL_QUOTA};
+use super::operations::{TestedFeature, SMALL_QUOTA};
 use super::operator::GUEST;
-use super::plan::Plan;
+use super::plan::RunPlan;
 use super::received::{self, OWN};
-use super::{Death, MILLI, Options, SECOND, World};
-use crate::history::Time;
+use super::{ProcessDeath, MILLI, RunOptions, SECOND, World};
+use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_clients::front;
 use etchd_clients::watch::{HubConfig, WatchBug};
@@ -25,18 +25,18 @@ use etchd_consensus::cluster::{self, Member};
 use etchd_consensus::peers;
 use etchd_consensus::raft::{self, MemberId};
 use etchd_consensus::repair::RepairMarker;
-use etchd_consensus::wal::{self, Identity, WalBugs};
-use etchd_member::recovery::{self, DataStore, Found, Log, RecoverError};
-use etchd_member::shard::Links;
-use etchd_member::shard::assemble::{Wiring, assemble};
+use etchd_consensus::wal::{self, WalIdentity, WalBugs};
+use etchd_member::recovery::{self, DataStore, DataDirContent, RecoveredData, RecoverError};
+use etchd_member::shard::PeerLinks;
+use etchd_member::shard::assemble::{CoreWiring, assemble};
 use etchd_platform::tls;
 use etchd_protocol::wire::h2::connection::SendLimits;
 use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_sequencer::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks, MemoryUse};
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::auth::ROOT;
-use etchd_state::checkpoint::{CorruptionKind, Restore};
-use etchd_stdx::append::{Appender, PageSource};
+use etchd_state::checkpoint::{CorruptionKind, CheckpointReader};
+use etchd_stdx::append::{BufAppender, PageSource};
 use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::simulated_disk::DiskError;
@@ -53,18 +53,18 @@ pub(super) enum NotStarted {
 
 /// A directory of the simulated disk as recovery sees it.
 #[derive(Clone, Copy)]
-pub(super) struct Store<'a> {
+pub(super) struct SimStore<'a> {
     pub(super) world: &'a RefCell<World>,
     pub(super) member: usize,
     /// The prefix of its file names, which is empty for the member's own data.
     pub(super) directory: &'static str,
 }
 
-impl Store<'_> {
+impl SimStore<'_> {
     /// Runs a step of recovery. The step may fail, or the process may die before it.
     pub(super) fn step<T>(
         &self,
-        body: impl FnOnce(&mut Machine) -> Result<T, DiskError>,
+        body: impl FnOnce(&mut SimMachine) -> Result<T, DiskError>,
     ) -> Result<T, DiskError> {
         let mut world = self.world.borrow_mut();
         world.now += MILLI / 10;
@@ -105,7 +105,7 @@ impl Store<'_> {
     }
 }
 
-impl DataStore for Store<'_> {
+impl DataStore for SimStore<'_> {
     type Error = DiskError;
 
     const PAGES: PageSource = PageSource::HEAP;
@@ -125,13 +125,13 @@ impl DataStore for Store<'_> {
 
     fn read_segments(
         &self,
-        restore: &Restore,
+        restore: &CheckpointReader,
         _: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Vec<Result<ScannedSegment, CorruptionKind>>, DiskError> {
         let mut segments = Vec::new();
         for (nth, name, _) in restore.next_segments() {
             let content = self.read(name)?;
-            let (mut appender, mut scan) = (Appender::new(content.len(), Self::PAGES), restore.scan(nth));
+            let (mut appender, mut scan) = (BufAppender::new(content.len(), Self::PAGES), restore.scan(nth));
             // Records end anywhere in these parts, as they do in the larger ones of a real start.
             for part in content.chunks(1_000) {
                 appender.append(&[part]);
@@ -221,7 +221,7 @@ impl DataStore for Store<'_> {
     }
 }
 
-pub(super) fn wal_config(world: &World) -> wal::Config {
+pub(super) fn wal_config(world: &World) -> wal::WalConfig {
     let injected_bugs = WalBugs {
         skip_sync_every: if world.injected_bug == Some(InjectedBug::M1) { 3 } else { 0 },
         cut_at_corruption: world.injected_bug == Some(InjectedBug::M16),
@@ -230,7 +230,7 @@ pub(super) fn wal_config(world: &World) -> wal::Config {
         ignore_end_mark: world.injected_bug == Some(InjectedBug::M87),
         believe_failed_write: world.injected_bug == Some(InjectedBug::M17),
     };
-    wal::Config {
+    wal::WalConfig {
         segment_bytes_first: 128 << 10,
         segment_bytes: world.plan.segment_bytes,
         batch_bytes_max: 256 << 10,
@@ -239,7 +239,7 @@ pub(super) fn wal_config(world: &World) -> wal::Config {
 }
 
 /// The wall clock at the start of a run: far enough from 1970 to jump back.
-const EPOCH: Time = 1_700_000_000 * SECOND;
+const EPOCH: SimTime = 1_700_000_000 * SECOND;
 
 /// The members of the new cluster, as each knows them from the outset.
 pub(super) fn first_members(count: usize) -> Vec<Member> {
@@ -260,15 +260,15 @@ pub(super) fn first_members(count: usize) -> Vec<Member> {
 pub(super) fn start(
     world: &Rc<RefCell<World>>,
     number: usize,
-    options: Options,
-) -> Result<Cores, NotStarted> {
+    options: RunOptions,
+) -> Result<SimCores, NotStarted> {
     let (config, mut seeds, plan) = {
         let mut world = world.borrow_mut();
         let cut = world.plan.cut_recovery && world.has_faults() && world.prng.chance(1, 3);
         // Installing a received snapshot takes more steps.
         let steps = if world.machines[number].is_marked() { 60 } else { 12 };
         // A step that fails ends the process, as does being killed there.
-        let death = if world.prng.chance(1, 3) { Death::Kill } else { Death::PowerCut };
+        let death = if world.prng.chance(1, 3) { ProcessDeath::Kill } else { ProcessDeath::PowerCut };
         let fuse = cut.then(|| (u32::try_from(world.prng.below(steps)).expect("few"), death));
         let seeds = Prng::new(world.prng.next_u64());
         let fails = world.plan.read_errors && world.has_faults() && world.later.chance(1, 4);
@@ -282,11 +282,11 @@ pub(super) fn start(
         machine.completions.iter_mut().for_each(Vec::clear);
         (wal_config(&world), seeds, world.plan.clone())
     };
-    let store = Store { world, member: number, directory: OWN };
+    let store = SimStore { world, member: number, directory: OWN };
     super::rollback::check(store, config);
     let member_config = world.borrow().machines[number].member_config.clone().expect("it runs a member");
     let first: Vec<u64> = first_members(plan.members).iter().map(|member| member.id).collect();
-    let identity = Identity { cluster_id: cluster::cluster_id(&first), member_id: member_config.id };
+    let identity = WalIdentity { cluster_id: cluster::cluster_id(&first), member_id: member_config.id };
     if plan.has_others() {
         match received::take(store, seeds.next_u64()) {
             // A corrupt snapshot is left to the repair.
@@ -307,10 +307,10 @@ pub(super) fn start(
     // for them.
     let doubts_members =
         seed.is_multiple_of(4) && log.may_have_wrong_members() && plan.spares < 2 && marker.is_none();
-    let standard = raft::Config::standard(MemberId(identity.member_id), seed);
-    let Flags { election_ticks, pre_vote, catch_up_entries, .. } = flags;
+    let standard = raft::RaftConfig::standard(MemberId(identity.member_id), seed);
+    let MachineFlags { election_ticks, pre_vote, catch_up_entries, .. } = flags;
     let saved_wait = world.borrow_mut().draw_saved_wait(number, log.is_new() && marker.is_none(), seed);
-    let raft_config = raft::Config {
+    let raft_config = raft::RaftConfig {
         election_ticks,
         pre_vote,
         avoids_leading,
@@ -335,7 +335,7 @@ pub(super) fn start(
     };
     let ids = RequestIds::new(identity.member_id, wall / MILLI);
     let (is_shadow, life) = (world.borrow().is_shadow(number), world.borrow().machines[number].life);
-    let mut node_config = node::Config {
+    let mut node_config = node::NodeConfig {
         name: format!("member{number}"),
         client_urls: vec!["http://localhost:2379".to_owned()],
         election_timeout,
@@ -346,7 +346,7 @@ pub(super) fn start(
         checkpoint_log_bytes: plan.checkpoint_log_bytes,
         reserve_bytes: (256 << 10) + plan.segment_bytes,
         delete_order_seed: (options.injected_bug == Some(InjectedBug::M19)).then_some(options.entropy),
-        ..node::Config::standard(identity.member_id)
+        ..node::NodeConfig::standard(identity.member_id)
     };
     if plan.limits.is_some() {
         node_config.clean_units = 8;
@@ -358,7 +358,7 @@ pub(super) fn start(
     if is_shadow && plan.is_shadow_over_quota {
         node_config.settings.quota_bytes = Some(1);
     }
-    let disarms = plan.operation == Operation::Disarms;
+    let disarms = plan.operation == TestedFeature::Disarms;
     if disarms {
         node_config.settings.quota_bytes = Some(SMALL_QUOTA);
     }
@@ -370,7 +370,7 @@ pub(super) fn start(
         machine.running = true;
         Arc::clone(&machine.stop_requested)
     };
-    let mut wiring = Wiring { cores: plan.cores, connections_max: u64::MAX, ..Wiring::default() };
+    let mut wiring = CoreWiring { cores: plan.cores, connections_max: u64::MAX, ..CoreWiring::default() };
     wiring.has_to_stop = Some(Box::new(move || requested.load(Ordering::Relaxed)));
     if plan.has_others() {
         let reported = if is_new && member_config.joins { &member_config.cluster[..] } else { &[] };
@@ -382,7 +382,7 @@ pub(super) fn start(
             .set_stream_bytes_max(plan.flow.stream);
         wiring.peer_listeners = 1;
     }
-    let mut cores = Cores::new(world, number, assemble(log, raft, node_config, front, wiring));
+    let mut cores = SimCores::new(world, number, assemble(log, raft, node_config, front, wiring));
     for front in cores.fronts() {
         if plan.guest().is_some() {
             // These listener numbers don't count the peer listener.
@@ -411,7 +411,7 @@ pub(super) fn start(
     let corruption_checks =
         CorruptionChecks { at_start: plan.compares_data, present: often, compactions: often };
     let notes_lease_times = plan.notes_lease_times.map(Duration::from_nanos);
-    let learner_age_max = (plan.operation == Operation::LearnersServe).then_some(election_timeout);
+    let learner_age_max = (plan.operation == TestedFeature::LearnersServe).then_some(election_timeout);
     let policy = ClusterPolicy {
         corruption_checks,
         notes_lease_times,
@@ -447,37 +447,37 @@ pub(super) fn start(
 
 /// Creates the links to the other members.
 fn links(
-    identity: Identity,
+    identity: WalIdentity,
     number: usize,
     reported: &[Member],
-    plan: &Plan,
+    plan: &RunPlan,
     outputs: SharedOutputs,
-) -> Links {
+) -> PeerLinks {
     let timeout = Duration::from_nanos(plan.flags_of(number).link_timeout);
-    let config = peers::Config {
+    let config = peers::PeerConfig {
         member: MemberId(identity.member_id),
         cluster: identity.cluster_id,
         version: "3.7.0".to_owned(),
         urls: vec![peer_url(number)],
         election_timeout: Duration::from_nanos(plan.election),
-        timeouts: peers::Timeouts { read: timeout, write: timeout },
+        timeouts: peers::PeerTimeouts { read: timeout, write: timeout },
         avoids_leading: plan.flags_of(number).avoids_leading,
     };
-    let mut links = Links::new(config, None, tls::Clients::default(), None, outputs);
+    let mut links = PeerLinks::new(config, None, tls::TlsClients::default(), None, outputs);
     links.add_reported(reported);
     links
 }
 
 fn recover(
-    config: wal::Config,
-    store: &Store<'_>,
-    identity: Identity,
+    config: wal::WalConfig,
+    store: &SimStore<'_>,
+    identity: WalIdentity,
     seeds: &mut Prng,
-) -> Result<(Log, Option<RepairMarker>), NotStarted> {
+) -> Result<(RecoveredData, Option<RepairMarker>), NotStarted> {
     let decide = |diagnosis: &_| store.world.borrow().decide_repair(store.member, diagnosis);
     match recovery::recover_or_repair(config, store, seeds, &mut |_, _, _| {}, decide) {
-        Ok((Found::Log(log), marker)) => Ok((*log, marker)),
-        Ok((Found::Nothing(none, restored), _)) => {
+        Ok((DataDirContent::Log(log), marker)) => Ok((*log, marker)),
+        Ok((DataDirContent::Nothing(none, restored), _)) => {
             let log = recovery::create(config, store, &none, *restored, seeds.next_u64(), identity)?;
             Ok((log, None))
         }
@@ -487,8 +487,8 @@ fn recover(
     }
 }
 
-fn front_config(world: &World, identity: Identity, ids: RequestIds, seeds: &mut Prng) -> front::Config {
-    let standard = front::Config::standard(identity.cluster_id, identity.member_id, ids, seeds);
+fn front_config(world: &World, identity: WalIdentity, ids: RequestIds, seeds: &mut Prng) -> front::FrontConfig {
+    let standard = front::FrontConfig::standard(identity.cluster_id, identity.member_id, ids, seeds);
     let mut session = standard.session;
     session.h2.send = world.plan.send;
     if world.injected_bug == Some(InjectedBug::M26) {
@@ -527,7 +527,7 @@ fn front_config(world: &World, identity: Identity, ids: RequestIds, seeds: &mut 
         Some(InjectedBug::M76) => Some(WatchBug::SkipsGap),
         _ => None,
     };
-    front::Config {
+    front::FrontConfig {
         session,
         leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * Duration::from_nanos(world.plan.election),
         bcrypt_cost: etchd_state::credentials::password::COST_MIN,

@@ -6,18 +6,18 @@
 
 use std::collections::BTreeSet;
 
-use super::{Operation, SECOND, World};
-use crate::history::{ResponseKind, Time};
+use super::{TestedFeature, SECOND, World};
+use crate::history::{ResponseKind, SimTime};
 use etchd_state::api::status;
 use etchd_stdx::limits::pinned::WATCH_STALL_SECONDS;
 
 /// A client that got nothing for this long may have seemed stalled to its member, which sees it with a delay.
-pub(super) const PAUSE_MIN: Time = WATCH_STALL_SECONDS * SECOND / 2;
+pub(super) const PAUSE_MIN: SimTime = WATCH_STALL_SECONDS * SECOND / 2;
 
 /// The streams and watches that members have ended. They are checked after the run, because some justifications
 /// become known only later.
 #[derive(Default)]
-pub(super) struct Streams {
+pub(super) struct EndedStreams {
     ends: Vec<StreamEnd>,
     /// Watches that a compaction cancelled although their client was reading.
     overtaken: Vec<usize>,
@@ -28,14 +28,14 @@ pub(super) struct Streams {
 struct StreamEnd {
     client: usize,
     life: usize,
-    cause: Cause,
+    cause: StreamEndCause,
     /// The stream's open watches, or `None` for a keepalive stream.
     watches: Option<Vec<usize>>,
 }
 
 /// How a member has ended a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Cause {
+pub(super) enum StreamEndCause {
     /// With this status message.
     Status(String),
     Reset,
@@ -44,7 +44,7 @@ pub(super) enum Cause {
 
 impl World {
     /// Records that the member has ended those of a client's watch and keepalive streams that `which` accepts.
-    pub(super) fn see_stream_ends(&mut self, id: usize, cause: &Cause, which: impl Fn(u32) -> bool) {
+    pub(super) fn see_stream_ends(&mut self, id: usize, cause: &StreamEndCause, which: impl Fn(u32) -> bool) {
         let client = &self.clients[id];
         let Some(life) = client.link.map(|link| self.network.life(link)) else { return };
         let is_open = |watch: &usize| {
@@ -97,16 +97,16 @@ impl World {
 
     fn may_end(&self, end: &StreamEnd) -> bool {
         let is =
-            |status: &status::Status| matches!(&end.cause, Cause::Status(text) if *text == status.message);
+            |status: &status::Status| matches!(&end.cause, StreamEndCause::Status(text) if *text == status.message);
         let has_lost_member = self.streams.stopped_lives.contains(&end.life) || self.counts.changes > 0;
-        if is(&status::STOPPED) || end.cause == Cause::ConnectionClosed {
+        if is(&status::STOPPED) || end.cause == StreamEndCause::ConnectionClosed {
             // etcd also closes a connection whose pings get no response.
-            return has_lost_member || end.cause == Cause::ConnectionClosed && self.plan.keepalive_idle > 0;
+            return has_lost_member || end.cause == StreamEndCause::ConnectionClosed && self.plan.keepalive_idle > 0;
         }
         // etcd exits when its disk or memory is full, and its learners serve no streams.
         if is(&status::NOT_HERE) {
             let may_be_full = self.counts.no_space > 0 || self.plan.limits.is_some();
-            return may_be_full || has_lost_member || self.plan.operation == Operation::LearnersServe;
+            return may_be_full || has_lost_member || self.plan.operation == TestedFeature::LearnersServe;
         }
         if is(&status::NOT_SUPPORTED_FOR_LEARNER) {
             return true;

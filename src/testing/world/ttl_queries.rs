@@ -1,8 +1,8 @@
 //! LeaseTimeToLive calls that follow a grant or a revocation at once, when a deposed leader would get them
 //! wrong. Checker C7 validates the responses.
 
-use super::{Phase, World, responses};
-use crate::history::{Request, TtlQuery};
+use super::{RunPhase, World, responses};
+use crate::history::{RecordedRequest, TtlQuery};
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{LeaseRevokeRequest, LeaseTimeToLiveRequest};
 use etchd_stdx::types::LeaseId;
@@ -12,7 +12,7 @@ const PATH: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 impl World {
     /// Has the clients revoke a lease as soon as there is a new leader, of which the old one may not know yet.
     pub(super) fn revoke_at_new_leader(&mut self) {
-        if !self.plan.has_errands || self.phase != Phase::Faults || !self.plan.has_others() {
+        if !self.plan.has_errands || self.phase != RunPhase::Faults || !self.plan.has_others() {
             return;
         }
         let is_alive =
@@ -21,7 +21,7 @@ impl World {
         let Some(id) = leases.find(is_alive) else { return };
         for client in 0..self.clients.len() {
             if self.is_ready(client) && self.plan.guest() != Some(client) {
-                self.call(client, Request::Revoke(LeaseRevokeRequest { id }));
+                self.call(client, RecordedRequest::Revoke(LeaseRevokeRequest { id }));
                 self.flush(client);
             }
         }
@@ -29,7 +29,7 @@ impl World {
 
     /// Has the clients query a lease that was just granted or revoked. Any of them may be at a deposed leader.
     pub(super) fn query_ttl(&mut self, lease: LeaseId) {
-        if self.plan.has_errands && self.phase == Phase::Faults {
+        if self.plan.has_errands && self.phase == RunPhase::Faults {
             (0..self.clients.len()).for_each(|client| self.send_ttl_query(client, lease));
         }
     }

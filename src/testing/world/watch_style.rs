@@ -1,6 +1,6 @@
 //! The ways in which real client libraries use a watch.
 
-use crate::history::{ResponseKind, Resumption, Watch};
+use crate::history::{ResponseKind, WatchResumption, RecordedWatch};
 use crate::injected_bug::InjectedBug;
 use etchd_state::api::requests::WatchCreateRequest;
 
@@ -37,7 +37,7 @@ impl WatchStyle {
     }
 
     /// Abandons a watch, and returns the request that resumes it.
-    pub(super) fn resume(self, watch: &mut Watch) -> WatchCreateRequest {
+    pub(super) fn resume(self, watch: &mut RecordedWatch) -> WatchCreateRequest {
         let trusts_headers = !matches!(self, WatchStyle::Go | WatchStyle::Sleeper);
         let start = match (watch.request.start_revision, watch.created) {
             (0, Some(created)) => created + 1,
@@ -51,7 +51,7 @@ impl WatchStyle {
             _ => Some(response.revision),
         });
         let revision = reached.fold(start, |next, reached| next.max(reached + 1));
-        watch.resumed = Some(Resumption { responses: watch.responses.len(), revision });
+        watch.resumed = Some(WatchResumption { responses: watch.responses.len(), revision });
         WatchCreateRequest { start_revision: revision, ..watch.request.clone() }
     }
 }

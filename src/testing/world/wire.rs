@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use etchd_protocol::wire::grpc::message::{Assembler, prefix};
+use etchd_protocol::wire::grpc::message::{MessageAssembler, prefix};
 use etchd_protocol::wire::grpc::request;
-use etchd_protocol::wire::h2::error::Code;
+use etchd_protocol::wire::h2::error::H2ErrorCode;
 use etchd_protocol::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
-use etchd_protocol::wire::hpack::{Decoder, FieldSink};
+use etchd_protocol::wire::hpack::{HpackDecoder, FieldSink};
 
 /// The length of the longest message in a run.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -32,12 +32,12 @@ pub(super) enum ServerEvent {
 }
 
 /// The protocol state of one connection.
-pub(super) struct Wire {
+pub(super) struct WireState {
     out: Vec<u8>,
     input: Vec<u8>,
-    decoder: Decoder,
+    decoder: HpackDecoder,
     next_stream: u32,
-    streams: BTreeMap<u32, Stream>,
+    streams: BTreeMap<u32, WireStream>,
     /// Complete DATA payloads that wait for the connection's window.
     waiting: VecDeque<(u32, Vec<u8>, bool)>,
     send_window: i64,
@@ -45,8 +45,8 @@ pub(super) struct Wire {
 }
 
 #[derive(Default)]
-struct Stream {
-    assembler: Assembler,
+struct WireStream {
+    assembler: MessageAssembler,
     /// Received bytes that were not yet returned to the stream's window.
     owed: u32,
     /// True while the client returns nothing to the stream's window.
@@ -54,9 +54,9 @@ struct Stream {
 }
 
 #[derive(Default)]
-struct Fields(Vec<(String, String)>);
+struct FieldCollector(Vec<(String, String)>);
 
-impl FieldSink for Fields {
+impl FieldSink for FieldCollector {
     fn classify(&self, _name: &[u8], _value: &[u8]) -> u32 {
         0
     }
@@ -69,15 +69,15 @@ impl FieldSink for Fields {
     }
 }
 
-impl Wire {
+impl WireState {
     /// A new connection that announces a window of `window` bytes for each stream.
-    pub(super) fn new(window: u32) -> Wire {
+    pub(super) fn new(window: u32) -> WireState {
         let mut out = PREFACE.to_vec();
         frame::write_settings(&mut out, &[(setting::INITIAL_WINDOW_SIZE, window)]);
-        Wire {
+        WireState {
             out,
             input: Vec::new(),
-            decoder: Decoder::default(),
+            decoder: HpackDecoder::default(),
             next_stream: 1,
             streams: BTreeMap::new(),
             waiting: VecDeque::new(),
@@ -100,7 +100,7 @@ impl Wire {
     pub(super) fn open_with(&mut self, path: &str, fields: &[(&str, &str)]) -> u32 {
         let stream = self.next_stream;
         self.next_stream += 2;
-        self.streams.insert(stream, Stream::default());
+        self.streams.insert(stream, WireStream::default());
         let block = request::block(path, "member", fields);
         frame::write_headers(&mut self.out, stream, &block, false);
         stream
@@ -132,7 +132,7 @@ impl Wire {
     /// Cancels a stream.
     pub(super) fn cancel(&mut self, stream: u32) {
         if self.forget(stream) {
-            frame::write_reset(&mut self.out, stream, Code::Cancel);
+            frame::write_reset(&mut self.out, stream, H2ErrorCode::Cancel);
         }
     }
 
@@ -182,7 +182,7 @@ impl Wire {
             kind::GOAWAY => got.push(ServerEvent::GoAway { last: number() & (u32::MAX >> 1) }),
             kind::RST_STREAM if self.streams.contains_key(&head.stream) => {
                 let stream = head.stream;
-                let rejected = number() == Code::RefusedStream as u32;
+                let rejected = number() == H2ErrorCode::RefusedStream as u32;
                 self.forget(stream);
                 got.push(if rejected {
                     ServerEvent::Rejected { stream }
@@ -198,7 +198,7 @@ impl Wire {
 
     fn headers(&mut self, head: FrameHead, payload: &[u8], got: &mut Vec<ServerEvent>) {
         assert!(head.has(flag::END_HEADERS), "the server's header blocks are short");
-        let mut fields = Fields::default();
+        let mut fields = FieldCollector::default();
         self.decoder.decode(payload, &mut fields).expect("the server's header blocks are HPACK");
         if !self.streams.contains_key(&head.stream) || !head.has(flag::END_STREAM) {
             return;

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use super::client::Client;
-use super::plan::Plan;
+use super::client::SimClient;
+use super::plan::RunPlan;
 use super::watch_style::WatchStyle;
 use super::{SECOND, World};
-use crate::history::Request;
+use crate::history::RecordedRequest;
 use etchd_state::api::requests::{
     CompactionRequest, Compare, CompareOperand, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     Permission, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchFilters,
@@ -24,12 +24,12 @@ pub(super) fn key(number: u64) -> Bytes {
     format!("k{number:03}").into()
 }
 
-fn some_key(prng: &mut Prng, plan: &Plan) -> Bytes {
+fn some_key(prng: &mut Prng, plan: &RunPlan) -> Bytes {
     key(prng.below(plan.keys))
 }
 
 /// Draws an interval: one key, some keys, all keys, or all keys from one on.
-fn some_interval(prng: &mut Prng, plan: &Plan) -> (Bytes, Bytes) {
+fn some_interval(prng: &mut Prng, plan: &RunPlan) -> (Bytes, Bytes) {
     match prng.below(6) {
         0..=2 => (some_key(prng, plan), Bytes::new()),
         3 => (some_key(prng, plan), Bytes::from_static(b"\0")),
@@ -42,9 +42,9 @@ fn some_interval(prng: &mut Prng, plan: &Plan) -> (Bytes, Bytes) {
     }
 }
 
-impl Client {
+impl SimClient {
     /// A value that no other put has.
-    fn value(&mut self, plan: &Plan) -> Bytes {
+    fn value(&mut self, plan: &RunPlan) -> Bytes {
         self.value_of(plan.value_bytes)
     }
 
@@ -57,14 +57,14 @@ impl Client {
         value.into()
     }
 
-    fn put(&mut self, plan: &Plan, key: Bytes) -> PutRequest {
+    fn put(&mut self, plan: &RunPlan, key: Bytes) -> PutRequest {
         let leased = !self.leases.is_empty() && self.prng.chance(1, 3);
         let lease = if leased { self.leases[self.prng.below(self.leases.len() as u64) as usize] } else { 0 };
         let (value, prev_kv) = (self.value(plan), self.prng.chance(1, 3));
         PutRequest { key, value, lease, prev_kv, ..PutRequest::default() }
     }
 
-    fn range(&mut self, plan: &Plan) -> RangeRequest {
+    fn range(&mut self, plan: &RunPlan) -> RangeRequest {
         let (key, range_end) = some_interval(&mut self.prng, plan);
         let prng = &mut self.prng;
         let revision = match prng.below(8) {
@@ -86,7 +86,7 @@ impl Client {
         }
     }
 
-    fn compare(&mut self, plan: &Plan) -> Compare {
+    fn compare(&mut self, plan: &RunPlan) -> Compare {
         let key = some_key(&mut self.prng, plan);
         let number = self.prng.below(4) as i64;
         let revision = self.latest - self.prng.below(6.min(self.latest as u64)) as i64;
@@ -101,7 +101,7 @@ impl Client {
     }
 
     /// Operations whose writes do not overlap.
-    fn ops(&mut self, plan: &Plan) -> Vec<RequestOp> {
+    fn ops(&mut self, plan: &RunPlan) -> Vec<RequestOp> {
         let first = self.prng.below(plan.keys);
         let count = self.prng.below(4).min(plan.keys);
         let mut ops = Vec::new();
@@ -123,13 +123,13 @@ impl Client {
         ops
     }
 
-    fn txn(&mut self, plan: &Plan) -> TxnRequest {
+    fn txn(&mut self, plan: &RunPlan) -> TxnRequest {
         let compare = (0..self.prng.below(3)).map(|_| self.compare(plan)).collect();
         TxnRequest { compare, success: self.ops(plan), failure: self.ops(plan) }
     }
 
     /// A read whose branch depends on a value, so that it may have to wait for the disk halfway.
-    fn conditional_read(&mut self, plan: &Plan) -> TxnRequest {
+    fn conditional_read(&mut self, plan: &RunPlan) -> TxnRequest {
         let compare =
             Compare { target: 3, operand: CompareOperand::Value(Bytes::new()), ..self.compare(plan) };
         let range = RangeRequest { revision: 0, max_mod_revision: 0, ..self.range(plan) };
@@ -137,10 +137,10 @@ impl Client {
         TxnRequest { compare: vec![compare], success: ops.clone(), failure: ops }
     }
 
-    pub(super) fn request(&mut self, plan: &Plan) -> Request {
+    pub(super) fn request(&mut self, plan: &RunPlan) -> RecordedRequest {
         let has_files = plan.memory_budget.is_some();
         if has_files && self.prng.chance(1, 6) {
-            return Request::Txn(self.conditional_read(plan));
+            return RecordedRequest::Txn(self.conditional_read(plan));
         }
         if plan.compact_every > 0 && self.prng.chance(1, plan.compact_every) {
             let revision = match self.prng.below(8) {
@@ -149,55 +149,55 @@ impl Client {
                 2..=4 if has_files => self.latest,
                 _ => 1 + self.prng.below(self.latest as u64) as i64,
             };
-            return Request::Compact(CompactionRequest { revision, physical: self.prng.chance(1, 3) });
+            return RecordedRequest::Compact(CompactionRequest { revision, physical: self.prng.chance(1, 3) });
         }
         match self.prng.below(20) {
             0..=7 => {
                 let key = some_key(&mut self.prng, plan);
-                Request::Put(self.put(plan, key))
+                RecordedRequest::Put(self.put(plan, key))
             }
-            8..=12 => Request::Range(self.range(plan)),
+            8..=12 => RecordedRequest::Range(self.range(plan)),
             13 | 14 => {
                 let (key, range_end) = some_interval(&mut self.prng, plan);
-                Request::Delete(DeleteRangeRequest { key, range_end, prev_kv: self.prng.chance(1, 2) })
+                RecordedRequest::Delete(DeleteRangeRequest { key, range_end, prev_kv: self.prng.chance(1, 2) })
             }
-            15..=17 => Request::Txn(self.txn(plan)),
+            15..=17 => RecordedRequest::Txn(self.txn(plan)),
             18 => {
                 let known = self.leases.last().copied().filter(|_| self.prng.chance(1, 8));
                 self.next_lease += 1;
                 let id = known.unwrap_or((self.id as i64 + 1) * LEASES_PER_CLIENT + self.next_lease);
                 let is_long = plan.notes_lease_times.is_some() || plan.is_steady && plan.has_contests;
                 let seconds = (plan.election / SECOND) as i64 * if is_long { 6 } else { 1 };
-                Request::Grant(LeaseGrantRequest::new(seconds * (1 + self.prng.below(4) as i64), id))
+                RecordedRequest::Grant(LeaseGrantRequest::new(seconds * (1 + self.prng.below(4) as i64), id))
             }
             _ => match self.leases.first().copied() {
                 Some(id) => {
                     if self.prng.chance(1, 2) {
                         self.leases.remove(0);
                     }
-                    Request::Revoke(LeaseRevokeRequest { id })
+                    RecordedRequest::Revoke(LeaseRevokeRequest { id })
                 }
-                None => Request::Revoke(LeaseRevokeRequest { id: 7 }),
+                None => RecordedRequest::Revoke(LeaseRevokeRequest { id: 7 }),
             },
         }
     }
 
     /// A request of the client with restricted permissions.
-    fn guest_request(&mut self, plan: &Plan) -> Request {
-        let is_about_keys = |request: &Request| {
-            matches!(request, Request::Range(_) | Request::Put(_) | Request::Delete(_) | Request::Txn(_))
+    fn guest_request(&mut self, plan: &RunPlan) -> RecordedRequest {
+        let is_about_keys = |request: &RecordedRequest| {
+            matches!(request, RecordedRequest::Range(_) | RecordedRequest::Put(_) | RecordedRequest::Delete(_) | RecordedRequest::Txn(_))
         };
         let request = std::iter::repeat_with(|| self.request(plan)).find(is_about_keys);
         match request.expect("it goes on until there is one") {
-            Request::Txn(inner) if self.prng.chance(1, 2) => {
+            RecordedRequest::Txn(inner) if self.prng.chance(1, 2) => {
                 let success = vec![RequestOp::Txn(inner)];
-                Request::Txn(TxnRequest { success, ..TxnRequest::default() })
+                RecordedRequest::Txn(TxnRequest { success, ..TxnRequest::default() })
             }
             request => request,
         }
     }
 
-    fn watch_request(&mut self, plan: &Plan) -> WatchCreateRequest {
+    fn watch_request(&mut self, plan: &RunPlan) -> WatchCreateRequest {
         let (key, range_end) = some_interval(&mut self.prng, plan);
         let prng = &mut self.prng;
         let start_revision = match prng.below(6) {
@@ -249,7 +249,7 @@ impl World {
                     ..PutRequest::default()
                 };
                 self.counts.greedy_calls += u64::from(id > 0);
-                self.call(id, Request::Put(put));
+                self.call(id, RecordedRequest::Put(put));
             }
             return;
         }
@@ -296,7 +296,7 @@ impl World {
             }
             8..=13 => self.request_progress(id),
             14..=17 if self.plan.stalls => {
-                let calm = self.phase != super::Phase::Faults;
+                let calm = self.phase != super::RunPhase::Faults;
                 let held =
                     !calm && (!self.is_held(id) || self.clients[id].watch_style == WatchStyle::Sleeper);
                 self.hold_watches(id, held);

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use etchd_consensus::raft::{
-    ConfChange, ConfChangeKind, Config, Entry, EntryKind, MemberId, Message, MessageKind, MessageRejected,
-    ProposeRejected, Raft, Role, Start,
+    ConfChange, ConfChangeKind, RaftConfig, Entry, EntryKind, MemberId, Message, MessageKind, MessageRejected,
+    ProposeRejected, Raft, RaftRole, StartState,
 };
 use etchd_stdx::prng::Prng;
 
@@ -74,11 +74,11 @@ impl<'a> Cluster<'a> {
     }
 
     /// The configuration that `rawnodes` also uses.
-    fn config(&mut self, id: u64) -> Config {
-        Config {
+    fn config(&mut self, id: u64) -> RaftConfig {
+        RaftConfig {
             pre_vote: self.etcds.pre_vote,
             uncommitted_bytes_max: usize::MAX,
-            ..Config::standard(MemberId(id), self.seed ^ self.next_number())
+            ..RaftConfig::standard(MemberId(id), self.seed ^ self.next_number())
         }
     }
 
@@ -159,7 +159,7 @@ impl<'a> Cluster<'a> {
         let conf = self.raft(id).conf_state().clone();
         for MemberId(new) in conf.voters.into_iter().chain(conf.learners) {
             if !self.members.contains_key(&new) {
-                let member = Member::restart(self.config(new), Start::default());
+                let member = Member::restart(self.config(new), StartState::default());
                 self.members.insert(new, member);
                 let theirs = self.etcds.command("begin", new, 0, &[]);
                 self.compare(new, "joins", theirs)?;
@@ -235,7 +235,7 @@ impl<'a> Cluster<'a> {
             Ok::<(), String>(())
         };
         let leads = |cluster: &mut Cluster, id: u64| -> Result<(), String> {
-            while cluster.raft(id).role() != Role::Leader {
+            while cluster.raft(id).role() != RaftRole::Leader {
                 cluster.tick(id)?;
                 arrive_all(cluster)?;
             }
@@ -291,9 +291,9 @@ impl<'a> Cluster<'a> {
 
     fn tick(&mut self, id: u64) -> Result<(), String> {
         let raft = self.raft(id);
-        let followed = raft.role() == Role::Follower && raft.leader().is_some();
+        let followed = raft.role() == RaftRole::Follower && raft.leader().is_some();
         raft.handle_tick();
-        let has_forgotten = followed && raft.role() == Role::Follower && raft.leader().is_none();
+        let has_forgotten = followed && raft.role() == RaftRole::Follower && raft.leader().is_none();
         let mut theirs = self.etcds.command("tick", id, 0, &[])?;
         if has_forgotten {
             theirs.then(self.etcds.command("forget", id, 0, &[])?);
@@ -304,7 +304,7 @@ impl<'a> Cluster<'a> {
     /// Notifies a member that its leader's process is dead.
     fn lose_leader(&mut self, id: u64) -> Result<(), String> {
         let raft = self.raft(id);
-        let Some(leader) = raft.leader().filter(|_| raft.role() == Role::Follower) else { return Ok(()) };
+        let Some(leader) = raft.leader().filter(|_| raft.role() == RaftRole::Follower) else { return Ok(()) };
         raft.handle_peer_dead(leader);
         let theirs = self.etcds.command("forget", id, 0, &[]);
         self.compare(id, "hears that its leader is dead", theirs)
@@ -374,7 +374,7 @@ impl<'a> Cluster<'a> {
 
     fn transfer_leader(&mut self, id: u64, prng: &mut Prng) -> Result<(), String> {
         let voters = self.raft(id).conf_state().voters.clone();
-        if self.raft(id).role() != Role::Leader {
+        if self.raft(id).role() != RaftRole::Leader {
             return Ok(());
         }
         let target = voters[prng.below(voters.len() as u64) as usize];

@@ -1,7 +1,7 @@
 //! A member with our Raft.
 
 use etchd_consensus::raft::{
-    ConfChange, Config, Effect, Entry, EntryKind, MemberId, Persisted, Raft, Role, SnapshotMeta, Start,
+    ConfChange, RaftConfig, RaftEffect, Entry, EntryKind, MemberId, PersistedPosition, Raft, RaftRole, SnapshotMeta, StartState,
 };
 use etchd_stdx::types::{LogIndex, Term};
 
@@ -12,7 +12,7 @@ pub(crate) struct Member {
     /// True while its disk is stalled.
     pub is_held: bool,
     /// Effects that the member has requested and that were not executed yet.
-    ready: Vec<Effect>,
+    ready: Vec<RaftEffect>,
     /// The term and the index of the last entry on disk.
     last: (Term, LogIndex),
 }
@@ -22,7 +22,7 @@ impl Member {
         Member { raft, is_held: false, ready: Vec::new(), last: Default::default() }
     }
 
-    pub(crate) fn restart(config: Config, start: Start) -> Member {
+    pub(crate) fn restart(config: RaftConfig, start: StartState) -> Member {
         let last = start.entries.last().map_or(start.before, |entry| (entry.term, entry.index));
         let raft = Raft::restart(config, start).expect("etcd's member starts from the same");
         Member { last, ..Member::new(raft) }
@@ -47,23 +47,23 @@ impl Member {
         outcome
     }
 
-    fn carry_out(&mut self, effect: Effect, outcome: &mut Outcome) {
+    fn carry_out(&mut self, effect: RaftEffect, outcome: &mut Outcome) {
         match effect {
-            Effect::Persist(order) => {
+            RaftEffect::Persist(order) => {
                 if let Some(SnapshotMeta { term, index, .. }) = order.snapshot {
                     self.last = (term, index);
                     outcome.snapshot = Some(index.0);
                 }
                 self.last = order.entries.last().map_or(self.last, |entry| (entry.term, entry.index));
                 outcome.appended.extend(order.entries);
-                let persisted = Persisted { ticket: order.ticket, term: self.last.0, index: self.last.1 };
+                let persisted = PersistedPosition { ticket: order.ticket, term: self.last.0, index: self.last.1 };
                 self.raft.handle_persisted(persisted).expect("the disk has what it was given");
                 order.snapshot.iter().for_each(|meta| self.raft.handle_snapshot_applied(meta.index));
             }
-            Effect::Send { message, .. } | Effect::SendSnapshot { message, .. } => outcome.sent.push(message),
-            Effect::Apply { entries } => entries.iter().for_each(|entry| self.apply(entry)),
-            Effect::ReadReady { context, index } => outcome.reads.push((index.0, context)),
-            Effect::ReadDropped { .. } | Effect::LeaderChanged { .. } => {}
+            RaftEffect::Send { message, .. } | RaftEffect::SendSnapshot { message, .. } => outcome.sent.push(message),
+            RaftEffect::Apply { entries } => entries.iter().for_each(|entry| self.apply(entry)),
+            RaftEffect::ReadReady { context, index } => outcome.reads.push((index.0, context)),
+            RaftEffect::ReadDropped { .. } | RaftEffect::LeaderChanged { .. } => {}
         }
     }
 
@@ -80,10 +80,10 @@ impl Member {
     fn state(&self) -> String {
         let raft = &self.raft;
         let role = match raft.role() {
-            Role::Follower => "StateFollower",
-            Role::PreCandidate => "StatePreCandidate",
-            Role::Candidate => "StateCandidate",
-            Role::Leader => "StateLeader",
+            RaftRole::Follower => "StateFollower",
+            RaftRole::PreCandidate => "StatePreCandidate",
+            RaftRole::Candidate => "StateCandidate",
+            RaftRole::Leader => "StateLeader",
         };
         let (hard, conf) = (raft.hard_state(), raft.conf_state());
         let ids = |ids: &[MemberId]| ids.iter().map(|id| id.0.to_string()).collect::<Vec<_>>().join(" ");

@@ -1,6 +1,6 @@
 //! What a member did after an event, and its state afterwards. Both sides report it in the same format.
 
-use etchd_consensus::raft::{Entry, Message, Start};
+use etchd_consensus::raft::{Entry, Message, StartState};
 
 /// Everything that can be observed of a member from outside.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(crate) struct Outcome {
     /// Why it rejected the event.
     pub rejected: Option<String>,
     /// The state from which it started, if the event was a start.
-    pub start: Start,
+    pub start: StartState,
 }
 
 impl Outcome {

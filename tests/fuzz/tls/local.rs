@@ -3,12 +3,12 @@
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, LazyLock};
 
-use etchd_platform::disk::Scratch;
-use etchd_platform::io::{Wake, Waker};
+use etchd_platform::disk::ScratchDir;
+use etchd_platform::io::{WakeBackend, Waker};
 use etchd_platform::tls::{
-    Clients, Event, HandshakeThreads, Members, Secure, Security, Server, Settings, Tunnel,
+    TlsClients, TlsEvent, HandshakeThreads, PeerTls, ShardTls, ListenerSecurity, TlsServer, TlsSettings, PeerTunnel,
 };
-use etchd_stdx::slab::{Key, Slab};
+use etchd_stdx::slab::{SlabKey, Slab};
 use etchd_stdx::time::Monotonic;
 use rcgen::{BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
@@ -29,7 +29,7 @@ pub(super) struct Fixture {
     pub(super) ca: CertifiedIssuer<'static, KeyPair>,
     pub(super) certificate: Certificate,
     pub(super) key: KeyPair,
-    members: Members,
+    members: PeerTls,
     client_threads: HandshakeThreads,
     peer_threads: HandshakeThreads,
 }
@@ -43,15 +43,15 @@ pub(super) static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
     let params = CertificateParams::new(["127.0.0.1".to_owned()]).expect("is an address");
     let certificate = params.signed_by(&key, &ca).expect("signs");
     // etchd keeps using the last good certificates after these files are removed.
-    let scratch = Scratch::new("fuzz-tls");
+    let scratch = ScratchDir::new("fuzz-tls");
     let file = |name: &str, pem: String| {
         std::fs::write(scratch.0.join(name), pem).expect("writes");
         scratch.0.join(name)
     };
-    let settings = Settings::new(file("crt", certificate.pem()), file("key", key.serialize_pem()));
-    let server = Arc::new(Server::new(&settings).expect("loads"));
-    let settings = Settings { authorities: Some(file("ca", ca.pem())), checks_address: true, ..settings };
-    let members = Members::new(&settings, false).expect("loads");
+    let settings = TlsSettings::new(file("crt", certificate.pem()), file("key", key.serialize_pem()));
+    let server = Arc::new(TlsServer::new(&settings).expect("loads"));
+    let settings = TlsSettings { authorities: Some(file("ca", ca.pem())), checks_address: true, ..settings };
+    let members = PeerTls::new(&settings, false).expect("loads");
     let [client_threads, peer_threads] =
         [&server, members.server()].map(|server| HandshakeThreads::start(server, 1, 1).expect("starts"));
     Fixture { ca, certificate, key, members, client_threads, peer_threads }
@@ -59,15 +59,15 @@ pub(super) static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
 
 struct Notify(Sender<()>);
 
-impl Wake for Notify {
+impl WakeBackend for Notify {
     fn wake(&self) {
         _ = self.0.send(());
     }
 }
 
 enum End {
-    Accepted(Box<Clients>, Key, Receiver<()>),
-    Dialled(Box<Tunnel>),
+    Accepted(Box<TlsClients>, SlabKey, Receiver<()>),
+    Dialled(Box<PeerTunnel>),
 }
 
 /// The connection, and what it has reported. It keeps getting input and writes after a failure, because an
@@ -94,7 +94,7 @@ impl Local {
                 _ => ("peer", FIXTURE.peer_threads.clone()),
             };
             let ((notify, woken), key) = (channel(), Slab::default().insert(()));
-            let secure = Secure { endpoint, listeners: Arc::new([Security::Tls]), threads };
+            let secure = ShardTls { endpoint, listeners: Arc::new([ListenerSecurity::Tls]), threads };
             let mut clients = secure.clients(Waker::new(Arc::new(Notify(notify))));
             let host = if role == Role::RejectingListener { 2 } else { 1 };
             clients.accept(key, 0, Some(([127, 0, 0, host], 1).into()), Monotonic(0));
@@ -185,12 +185,12 @@ impl Local {
             && let Some(event) = clients.poll()
         {
             match event {
-                Event::Accepted { .. } => self.was_opened = true,
-                Event::Received(_, plain) => self.deliver(&plain),
-                Event::Ended(_, false) => self.saw_close_notify = true,
-                Event::Ended(_, true) => self.has_failed = true,
-                Event::Send(_, records) => self.send(Some(records)),
-                Event::Sent(_) | Event::Pause(_) | Event::Resume(_) | Event::Close(_) => {}
+                TlsEvent::Accepted { .. } => self.was_opened = true,
+                TlsEvent::Received(_, plain) => self.deliver(&plain),
+                TlsEvent::Ended(_, false) => self.saw_close_notify = true,
+                TlsEvent::Ended(_, true) => self.has_failed = true,
+                TlsEvent::Send(_, records) => self.send(Some(records)),
+                TlsEvent::Sent(_) | TlsEvent::Pause(_) | TlsEvent::Resume(_) | TlsEvent::Close(_) => {}
             }
         }
     }

@@ -13,14 +13,14 @@ use etchd_stdx::time::timestamp;
 
 use super::files;
 use super::run::target_of;
-use crate::benchmark::drive::{Driver, Load};
-use crate::benchmark::report::{Form, Result as Times};
-use crate::benchmark::samples::Samples;
+use crate::benchmark::drive::{LoadDriver, LoadShape};
+use crate::benchmark::report::{ReportFormat, RunSamples as Times};
+use crate::benchmark::samples::RequestSamples;
 
-type Main = fn(&ArgMatches) -> Result<(), String>;
+type SubcommandMain = fn(&ArgMatches) -> Result<(), String>;
 
 /// The subcommands.
-fn subcommands() -> [(Command, Main); 10] {
+fn subcommands() -> [(Command, SubcommandMain); 10] {
     [
         (requests::put_command(), requests::put),
         (requests::range_command(), requests::range),
@@ -150,7 +150,7 @@ pub fn main() -> Result<(), String> {
 }
 
 /// Connects to the servers that the flags name.
-fn driver(arguments: &ArgMatches) -> Result<Driver, String> {
+fn driver(arguments: &ArgMatches) -> Result<LoadDriver, String> {
     // Fail now rather than after the run.
     perfdash_dir(arguments)?;
     let has_tls = ["cert", "key", "cacert"].iter().any(|name| arguments.get_one::<PathBuf>(name).is_some());
@@ -166,17 +166,17 @@ fn driver(arguments: &ArgMatches) -> Result<Driver, String> {
                 }
             })
             .collect();
-    Driver::new(target_of(endpoints.iter().map(String::as_str), arguments)?)
+    LoadDriver::new(target_of(endpoints.iter().map(String::as_str), arguments)?)
 }
 
 /// Builds the load from the flags. `rate` names the flag that limits the rate.
-fn load(arguments: &ArgMatches, rate: Option<&str>, total: u32) -> Result<Load, String> {
+fn load(arguments: &ArgMatches, rate: Option<&str>, total: u32) -> Result<LoadShape, String> {
     let [connections, clients] = ["conns", "clients"].map(|name| number(arguments, name));
     if connections == 0 || clients == 0 {
         return Err("--conns and --clients must be at least 1".to_owned());
     }
     let rate = rate.map_or(0, |name| number(arguments, name));
-    Ok(Load { connections, clients, rate, total: total.into() })
+    Ok(LoadShape { connections, clients, rate, total: total.into() })
 }
 
 /// Creates the directory for perfdash reports, if they were requested.
@@ -194,9 +194,9 @@ fn perfdash_dir(arguments: &ArgMatches) -> Result<Option<PathBuf>, String> {
 /// Writes the perfdash file if it was requested, and returns the report's text.
 fn report(
     arguments: &ArgMatches,
-    driver: &Driver,
+    driver: &LoadDriver,
     operation: &str,
-    samples: Samples,
+    samples: RequestSamples,
     total: u64,
 ) -> Result<String, String> {
     let times = Times::new(samples, total);
@@ -208,7 +208,7 @@ fn report(
         print(&format!("Successfully created a JSON perf report at {}\n", file.display()))?;
     }
     let by_second = is_on(arguments, "sample").then(|| driver.epoch());
-    Ok(times.text(Form { is_precise: is_on(arguments, "precise"), by_second }))
+    Ok(times.text(ReportFormat { is_precise: is_on(arguments, "precise"), by_second }))
 }
 
 fn print(text: &str) -> Result<(), String> {

@@ -10,13 +10,13 @@ use etchd_stdx::prng::Prng;
 use etchd_stdx::time::go_duration;
 
 use super::{count, driver, is_on, load, number, print, report, switch, text};
-use crate::benchmark::drive::Driver;
+use crate::benchmark::drive::LoadDriver;
 use crate::benchmark::go;
-use crate::benchmark::requests::{Pages, Puts, Read, Simple, Writes, add_operation};
-use crate::benchmark::samples::{Own, Shared, take};
-use crate::benchmark::stm::{Isolation, Locker, Settings, Stm};
+use crate::benchmark::requests::{PagedRangeLoad, PutGenerator, RangeSpec, SingleCallLoad, PutSpec, add_operation};
+use crate::benchmark::samples::{ThreadSamples, SharedSamples, take};
+use crate::benchmark::stm::{IsolationLevel, StmLock, StmSettings, StmLoad};
 use crate::load::keys::range_end;
-use crate::load::kinds::{Kind, int_field, path, revision};
+use crate::load::kinds::{RequestKind, int_field, path, revision};
 
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
 const HASH: &str = "/etcdserverpb.Maintenance/HashKV";
@@ -54,13 +54,13 @@ fn is_serializable(arguments: &ArgMatches) -> Result<bool, String> {
     Ok(is_serializable)
 }
 
-fn writes(arguments: &ArgMatches) -> Result<Writes, String> {
+fn writes(arguments: &ArgMatches) -> Result<PutSpec, String> {
     let keys = number(arguments, "key-space-size");
     if keys == 0 {
         return Err("expected positive --key-space-size, got (0)".to_owned());
     }
     let [key_bytes, value_bytes] = ["key-size", "val-size"].map(|name| number(arguments, name) as usize);
-    Ok(Writes { key_bytes, value_bytes, keys: keys.into(), is_sequential: true })
+    Ok(PutSpec { key_bytes, value_bytes, keys: keys.into(), is_sequential: true })
 }
 
 pub fn put_command() -> Command {
@@ -73,18 +73,18 @@ pub fn put_command() -> Command {
             total("Number of puts"),
             switch("sequential-keys", "Write keys in sequential order"),
             text("compact-interval", "0s", "Interval between compactions, such as 5m")
-                .value_parser(value_parser!(crate::scenario::Span)),
+                .value_parser(value_parser!(crate::scenario::TimeSpan)),
             count("compact-index-delta", "1000", "Number of revisions that each compaction retains"),
             switch("check-hashkv", "Print the hash of the keys at the end"),
         ])
 }
 
 pub fn put(arguments: &ArgMatches) -> Result<(), String> {
-    let writes = Writes { is_sequential: is_on(arguments, "sequential-keys"), ..writes(arguments)? };
+    let writes = PutSpec { is_sequential: is_on(arguments, "sequential-keys"), ..writes(arguments)? };
     let load = load(arguments, Some("rate"), number(arguments, "total"))?;
-    let (driver, all) = (driver(arguments)?, Shared::default());
+    let (driver, all) = (driver(arguments)?, SharedSamples::default());
     let interval =
-        arguments.get_one::<crate::scenario::Span>("compact-interval").expect("it has a default").0;
+        arguments.get_one::<crate::scenario::TimeSpan>("compact-interval").expect("it has a default").0;
     let kept = i64::from(number(arguments, "compact-index-delta"));
     let took = std::thread::scope(|scope| {
         let (end, ends) = channel::<()>();
@@ -99,12 +99,12 @@ pub fn put(arguments: &ArgMatches) -> Result<(), String> {
             });
         }
         let took = driver.send(load, |share| {
-            let mut puts = Puts::new(writes, share);
+            let mut puts = PutGenerator::new(writes, share);
             let write = move |message: &mut Vec<u8>| {
                 puts.write_next(message);
                 (path::PUT, 0)
             };
-            Box::new(Simple::new(write, vec![Own::new(&all)]))
+            Box::new(SingleCallLoad::new(write, vec![ThreadSamples::new(&all)]))
         });
         drop(end);
         took
@@ -113,16 +113,16 @@ pub fn put(arguments: &ArgMatches) -> Result<(), String> {
     if is_on(arguments, "check-hashkv") { print(&hash(&driver)?) } else { Ok(()) }
 }
 
-fn compact(driver: &Driver, kept: i64) -> Result<(), String> {
+fn compact(driver: &LoadDriver, kept: i64) -> Result<(), String> {
     let mut control = driver.control()?;
     let (mut read, mut message) = (Vec::new(), Vec::new());
-    Read { key: b"foo".to_vec(), ..Read::default() }.write(0, &mut read);
+    RangeSpec { key: b"foo".to_vec(), ..RangeSpec::default() }.write(0, &mut read);
     let revision = revision(&control.call(path::RANGE, &read)?);
     put_int_field(&mut message, 1, (revision - kept).max(0));
     control.call(COMPACT, &message).map(drop)
 }
 
-fn hash(driver: &Driver) -> Result<String, String> {
+fn hash(driver: &LoadDriver) -> Result<String, String> {
     let (mut control, begin) = (driver.control()?, Instant::now());
     let hash = int_field(&control.call(HASH, &[])?, 2);
     let size = int_field(&control.call(STATUS, &[])?, 3);
@@ -174,20 +174,20 @@ pub fn range(arguments: &ArgMatches) -> Result<(), String> {
     if is_prefix && first.is_empty() {
         first.push(0);
     }
-    let read = Read { key: first, end, limit, is_serializable, keys_only, count_only };
+    let read = RangeSpec { key: first, end, limit, is_serializable, keys_only, count_only };
     let load = load(arguments, Some("rate"), number(arguments, "total"))?;
-    let (driver, all) = (driver(arguments)?, Shared::default());
+    let (driver, all) = (driver(arguments)?, SharedSamples::default());
     let took = driver.send(load, |_| {
-        let (read, own) = (read.clone(), Own::new(&all));
+        let (read, own) = (read.clone(), ThreadSamples::new(&all));
         if is_paged && !is_stream {
-            return Box::new(Pages::new(read, own));
+            return Box::new(PagedRangeLoad::new(read, own));
         }
         let path = if is_stream { path::RANGE_STREAM } else { path::RANGE };
         let write = move |message: &mut Vec<u8>| {
             read.write(0, message);
             (path, 0)
         };
-        Box::new(Simple::new(write, vec![own]))
+        Box::new(SingleCallLoad::new(write, vec![own]))
     })?;
     print(&report(arguments, &driver, "range", take(&all), took)?)
 }
@@ -209,9 +209,9 @@ pub fn txn_put(arguments: &ArgMatches) -> Result<(), String> {
         ));
     }
     let load = load(arguments, Some("rate"), number(arguments, "total"))?;
-    let (driver, all) = (driver(arguments)?, Shared::default());
+    let (driver, all) = (driver(arguments)?, SharedSamples::default());
     let took = driver.send(load, |share| {
-        let mut puts = Puts::new(writes, share);
+        let mut puts = PutGenerator::new(writes, share);
         let write = move |message: &mut Vec<u8>| {
             let first = puts.place() * operations;
             for number in first..first + operations {
@@ -221,7 +221,7 @@ pub fn txn_put(arguments: &ArgMatches) -> Result<(), String> {
             }
             (path::TXN, 0)
         };
-        Box::new(Simple::new(write, vec![Own::new(&all)]))
+        Box::new(SingleCallLoad::new(write, vec![ThreadSamples::new(&all)]))
     })?;
     print(&(report(arguments, &driver, "txn-put", take(&all), took)? + "\n"))
 }
@@ -247,12 +247,12 @@ pub fn txn_mixed(arguments: &ArgMatches) -> Result<(), String> {
     let (writes, is_serializable) = (writes(arguments)?, is_serializable(arguments)?);
     let ratio: f64 = *arguments.get_one("rw-ratio").expect("it has a default");
     let limit = number(arguments, "limit").into();
-    let read = Read { key: vec![0], end: vec![0], limit, is_serializable, ..Read::default() };
+    let read = RangeSpec { key: vec![0], end: vec![0], limit, is_serializable, ..RangeSpec::default() };
     let load = load(arguments, Some("rate"), number(arguments, "total"))?;
-    let (driver, reads, puts) = (driver(arguments)?, Shared::default(), Shared::default());
+    let (driver, reads, puts) = (driver(arguments)?, SharedSamples::default(), SharedSamples::default());
     let took = driver.send(load, |share| {
         let (mut values, mut random) =
-            (Puts::new(writes, share), Prng::new(!share.run ^ u64::from(share.thread)));
+            (PutGenerator::new(writes, share), Prng::new(!share.run ^ u64::from(share.thread)));
         let read = read.clone();
         let write = move |message: &mut Vec<u8>| {
             let (place, mut request) = (values.place(), Vec::new());
@@ -265,7 +265,7 @@ pub fn txn_mixed(arguments: &ArgMatches) -> Result<(), String> {
             add_operation(2, if is_read { 1 } else { 2 }, &request, message);
             (path::TXN, usize::from(!is_read))
         };
-        Box::new(Simple::new(write, vec![Own::new(&reads), Own::new(&puts)]))
+        Box::new(SingleCallLoad::new(write, vec![ThreadSamples::new(&reads), ThreadSamples::new(&puts)]))
     })?;
     for (name, samples) in [("Read", take(&reads)), ("Write", take(&puts))] {
         let count = samples.responded.len() as u64 + samples.errors.values().sum::<u64>();
@@ -304,17 +304,17 @@ pub fn stm_command() -> Command {
 
 pub fn stm(arguments: &ArgMatches) -> Result<(), String> {
     let value = |name| arguments.get_one::<String>(name).map_or("", String::as_str);
-    let settings = Settings {
+    let settings = StmSettings {
         isolation: match value("isolation") {
-            "c" => Isolation::ReadCommitted,
-            "s" => Isolation::Serializable,
-            "ss" => Isolation::SerializableSnapshot,
-            _ => Isolation::RepeatableReads,
+            "c" => IsolationLevel::ReadCommitted,
+            "s" => IsolationLevel::Serializable,
+            "ss" => IsolationLevel::SerializableSnapshot,
+            _ => IsolationLevel::RepeatableReads,
         },
         locker: match value("stm-locker") {
-            "lock-client" => Locker::Client,
-            "lock-rpc" => Locker::Service,
-            _ => Locker::Stm,
+            "lock-client" => StmLock::Client,
+            "lock-rpc" => StmLock::Service,
+            _ => StmLock::Stm,
         },
         keys: number(arguments, "keys").into(),
         keys_per_txn: number(arguments, "keys-per-txn").into(),
@@ -334,15 +334,15 @@ pub fn stm(arguments: &ArgMatches) -> Result<(), String> {
         ));
     }
     let load = load(arguments, Some("rate"), number(arguments, "total"))?;
-    let (driver, all) = (driver(arguments)?, Shared::default());
+    let (driver, all) = (driver(arguments)?, SharedSamples::default());
     let leases =
-        if settings.locker == Locker::Stm { Vec::new() } else { grant(&driver, load.clients, LOCK_SECONDS)? };
+        if settings.locker == StmLock::Stm { Vec::new() } else { grant(&driver, load.clients, LOCK_SECONDS)? };
     let free = Mutex::new(leases.clone());
     let took = driver.send(load, |share| {
         let mut free = free.lock().expect("nobody panics with it");
         let kept = free.len().saturating_sub(share.of(load.clients) as usize);
         let seed = share.run ^ u64::from(share.thread) << 32;
-        Box::new(Stm::new(settings, Own::new(&all), free.split_off(kept), seed))
+        Box::new(StmLoad::new(settings, ThreadSamples::new(&all), free.split_off(kept), seed))
     });
     revoke(&driver, &leases)?;
     print(&report(arguments, &driver, "stm", take(&all), took?)?)
@@ -357,7 +357,7 @@ pub fn lease_keepalive_command() -> Command {
 
 pub fn lease_keepalive(arguments: &ArgMatches) -> Result<(), String> {
     let load = load(arguments, None, number(arguments, "total"))?;
-    let (driver, all) = (driver(arguments)?, Shared::default());
+    let (driver, all) = (driver(arguments)?, SharedSamples::default());
     let leases = grant(&driver, load.clients, KEPT_SECONDS)?;
     let took = driver.send(load, |share| {
         let own = leases.iter().copied().skip(share.thread as usize).step_by(share.threads as usize);
@@ -366,19 +366,19 @@ pub fn lease_keepalive(arguments: &ArgMatches) -> Result<(), String> {
             put_int_field(message, 1, leases.next().expect("each client has one"));
             (path::KEEP_ALIVE, 0_usize)
         };
-        Box::new(Simple::new(write, vec![Own::new(&all)])) as Box<dyn Kind>
+        Box::new(SingleCallLoad::new(write, vec![ThreadSamples::new(&all)])) as Box<dyn RequestKind>
     })?;
     print(&report(arguments, &driver, "lease-keepalive", take(&all), took)?)
 }
 
 /// Grants a lease for each client.
-fn grant(driver: &Driver, clients: u32, seconds: u64) -> Result<Vec<i64>, String> {
+fn grant(driver: &LoadDriver, clients: u32, seconds: u64) -> Result<Vec<i64>, String> {
     let (mut control, mut message) = (driver.control()?, Vec::new());
     put_uint_field(&mut message, 1, seconds);
     (0..clients).map(|_| Ok(int_field(&control.call(path::GRANT, &message)?, 2))).collect()
 }
 
-fn revoke(driver: &Driver, leases: &[i64]) -> Result<(), String> {
+fn revoke(driver: &LoadDriver, leases: &[i64]) -> Result<(), String> {
     if leases.is_empty() {
         return Ok(());
     }

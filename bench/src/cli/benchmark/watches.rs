@@ -11,10 +11,10 @@ use etchd_protocol::wire::protobuf::put_bytes_field;
 use etchd_stdx::prng::Prng;
 
 use super::{count, driver, is_on, load, number, print, report, switch};
-use crate::benchmark::drive::{Driver, Load};
-use crate::benchmark::requests::{Read, Simple, key};
-use crate::benchmark::samples::{Own, Sample, Samples, Shared, take};
-use crate::benchmark::watch::{Progress, Stream, Watching};
+use crate::benchmark::drive::{LoadDriver, LoadShape};
+use crate::benchmark::requests::{RangeSpec, SingleCallLoad, key};
+use crate::benchmark::samples::{ThreadSamples, RequestSample, RequestSamples, SharedSamples, take};
+use crate::benchmark::watch::{WatchProgress, WatchStreamSpec, WatchLoad};
 use crate::load::Nanos;
 use crate::load::kinds::{path, revision};
 
@@ -38,30 +38,30 @@ pub fn watch_command() -> Command {
 }
 
 /// Watchers that run in the background.
-struct Watchers {
-    progress: Arc<Progress>,
+struct BackgroundWatchers {
+    progress: Arc<WatchProgress>,
     /// The latencies of watch creation.
-    creations: Shared,
+    creations: SharedSamples,
     /// The total number of watchers.
     count: u64,
     run: JoinHandle<Result<Nanos, String>>,
 }
 
-impl Watchers {
+impl BackgroundWatchers {
     /// Opens the streams.
-    fn start(driver: &Driver, load: Load, streams: Vec<Stream>) -> Watchers {
+    fn start(driver: &LoadDriver, load: LoadShape, streams: Vec<WatchStreamSpec>) -> BackgroundWatchers {
         let count = streams.iter().map(|stream| stream.keys.len() as u64).sum();
-        let (progress, creations) = (Arc::new(Progress::default()), Shared::default());
-        let load = Load { clients: streams.len() as u32, rate: 0, total: streams.len() as u64, ..load };
+        let (progress, creations) = (Arc::new(WatchProgress::default()), SharedSamples::default());
+        let load = LoadShape { clients: streams.len() as u32, rate: 0, total: streams.len() as u64, ..load };
         let (driver, all, seen) = (driver.clone(), creations.clone(), progress.clone());
         let run = std::thread::spawn(move || {
             driver.send(load, |share| {
                 let own = streams.iter().skip(share.thread as usize).step_by(share.threads as usize);
                 let first = u64::from(share.thread) << 32;
-                Box::new(Watching::new(own.cloned().collect(), first, &seen, Own::new(&all)))
+                Box::new(WatchLoad::new(own.cloned().collect(), first, &seen, ThreadSamples::new(&all)))
             })
         });
-        Watchers { progress, creations, count, run }
+        BackgroundWatchers { progress, creations, count, run }
     }
 
     /// Waits until the server has created all watchers.
@@ -79,7 +79,7 @@ impl Watchers {
     }
 
     /// Waits until all events have arrived.
-    fn finish(self) -> Result<(Arc<Progress>, Samples), String> {
+    fn finish(self) -> Result<(Arc<WatchProgress>, RequestSamples), String> {
         while !self.run.is_finished() {
             if let Some(why) = self.progress.failure() {
                 return Err(why);
@@ -102,7 +102,7 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
         return Err("--streams, --watch-per-stream and --watched-key-total must be at least 1".to_owned());
     }
     let load = load(arguments, Some("put-rate"), puts)?;
-    let (driver, all) = (driver(arguments)?, Shared::default());
+    let (driver, all) = (driver(arguments)?, SharedSamples::default());
     let (mut random, bytes) = (Prng::new(driver.epoch()), number(arguments, "key-size") as usize);
     let keys = (0..watched as u64).map(|place| {
         let number = if is_on(arguments, "sequential-keys") { place % space } else { random.below(space) };
@@ -115,10 +115,10 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
         let own: VecDeque<Vec<u8>> =
             (0..each).map(|watcher| keys[(watcher * streams + stream) % watched].clone()).collect();
         let events = own.iter().map(|key| puts_of.get(&key[..]).copied().unwrap_or(0)).sum();
-        Stream { keys: own, events, ..Stream::default() }
+        WatchStreamSpec { keys: own, events, ..WatchStreamSpec::default() }
     });
     let begin = driver.clock.now();
-    let watchers = Watchers::start(&driver, load, plan.collect());
+    let watchers = BackgroundWatchers::start(&driver, load, plan.collect());
     watchers.wait()?;
     let created = driver.clock.now();
     driver.send(load, |share| {
@@ -129,7 +129,7 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
             next += share.threads as usize;
             (path::PUT, 0)
         };
-        Box::new(Simple::new(write, vec![Own::new(&all)]))
+        Box::new(SingleCallLoad::new(write, vec![ThreadSamples::new(&all)]))
     })?;
     if let Some((why, count)) = take(&all).errors.into_iter().next() {
         return Err(format!("{count} puts failed: {why}"));
@@ -139,8 +139,8 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
     print(&format!("Watch creation summary:\n{text}"))?;
     // As in the original, an event's latency is negligible, and only the throughput matters. It is 1 ns because
     // the report omits percentiles of 0.
-    let responded = progress.take_seen().iter().map(|event| Sample { began: event.at, took: 1 }).collect();
-    let samples = Samples { responded, ..Samples::default() };
+    let responded = progress.take_seen().iter().map(|event| RequestSample { began: event.at, took: 1 }).collect();
+    let samples = RequestSamples { responded, ..RequestSamples::default() };
     let text = report(arguments, &driver, "watch-put", samples, driver.clock.now() - created)?;
     print(&format!("Watch events received summary:\n{text}"))
 }
@@ -176,18 +176,18 @@ pub fn watch_get(arguments: &ArgMatches) -> Result<(), String> {
     let plan = (0..streams).map(|stream| {
         let own = count / streams + usize::from(stream < count % streams);
         let keys = std::iter::repeat_n(KEY.to_vec(), own).collect();
-        Stream { keys, revision: first, events: (own * events) as u64, ..Stream::default() }
+        WatchStreamSpec { keys, revision: first, events: (own * events) as u64, ..WatchStreamSpec::default() }
     });
-    let (is_over, begin, mut samples) = (AtomicBool::new(false), driver.clock.now(), Samples::default());
-    let watchers = Watchers::start(&driver, load, plan.collect());
+    let (is_over, begin, mut samples) = (AtomicBool::new(false), driver.clock.now(), RequestSamples::default());
+    let watchers = BackgroundWatchers::start(&driver, load, plan.collect());
     let result = std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
             let mut read = Vec::new();
-            Read { key: b"abc".to_vec(), is_serializable: true, ..Read::default() }.write(0, &mut read);
+            RangeSpec { key: b"abc".to_vec(), is_serializable: true, ..RangeSpec::default() }.write(0, &mut read);
             while !is_over.load(Ordering::SeqCst) {
                 let began = driver.clock.now();
                 match control.call(path::RANGE, &read) {
-                    Ok(_) => samples.responded.push(Sample { began, took: driver.clock.now() - began }),
+                    Ok(_) => samples.responded.push(RequestSample { began, took: driver.clock.now() - began }),
                     Err(why) => *samples.errors.entry(why).or_default() += 1,
                 }
             }
@@ -231,10 +231,10 @@ pub fn watch_latency(arguments: &ArgMatches) -> Result<(), String> {
     put_bytes_field(&mut put, 2, &bytes("val-size"));
     let keys: VecDeque<Vec<u8>> = std::iter::repeat_n(key, each).collect();
     let with_previous = is_on(arguments, "prevkv");
-    let stream = Stream { keys, with_previous, events: (each * puts) as u64, ..Stream::default() };
-    let watchers = Watchers::start(&driver, load, vec![stream; streams]);
+    let stream = WatchStreamSpec { keys, with_previous, events: (each * puts) as u64, ..WatchStreamSpec::default() };
+    let watchers = BackgroundWatchers::start(&driver, load, vec![stream; streams]);
     watchers.wait()?;
-    let (mut control, begin, mut samples) = (driver.control()?, driver.clock.now(), Samples::default());
+    let (mut control, begin, mut samples) = (driver.control()?, driver.clock.now(), RequestSamples::default());
     let mut ends = Vec::with_capacity(puts);
     for number in 0..puts {
         // The rate limit allows a burst of one second's puts.
@@ -246,21 +246,21 @@ pub fn watch_latency(arguments: &ArgMatches) -> Result<(), String> {
             .call(path::PUT, &put)
             .map_err(|why| format!("Failed to Put for watch latency benchmark: {why}"))?;
         let ended = driver.clock.now();
-        samples.responded.push(Sample { began, took: ended - began });
+        samples.responded.push(RequestSample { began, took: ended - began });
         ends.push(ended);
     }
     let (progress, _) = watchers.finish()?;
     let total = driver.clock.now() - begin;
     let text = report(arguments, &driver, "watch-latency-put", samples, total)?;
     print(&format!("\nPut summary:\n{text}"))?;
-    let (mut next, mut samples) = (HashMap::new(), Samples::default());
+    let (mut next, mut samples) = (HashMap::new(), RequestSamples::default());
     for event in progress.take_seen() {
         let number: &mut usize = next.entry(event.watcher).or_default();
         if let Some(end) = ends.get(*number) {
             // An event may arrive before the response to its put.
             samples
                 .responded
-                .push(Sample { began: *end.min(&event.at), took: event.at.saturating_sub(*end) });
+                .push(RequestSample { began: *end.min(&event.at), took: event.at.saturating_sub(*end) });
         }
         *number += 1;
     }

@@ -5,122 +5,122 @@ use std::collections::HashMap;
 use etchd_protocol::wire::protobuf::{put_int_field, put_uint_field};
 use foldhash::fast::RandomState;
 
-use super::slots::Slots;
-use super::{Call, Kind, Put, Times, int_field, path, revision};
-use crate::checks::{Event, Log};
+use super::slots::OperationSlots;
+use super::{PendingCall, RequestKind, PutLoad, CallTimes, int_field, path, revision};
+use crate::checks::{ExpectedEvent, ObservationLog};
 use crate::load::Nanos;
 
 /// Registers keys: grants a lease and puts a key with it. With keepalives, the next operation on the same key
 /// renews its lease instead, and registers the key again if the lease has expired.
-pub struct Lease {
-    put: Put,
+pub struct LeaseLoad {
+    put: PutLoad,
     ttl_seconds: u64,
     /// The leases by key, if they are kept alive.
     kept: Option<HashMap<u64, i64, RandomState>>,
     keys_per_lease: u32,
     /// The newest lease, and how many more keys will be attached to it.
     shared: (i64, u32),
-    calls: Slots<Registering>,
+    calls: OperationSlots<LeaseRegistration>,
 }
 
-struct Registering {
+struct LeaseRegistration {
     key: u64,
     due: Nanos,
     lease: i64,
-    step: Step,
+    step: RegistrationStep,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum RegistrationStep {
     KeepAlive,
     Grant,
     Put,
 }
 
-impl Lease {
+impl LeaseLoad {
     /// Creates a load whose leases have a TTL of `ttl_seconds`.
-    pub fn new(put: Put, ttl_seconds: u64, is_kept: bool, keys_per_lease: u32) -> Lease {
-        Lease {
+    pub fn new(put: PutLoad, ttl_seconds: u64, is_kept: bool, keys_per_lease: u32) -> LeaseLoad {
+        LeaseLoad {
             put,
             ttl_seconds,
             kept: is_kept.then(HashMap::default),
             keys_per_lease,
             shared: (0, 0),
-            calls: Slots::default(),
+            calls: OperationSlots::default(),
         }
     }
 
-    fn grant(&self, note: u64, message: &mut Vec<u8>) -> Call {
+    fn grant(&self, note: u64, message: &mut Vec<u8>) -> PendingCall {
         put_uint_field(message, 1, self.ttl_seconds);
-        Call { path: path::GRANT, note }
+        PendingCall { path: path::GRANT, note }
     }
 
-    fn put_with(&self, lease: i64, (key, due): (u64, Nanos), note: u64, message: &mut Vec<u8>) -> Call {
+    fn put_with(&self, lease: i64, (key, due): (u64, Nanos), note: u64, message: &mut Vec<u8>) -> PendingCall {
         self.put.write(key, due, message);
         put_int_field(message, 3, lease);
-        Call { path: path::PUT, note }
+        PendingCall { path: path::PUT, note }
     }
 }
 
-impl Kind for Lease {
-    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> Call {
+impl RequestKind for LeaseLoad {
+    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let key = self.put.picker.pick();
         if let (lease, left @ 1..) = self.shared {
             self.shared.1 = left - 1;
-            let note = self.calls.add(Registering { key, due, lease, step: Step::Put });
+            let note = self.calls.add(LeaseRegistration { key, due, lease, step: RegistrationStep::Put });
             return self.put_with(lease, (key, due), note, message);
         }
         let kept = self.kept.as_ref().and_then(|kept| kept.get(&key)).copied();
-        let step = if kept.is_some() { Step::KeepAlive } else { Step::Grant };
-        let note = self.calls.add(Registering { key, due, lease: kept.unwrap_or(0), step });
+        let step = if kept.is_some() { RegistrationStep::KeepAlive } else { RegistrationStep::Grant };
+        let note = self.calls.add(LeaseRegistration { key, due, lease: kept.unwrap_or(0), step });
         match kept {
             None => self.grant(note, message),
             Some(lease) => {
                 put_int_field(message, 1, lease);
-                Call { path: path::KEEP_ALIVE, note }
+                PendingCall { path: path::KEEP_ALIVE, note }
             }
         }
     }
 
-    fn on_response(&mut self, _times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, _times: CallTimes, note: u64, message: &[u8]) {
         let call = self.calls.get(note);
         match call.step {
             // A TTL of 0 or less means that the lease has expired.
-            Step::KeepAlive if int_field(message, 3) <= 0 => call.lease = 0,
-            Step::Grant => call.lease = int_field(message, 2),
-            Step::Put => {
-                self.put.log.event(Event { key: call.key, revision: revision(message), due: call.due })
+            RegistrationStep::KeepAlive if int_field(message, 3) <= 0 => call.lease = 0,
+            RegistrationStep::Grant => call.lease = int_field(message, 2),
+            RegistrationStep::Put => {
+                self.put.log.event(ExpectedEvent { key: call.key, revision: revision(message), due: call.due })
             }
-            Step::KeepAlive => {}
+            RegistrationStep::KeepAlive => {}
         }
     }
 
-    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<Call> {
-        let Registering { key, due, lease, step } = *self.calls.get(note);
+    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
+        let LeaseRegistration { key, due, lease, step } = *self.calls.get(note);
         match step {
-            Step::Grant if is_ok => {
-                self.calls.get(note).step = Step::Put;
+            RegistrationStep::Grant if is_ok => {
+                self.calls.get(note).step = RegistrationStep::Put;
                 self.shared = (lease, self.keys_per_lease - 1);
                 return Some(self.put_with(lease, (key, due), note, message));
             }
-            Step::KeepAlive if is_ok && lease == 0 => {
-                self.calls.get(note).step = Step::Grant;
+            RegistrationStep::KeepAlive if is_ok && lease == 0 => {
+                self.calls.get(note).step = RegistrationStep::Grant;
                 return Some(self.grant(note, message));
             }
-            Step::Put if is_ok => {
+            RegistrationStep::Put if is_ok => {
                 if let Some(kept) = &mut self.kept {
                     kept.insert(key, lease);
                 }
             }
             // The lease may have expired.
-            Step::Put => self.shared.1 = 0,
+            RegistrationStep::Put => self.shared.1 = 0,
             _ => {}
         }
         self.calls.remove(note);
         None
     }
 
-    fn log(&mut self) -> Option<Log> {
+    fn log(&mut self) -> Option<ObservationLog> {
         self.put.log()
     }
 }

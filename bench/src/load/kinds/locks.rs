@@ -2,23 +2,23 @@
 
 use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
 
-use super::slots::Slots;
-use super::{Call, Kind, Put, Times, bytes_field, int_field, path, revision};
-use crate::checks::{Hold, Log};
+use super::slots::OperationSlots;
+use super::{PendingCall, RequestKind, PutLoad, CallTimes, bytes_field, int_field, path, revision};
+use crate::checks::{LockHoldInterval, ObservationLog};
 use crate::load::Nanos;
 use crate::load::keys::write_key;
 
 /// Acquires a lock, puts the key of the same name, and releases the lock. Each in-flight operation has its own
 /// lease, which later operations reuse.
-pub struct Lock {
-    put: Put,
+pub struct LockLoad {
+    put: PutLoad,
     ttl_seconds: u64,
     /// Unused leases, and when each was granted.
     leases: Vec<(i64, Nanos)>,
-    calls: Slots<Locking>,
+    calls: OperationSlots<LockOperation>,
 }
 
-struct Locking {
+struct LockOperation {
     key: u64,
     due: Nanos,
     lease: i64,
@@ -26,84 +26,84 @@ struct Locking {
     /// The key of the owner, once the lock is held.
     owner: Vec<u8>,
     held_since: Nanos,
-    step: Step,
+    step: LockStep,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum LockStep {
     Grant,
     Lock,
     Put,
     Unlock,
 }
 
-impl Lock {
+impl LockLoad {
     /// Locks the keys that `put` chooses, with leases whose TTL is `ttl_seconds`.
-    pub fn new(put: Put, ttl_seconds: u64) -> Lock {
-        Lock { put, ttl_seconds, leases: Vec::new(), calls: Slots::default() }
+    pub fn new(put: PutLoad, ttl_seconds: u64) -> LockLoad {
+        LockLoad { put, ttl_seconds, leases: Vec::new(), calls: OperationSlots::default() }
     }
 
-    fn lock(&mut self, note: u64, message: &mut Vec<u8>) -> Call {
-        let Locking { key, lease, .. } = *self.calls.get(note);
+    fn lock(&mut self, note: u64, message: &mut Vec<u8>) -> PendingCall {
+        let LockOperation { key, lease, .. } = *self.calls.get(note);
         let mut name = Vec::new();
         write_key(&self.put.picker.prefix, key, &mut name);
         put_bytes_field(message, 1, &name);
         put_int_field(message, 2, lease);
-        Call { path: path::LOCK, note }
+        PendingCall { path: path::LOCK, note }
     }
 }
 
-impl Kind for Lock {
-    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> Call {
+impl RequestKind for LockLoad {
+    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         // Reuse a lease only if at least half of its TTL remains.
         let oldest = due.saturating_sub(self.ttl_seconds * 500_000_000);
         let known = self.leases.pop().filter(|(_, granted)| *granted >= oldest);
         let (lease, granted) = known.unwrap_or((0, due));
-        let step = if known.is_some() { Step::Lock } else { Step::Grant };
+        let step = if known.is_some() { LockStep::Lock } else { LockStep::Grant };
         let key = self.put.picker.pick();
         let note =
-            self.calls.add(Locking { key, due, lease, granted, owner: Vec::new(), held_since: 0, step });
+            self.calls.add(LockOperation { key, due, lease, granted, owner: Vec::new(), held_since: 0, step });
         if known.is_some() {
             return self.lock(note, message);
         }
         put_uint_field(message, 1, self.ttl_seconds);
-        Call { path: path::GRANT, note }
+        PendingCall { path: path::GRANT, note }
     }
 
-    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         let call = self.calls.get(note);
         match call.step {
-            Step::Grant => call.lease = int_field(message, 2),
-            Step::Lock => {
+            LockStep::Grant => call.lease = int_field(message, 2),
+            LockStep::Lock => {
                 call.owner = bytes_field(message, 2).to_vec();
                 call.held_since = times.ended;
             }
-            Step::Put => self.put.log.put(call.key, times, revision(message)),
+            LockStep::Put => self.put.log.put(call.key, times, revision(message)),
             // The server may have released the lock as soon as the call started.
-            Step::Unlock => {
-                let hold = Hold { lock: call.key, from: call.held_since, to: times.began };
+            LockStep::Unlock => {
+                let hold = LockHoldInterval { lock: call.key, from: call.held_since, to: times.began };
                 self.put.log.held(hold);
             }
         }
     }
 
-    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<Call> {
+    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         let call = self.calls.get(note);
         let step = call.step;
-        if is_ok && step != Step::Unlock {
-            if step == Step::Grant {
-                call.step = Step::Lock;
+        if is_ok && step != LockStep::Unlock {
+            if step == LockStep::Grant {
+                call.step = LockStep::Lock;
                 return Some(self.lock(note, message));
             }
-            if step == Step::Lock {
-                call.step = Step::Put;
+            if step == LockStep::Lock {
+                call.step = LockStep::Put;
                 let (key, due) = (call.key, call.due);
                 self.put.write(key, due, message);
-                return Some(Call { path: path::PUT, note });
+                return Some(PendingCall { path: path::PUT, note });
             }
-            call.step = Step::Unlock;
+            call.step = LockStep::Unlock;
             put_bytes_field(message, 1, &call.owner);
-            return Some(Call { path: path::UNLOCK, note });
+            return Some(PendingCall { path: path::UNLOCK, note });
         }
         if is_ok {
             self.leases.push((call.lease, call.granted));
@@ -112,7 +112,7 @@ impl Kind for Lock {
         None
     }
 
-    fn log(&mut self) -> Option<Log> {
+    fn log(&mut self) -> Option<ObservationLog> {
         self.put.log()
     }
 }

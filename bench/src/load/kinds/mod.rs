@@ -8,18 +8,18 @@ pub mod slots;
 mod transactions;
 mod upkeep;
 
-use etchd_protocol::wire::protobuf::{Reader, Value};
+use etchd_protocol::wire::protobuf::{FieldReader, FieldValue};
 
 use super::Nanos;
-use crate::checks::Log;
-use crate::wire::{Follow, Rejection};
+use crate::checks::ObservationLog;
+use crate::wire::{CallFollowUp, GrpcError};
 
-pub use leases::Lease;
-pub use locks::Lock;
-pub use range::{Range, Reads};
-pub use single::{Get, Put, write_operation};
-pub use transactions::{Fill, Txn, Update};
-pub use upkeep::{Churn, Compact};
+pub use leases::LeaseLoad;
+pub use locks::LockLoad;
+pub use range::{RangeLoad, RangeShape};
+pub use single::{GetLoad, PutLoad, write_operation};
+pub use transactions::{FillLoad, TxnLoad, UpdateLoad};
+pub use upkeep::{ChurnLoad, CompactLoad};
 
 /// The gRPC method paths.
 pub mod path {
@@ -38,14 +38,14 @@ pub mod path {
 
 /// A call whose message has just been written.
 #[derive(Clone, Copy, Debug)]
-pub struct Call {
+pub struct PendingCall {
     /// The path of the method.
     pub path: &'static str,
-    /// An opaque tag that is passed back to the [`Kind`] with the response.
+    /// An opaque tag that is passed back to the [`RequestKind`] with the response.
     pub note: u64,
 }
 
-impl Call {
+impl PendingCall {
     /// True if no message follows the first one.
     pub fn is_whole(&self) -> bool {
         self.path != path::WATCH
@@ -54,7 +54,7 @@ impl Call {
 
 /// The timestamps of a call whose response has arrived.
 #[derive(Clone, Copy, Debug)]
-pub struct Times {
+pub struct CallTimes {
     /// When its operation was due.
     pub due: Nanos,
     /// When the call started. The server cannot have seen it earlier.
@@ -65,35 +65,35 @@ pub struct Times {
 
 /// One kind of request. An operation is a sequence of one or more calls, and its latency ends at the last
 /// response.
-pub trait Kind: Send {
+pub trait RequestKind: Send {
     /// Begins an operation that is due now, and appends the message of its first call.
-    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> Call;
+    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall;
 
     /// Handles one response message.
-    fn on_response(&mut self, _times: Times, _note: u64, _message: &[u8]) {}
+    fn on_response(&mut self, _times: CallTimes, _note: u64, _message: &[u8]) {}
 
     /// Decides what a streaming call does after the messages just received.
-    fn follow(&mut self, _note: u64) -> Follow {
-        Follow::Wait
+    fn follow(&mut self, _note: u64) -> CallFollowUp {
+        CallFollowUp::Wait
     }
 
-    /// Handles a call's error. Called before [`Kind::next`].
-    fn rejected(&mut self, _note: u64, _rejection: &Rejection) {}
+    /// Handles a call's error. Called before [`RequestKind::next`].
+    fn rejected(&mut self, _note: u64, _rejection: &GrpcError) {}
 
     /// Called when a call ends. If the operation needs another call, appends its message and returns it.
-    fn next(&mut self, _note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<Call> {
+    fn next(&mut self, _note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
         None
     }
 
     /// Takes the record of writes and reads, for the final checks.
-    fn log(&mut self) -> Option<Log> {
+    fn log(&mut self) -> Option<ObservationLog> {
         None
     }
 }
 
 /// Calls `handle` for each field of a message, up to the first decoding error.
-pub fn for_each_field<'a>(message: &'a [u8], mut handle: impl FnMut(u32, Value<'a>)) {
-    let mut reader = Reader::new(message);
+pub fn for_each_field<'a>(message: &'a [u8], mut handle: impl FnMut(u32, FieldValue<'a>)) {
+    let mut reader = FieldReader::new(message);
     while let Ok(Some(field)) = reader.next() {
         handle(field.number, field.value);
     }
@@ -110,7 +110,7 @@ pub fn count_fields(message: &[u8], wanted: u32) -> u64 {
 pub fn int_field(message: &[u8], wanted: u32) -> i64 {
     let mut found = 0;
     for_each_field(message, |number, value| {
-        if let (true, Value::Varint(value)) = (number == wanted, value) {
+        if let (true, FieldValue::Varint(value)) = (number == wanted, value) {
             found = value.cast_signed();
         }
     });
@@ -121,7 +121,7 @@ pub fn int_field(message: &[u8], wanted: u32) -> i64 {
 pub fn bytes_field(message: &[u8], wanted: u32) -> &[u8] {
     let mut found: &[u8] = &[];
     for_each_field(message, |number, value| {
-        if let (true, Value::Bytes(value)) = (number == wanted, value) {
+        if let (true, FieldValue::Bytes(value)) = (number == wanted, value) {
             found = value;
         }
     });

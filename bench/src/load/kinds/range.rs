@@ -1,15 +1,15 @@
 //! Reads of many keys.
 
-use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
+use etchd_protocol::wire::protobuf::{FieldValue, put_bytes_field, put_int_field, put_uint_field};
 
-use super::slots::Slots;
-use super::{Call, Kind, Times, bytes_field, for_each_field, path, revision};
+use super::slots::OperationSlots;
+use super::{PendingCall, RequestKind, CallTimes, bytes_field, for_each_field, path, revision};
 use crate::load::Nanos;
-use crate::load::keys::{Picker, range_end, write_key};
+use crate::load::keys::{KeyPicker, range_end, write_key};
 
 /// What one request reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reads {
+pub enum RangeShape {
     /// One response's worth of keys, starting at a random key.
     Some,
     /// All keys, page by page and at one revision.
@@ -19,27 +19,27 @@ pub enum Reads {
 }
 
 /// Reads many keys.
-pub struct Range {
-    picker: Picker,
+pub struct RangeLoad {
+    picker: KeyPicker,
     limit: u32,
     is_serializable: bool,
-    reads: Reads,
+    reads: RangeShape,
     /// Lists that are read page by page.
-    lists: Slots<List>,
+    lists: OperationSlots<Pagination>,
 }
 
 /// The pagination state of a list.
 #[derive(Default)]
-struct List {
+struct Pagination {
     revision: i64,
     last_key: Vec<u8>,
     has_more: bool,
 }
 
-impl Range {
+impl RangeLoad {
     /// Reads up to `limit` keys per response; 0 for no limit.
-    pub fn new(picker: Picker, limit: u32, reads: Reads, is_serializable: bool) -> Range {
-        Range { picker, limit, is_serializable, reads, lists: Slots::default() }
+    pub fn new(picker: KeyPicker, limit: u32, reads: RangeShape, is_serializable: bool) -> RangeLoad {
+        RangeLoad { picker, limit, is_serializable, reads, lists: OperationSlots::default() }
     }
 
     fn write(&self, key: &[u8], revision: i64, message: &mut Vec<u8>) {
@@ -51,19 +51,19 @@ impl Range {
     }
 }
 
-impl Kind for Range {
-    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> Call {
-        let (mut key, mut call) = (Vec::new(), Call { path: path::RANGE, note: 0 });
+impl RequestKind for RangeLoad {
+    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
+        let (mut key, mut call) = (Vec::new(), PendingCall { path: path::RANGE, note: 0 });
         match self.reads {
-            Reads::Some => {
+            RangeShape::Some => {
                 let number = self.picker.pick();
                 write_key(&self.picker.prefix, number, &mut key);
             }
-            Reads::Pages => {
+            RangeShape::Pages => {
                 key.extend_from_slice(self.picker.prefix.as_bytes());
-                call.note = self.lists.add(List::default());
+                call.note = self.lists.add(Pagination::default());
             }
-            Reads::Stream => {
+            RangeShape::Stream => {
                 key.extend_from_slice(self.picker.prefix.as_bytes());
                 call.path = path::RANGE_STREAM;
             }
@@ -72,8 +72,8 @@ impl Kind for Range {
         call
     }
 
-    fn on_response(&mut self, _times: Times, note: u64, message: &[u8]) {
-        if self.reads != Reads::Pages {
+    fn on_response(&mut self, _times: CallTimes, note: u64, message: &[u8]) {
+        if self.reads != RangeShape::Pages {
             return;
         }
         let list = self.lists.get(note);
@@ -83,16 +83,16 @@ impl Kind for Range {
         let mut last = None;
         list.has_more = false;
         for_each_field(message, |number, value| match (number, value) {
-            (2, Value::Bytes(kv)) => last = Some(kv),
-            (3, Value::Varint(more)) => list.has_more = more != 0,
+            (2, FieldValue::Bytes(kv)) => last = Some(kv),
+            (3, FieldValue::Varint(more)) => list.has_more = more != 0,
             _ => {}
         });
         list.last_key.clear();
         list.last_key.extend_from_slice(bytes_field(last.unwrap_or_default(), 1));
     }
 
-    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<Call> {
-        if self.reads != Reads::Pages {
+    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
+        if self.reads != RangeShape::Pages {
             return None;
         }
         let list = self.lists.get(note);
@@ -104,6 +104,6 @@ impl Kind for Range {
         list.last_key.push(0);
         let (key, revision) = (std::mem::take(&mut list.last_key), list.revision);
         self.write(&key, revision, message);
-        Some(Call { path: path::RANGE, note })
+        Some(PendingCall { path: path::RANGE, note })
     }
 }

@@ -1,26 +1,26 @@
 //! Requests for one key.
 
-use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_message_head, put_uint_field};
+use etchd_protocol::wire::protobuf::{FieldValue, put_bytes_field, put_message_head, put_uint_field};
 
-use super::{Call, Kind, Times, bytes_field, for_each_field, int_field, path, revision};
-use crate::checks::Log;
+use super::{PendingCall, RequestKind, CallTimes, bytes_field, for_each_field, int_field, path, revision};
+use crate::checks::ObservationLog;
 use crate::load::Nanos;
-use crate::load::keys::{Picker, key_bytes, write_key};
-use crate::load::stamp::{Values, due_of};
+use crate::load::keys::{KeyPicker, key_bytes, write_key};
+use crate::load::stamp::{ValueGenerator, due_of};
 
 /// Puts one key.
-pub struct Put {
+pub struct PutLoad {
     /// Chooses the key.
-    pub picker: Picker,
+    pub picker: KeyPicker,
     /// Generates the value.
-    pub values: Values,
+    pub values: ValueGenerator,
     /// The value size in bytes.
     pub value_bytes: usize,
     /// The acknowledged puts.
-    pub log: Log,
+    pub log: ObservationLog,
 }
 
-impl Put {
+impl PutLoad {
     /// Appends the PutRequest for a key.
     pub fn write(&self, number: u64, due: Nanos, message: &mut Vec<u8>) {
         put_message_head(message, 1, key_bytes(&self.picker.prefix, number));
@@ -30,32 +30,32 @@ impl Put {
     }
 }
 
-impl Kind for Put {
-    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> Call {
+impl RequestKind for PutLoad {
+    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let number = self.picker.pick();
         self.write(number, due, message);
-        Call { path: path::PUT, note: number }
+        PendingCall { path: path::PUT, note: number }
     }
 
-    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         self.log.put(note, times, revision(message));
     }
 
-    fn log(&mut self) -> Option<Log> {
+    fn log(&mut self) -> Option<ObservationLog> {
         Some(std::mem::take(&mut self.log))
     }
 }
 
 /// Reads one key.
-pub struct Get {
+pub struct GetLoad {
     /// Chooses the key.
-    pub picker: Picker,
+    pub picker: KeyPicker,
     /// The run that has stamped the values.
     pub run: u64,
     /// Whether a member may respond from its local state.
     pub is_serializable: bool,
     /// The observed reads.
-    pub log: Log,
+    pub log: ObservationLog,
 }
 
 /// Appends the RangeRequest for one key.
@@ -71,21 +71,21 @@ pub fn read_get(run: u64, response: &[u8]) -> (i64, Nanos) {
     (int_field(kv, 3), due_of(run, bytes_field(kv, 5)).unwrap_or(0))
 }
 
-impl Kind for Get {
-    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> Call {
+impl RequestKind for GetLoad {
+    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let number = self.picker.pick();
         write_get(&self.picker.prefix, number, self.is_serializable, message);
-        Call { path: path::RANGE, note: number }
+        PendingCall { path: path::RANGE, note: number }
     }
 
-    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         if !self.is_serializable && self.log.is_sampled(note) {
             let (revision, stamp) = read_get(self.run, message);
             self.log.got(note, times, revision, stamp);
         }
     }
 
-    fn log(&mut self) -> Option<Log> {
+    fn log(&mut self) -> Option<ObservationLog> {
         Some(std::mem::take(&mut self.log))
     }
 }
@@ -102,7 +102,7 @@ pub fn write_operation(field: u32, request: &[u8], transaction: &mut Vec<u8>) {
 pub fn has_succeeded(response: &[u8]) -> bool {
     let mut succeeded = false;
     for_each_field(response, |number, value| {
-        if let (2, Value::Varint(value)) = (number, value) {
+        if let (2, FieldValue::Varint(value)) = (number, value) {
             succeeded = value != 0;
         }
     });

@@ -1,18 +1,18 @@
 //! State that operations keep between their calls.
 
 /// A slab of the states of in-flight operations. A state's index is the `note` of its operation's calls.
-pub struct Slots<T> {
+pub struct OperationSlots<T> {
     all: Vec<T>,
     free: Vec<usize>,
 }
 
-impl<T> Default for Slots<T> {
-    fn default() -> Slots<T> {
-        Slots { all: Vec::new(), free: Vec::new() }
+impl<T> Default for OperationSlots<T> {
+    fn default() -> OperationSlots<T> {
+        OperationSlots { all: Vec::new(), free: Vec::new() }
     }
 }
 
-impl<T> Slots<T> {
+impl<T> OperationSlots<T> {
     /// Stores a state and returns its index.
     pub fn add(&mut self, state: T) -> u64 {
         if let Some(at) = self.free.pop() {

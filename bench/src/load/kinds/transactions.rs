@@ -3,22 +3,22 @@
 use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
 
 use super::single::{has_succeeded, read_get, write_get, write_operation};
-use super::slots::Slots;
-use super::{Call, Kind, Put, Times, path, revision};
-use crate::checks::Log;
+use super::slots::OperationSlots;
+use super::{PendingCall, RequestKind, PutLoad, CallTimes, path, revision};
+use crate::checks::ObservationLog;
 use crate::load::Nanos;
 use crate::load::keys::write_key;
 
 /// Puts many keys with one transaction.
-pub struct Fill {
+pub struct FillLoad {
     /// Builds the puts.
-    pub put: Put,
+    pub put: PutLoad,
     /// Puts per transaction.
     pub puts: usize,
 }
 
-impl Kind for Fill {
-    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> Call {
+impl RequestKind for FillLoad {
+    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let mut put = Vec::new();
         for _ in 0..self.puts {
             let number = self.put.picker.pick();
@@ -26,28 +26,28 @@ impl Kind for Fill {
             self.put.write(number, 0, &mut put);
             write_operation(2, &put, message);
         }
-        Call { path: path::TXN, note: 0 }
+        PendingCall { path: path::TXN, note: 0 }
     }
 }
 
 /// Reads and puts keys with one transaction.
-pub struct Txn {
-    put: Put,
+pub struct TxnLoad {
+    put: PutLoad,
     gets: u32,
     puts: u32,
     /// The keys that each transaction puts.
-    written: Slots<Vec<u64>>,
+    written: OperationSlots<Vec<u64>>,
 }
 
-impl Txn {
+impl TxnLoad {
     /// Transactions with `gets` reads, and `puts` puts of distinct keys.
-    pub fn new(put: Put, gets: u32, puts: u32) -> Txn {
-        Txn { put, gets, puts, written: Slots::default() }
+    pub fn new(put: PutLoad, gets: u32, puts: u32) -> TxnLoad {
+        TxnLoad { put, gets, puts, written: OperationSlots::default() }
     }
 }
 
-impl Kind for Txn {
-    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> Call {
+impl RequestKind for TxnLoad {
+    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let mut request = Vec::new();
         for _ in 0..self.gets {
             request.clear();
@@ -68,35 +68,35 @@ impl Kind for Txn {
             self.put.write(number, due, &mut request);
             write_operation(2, &request, message);
         }
-        Call { path: path::TXN, note: self.written.add(keys) }
+        PendingCall { path: path::TXN, note: self.written.add(keys) }
     }
 
-    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         let revision = revision(message);
         for key in self.written.get(note).iter() {
             self.put.log.put(*key, times, revision);
         }
     }
 
-    fn next(&mut self, note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<Call> {
+    fn next(&mut self, note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
         self.written.remove(note);
         None
     }
 
-    fn log(&mut self) -> Option<Log> {
+    fn log(&mut self) -> Option<ObservationLog> {
         self.put.log()
     }
 }
 
 /// Reads a key and puts it if it is unchanged, retrying until that succeeds. This is how Kubernetes updates
 /// objects.
-pub struct Update {
-    put: Put,
+pub struct UpdateLoad {
+    put: PutLoad,
     run: u64,
-    updates: Slots<Updating>,
+    updates: OperationSlots<UpdateOperation>,
 }
 
-struct Updating {
+struct UpdateOperation {
     key: u64,
     due: Nanos,
     /// The revision that was read.
@@ -105,22 +105,22 @@ struct Updating {
     is_done: bool,
 }
 
-impl Update {
+impl UpdateLoad {
     /// Creates a load that writes with `put`. `run` identifies the run in value stamps.
-    pub fn new(put: Put, run: u64) -> Update {
-        Update { put, run, updates: Slots::default() }
+    pub fn new(put: PutLoad, run: u64) -> UpdateLoad {
+        UpdateLoad { put, run, updates: OperationSlots::default() }
     }
 }
 
-impl Kind for Update {
-    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> Call {
+impl RequestKind for UpdateLoad {
+    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let key = self.put.picker.pick();
         write_get(&self.put.picker.prefix, key, false, message);
-        let note = self.updates.add(Updating { key, due, revision: 0, has_read: false, is_done: false });
-        Call { path: path::RANGE, note }
+        let note = self.updates.add(UpdateOperation { key, due, revision: 0, has_read: false, is_done: false });
+        PendingCall { path: path::RANGE, note }
     }
 
-    fn on_response(&mut self, times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         let update = self.updates.get(note);
         if !update.has_read {
             let (revision, stamp) = read_get(self.run, message);
@@ -135,15 +135,15 @@ impl Kind for Update {
         }
     }
 
-    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<Call> {
-        let Updating { key, due, revision, has_read, is_done } = *self.updates.get(note);
+    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
+        let UpdateOperation { key, due, revision, has_read, is_done } = *self.updates.get(note);
         if !is_ok || is_done {
             self.updates.remove(note);
             return None;
         }
         if !has_read {
             write_get(&self.put.picker.prefix, key, false, message);
-            return Some(Call { path: path::RANGE, note });
+            return Some(PendingCall { path: path::RANGE, note });
         }
         let (mut compare, mut name, mut put) = (Vec::new(), Vec::new(), Vec::new());
         write_key(&self.put.picker.prefix, key, &mut name);
@@ -154,10 +154,10 @@ impl Kind for Update {
         put_bytes_field(message, 1, &compare);
         self.put.write(key, due, &mut put);
         write_operation(2, &put, message);
-        Some(Call { path: path::TXN, note })
+        Some(PendingCall { path: path::TXN, note })
     }
 
-    fn log(&mut self) -> Option<Log> {
+    fn log(&mut self) -> Option<ObservationLog> {
         self.put.log()
     }
 }

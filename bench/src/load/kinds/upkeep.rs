@@ -3,15 +3,15 @@
 use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
 
 use super::single::{write_get, write_operation};
-use super::{Call, Kind, Put, Times, path, revision};
+use super::{PendingCall, RequestKind, PutLoad, CallTimes, path, revision};
 use crate::load::Nanos;
-use crate::load::keys::{Picker, write_key};
+use crate::load::keys::{KeyPicker, write_key};
 
 /// Creates a key if it is absent and deletes it otherwise, in one transaction.
-pub struct Churn(pub Put);
+pub struct ChurnLoad(pub PutLoad);
 
-impl Kind for Churn {
-    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> Call {
+impl RequestKind for ChurnLoad {
+    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let key = self.0.picker.pick();
         let [mut name, mut compare, mut put, mut delete, mut operation] = [const { Vec::new() }; 5];
         write_key(&self.0.picker.prefix, key, &mut name);
@@ -25,13 +25,13 @@ impl Kind for Churn {
         put_bytes_field(&mut delete, 1, &name);
         put_bytes_field(&mut operation, 3, &delete);
         put_bytes_field(message, 3, &operation);
-        Call { path: path::TXN, note: 0 }
+        PendingCall { path: path::TXN, note: 0 }
     }
 }
 
 /// Reads the current revision, and then compacts at the revision of the previous read, as Kubernetes does.
-pub struct Compact {
-    picker: Picker,
+pub struct CompactLoad {
+    picker: KeyPicker,
     /// The revisions of the last read and of the next compaction; 0 if there is none.
     seen: i64,
     due: i64,
@@ -41,31 +41,31 @@ pub struct Compact {
 const READS: u64 = 0;
 const COMPACTS: u64 = 1;
 
-impl Compact {
+impl CompactLoad {
     /// Compactions that read the keys of `picker`.
-    pub fn new(picker: Picker) -> Compact {
-        Compact { picker, seen: 0, due: 0 }
+    pub fn new(picker: KeyPicker) -> CompactLoad {
+        CompactLoad { picker, seen: 0, due: 0 }
     }
 }
 
-impl Kind for Compact {
-    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> Call {
+impl RequestKind for CompactLoad {
+    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let key = self.picker.pick();
         write_get(&self.picker.prefix, key, false, message);
-        Call { path: path::RANGE, note: READS }
+        PendingCall { path: path::RANGE, note: READS }
     }
 
-    fn on_response(&mut self, _times: Times, note: u64, message: &[u8]) {
+    fn on_response(&mut self, _times: CallTimes, note: u64, message: &[u8]) {
         // Servers reject a second compaction at the same revision.
         if note == READS && revision(message) > self.seen {
             self.due = std::mem::replace(&mut self.seen, revision(message));
         }
     }
 
-    fn next(&mut self, note: u64, _is_ok: bool, message: &mut Vec<u8>) -> Option<Call> {
+    fn next(&mut self, note: u64, _is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         (note == READS && self.due > 0).then(|| {
             put_int_field(message, 1, std::mem::take(&mut self.due));
-            Call { path: path::COMPACT, note: COMPACTS }
+            PendingCall { path: path::COMPACT, note: COMPACTS }
         })
     }
 }
@@ -74,15 +74,15 @@ impl Kind for Compact {
 mod tests {
     use super::*;
     use crate::load::kinds::int_field;
-    use crate::scenario::{Keys, Pick, Size};
+    use crate::scenario::{KeySet, KeyChoice, ByteSize};
 
     #[test]
     fn a_compaction_leaves_the_history_since_the_one_before() {
-        let keys = Keys { prefix: "/a/".into(), count: 1, value_size: Size(1), fill: false };
-        let mut compact = Compact::new(Picker::new(&keys, Pick::Uniform, 0, 1, 0));
+        let keys = KeySet { prefix: "/a/".into(), count: 1, value_size: ByteSize(1), fill: false };
+        let mut compact = CompactLoad::new(KeyPicker::new(&keys, KeyChoice::Uniform, 0, 1, 0));
         let compacted = [5, 9, 9, 12].map(|newest| {
             let (call, mut message) = (compact.begin(0, &mut Vec::new()), Vec::new());
-            compact.on_response(Times { due: 0, began: 0, ended: 0 }, call.note, &[0x0a, 2, 0x18, newest]);
+            compact.on_response(CallTimes { due: 0, began: 0, ended: 0 }, call.note, &[0x0a, 2, 0x18, newest]);
             compact.next(call.note, true, &mut message).map(|_| int_field(&message, 1))
         });
         assert_eq!(compacted, [None, Some(5), None, Some(9)]);

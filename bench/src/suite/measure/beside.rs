@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::clients::{alone, warm};
-use super::{MANY, Subject, Values};
+use super::{MANY, ServerUnderTest, RowValues};
 use crate::compare::{median, quantile};
-use crate::control::Control;
-use crate::suite::drive::{self, Shape, Until};
-use crate::suite::requests::{self, List, NAMESPACES, Requests, VALUE_BYTES, Which, gets, puts};
+use crate::control::ControlConnection;
+use crate::suite::drive::{self, LoadConcurrency, LoadEnd};
+use crate::suite::requests::{self, ListKind, NAMESPACES, RequestSeries, VALUE_BYTES, KeyOrder, gets, puts};
 use crate::system;
 
 /// Clients that list.
-const LISTERS: Shape = Shape { connections: 16, streams: 1 };
+const LISTERS: LoadConcurrency = LoadConcurrency { connections: 16, streams: 1 };
 /// Watchers that read nothing.
 const STALLED: usize = 1_000;
 /// Enough puts that their events are several times a narrow stream's window.
@@ -28,14 +28,14 @@ const CHECKPOINT_RUNS: (usize, u64, usize) = (64, 500, 4_000);
 /// they are due at that interval, and latency counts from the due time. The client then requests prompt wakeups,
 /// because its scheduling delay is not the server's.
 pub(super) fn calls_during<T>(
-    control: &mut Control,
-    requests: &Requests,
+    control: &mut ControlConnection,
+    requests: &RequestSeries,
     every: Option<Duration>,
     work: impl FnOnce() -> Result<T, String>,
 ) -> Result<(T, Vec<f64>), String> {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let client = scope.spawn(|| -> Values {
+        let client = scope.spawn(|| -> RowValues {
             if every.is_some() {
                 // If the kernel rejects this, the figure includes more of the client's scheduling delay.
                 let _ = system::wake_promptly();
@@ -57,18 +57,18 @@ pub(super) fn calls_during<T>(
 
 /// The p99 of a client's requests during `work`, as a ratio to the p99 without it.
 fn p99_during(
-    subject: &Subject<'_>,
-    requests: &Requests,
+    subject: &ServerUnderTest<'_>,
+    requests: &RequestSeries,
     work: impl FnOnce() -> Result<(), String>,
-) -> Values {
+) -> RowValues {
     let quiet = alone(subject, requests)?;
     let ((), loud) = calls_during(&mut warm(subject, requests)?, requests, None, work)?;
     Ok(vec![quantile(&loud, 0.99) / quantile(&quiet, 0.99)])
 }
 
-fn beside_lists(subject: &Subject<'_>, requests: &Requests, is_nice: bool) -> Values {
+fn beside_lists(subject: &ServerUnderTest<'_>, requests: &RequestSeries, is_nice: bool) -> RowValues {
     // A tenth of the keys, because etcd holds several copies of each response in memory.
-    let lists = requests::lists(List::Last(NAMESPACES / 10), subject.keys, 0);
+    let lists = requests::lists(ListKind::Last(NAMESPACES / 10), subject.keys, 0);
     let target = subject.cluster.target(0, subject.settings.threads)?;
     let until = subject.a_while();
     let list = || {
@@ -84,48 +84,48 @@ fn beside_lists(subject: &Subject<'_>, requests: &Requests, is_nice: bool) -> Va
 }
 
 /// The p99 of puts beside clients that list.
-pub fn put_beside_lists(subject: &mut Subject<'_>) -> Values {
-    beside_lists(subject, &puts(Which::Hot, VALUE_BYTES), false)
+pub fn put_beside_lists(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    beside_lists(subject, &puts(KeyOrder::Hot, VALUE_BYTES), false)
 }
 
 /// The p99 of gets beside clients that list.
-pub fn get_beside_lists(subject: &mut Subject<'_>) -> Values {
-    beside_lists(subject, &gets(Which::Hot), false)
+pub fn get_beside_lists(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    beside_lists(subject, &gets(KeyOrder::Hot), false)
 }
 
 /// The p99 of gets and of puts while the listing clients run at nice 19, which isolates the server's share.
-pub fn nice_lists(subject: &mut Subject<'_>) -> Values {
-    let get = beside_lists(subject, &gets(Which::Hot), true)?;
-    Ok([get, beside_lists(subject, &puts(Which::Hot, VALUE_BYTES), true)?].concat())
+pub fn nice_lists(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    let get = beside_lists(subject, &gets(KeyOrder::Hot), true)?;
+    Ok([get, beside_lists(subject, &puts(KeyOrder::Hot, VALUE_BYTES), true)?].concat())
 }
 
 /// The p99 of puts while a snapshot is sent.
-pub fn snapshot(subject: &mut Subject<'_>) -> Values {
+pub fn snapshot(subject: &mut ServerUnderTest<'_>) -> RowValues {
     beside_snapshot(subject, subject)
 }
 
 /// The p99 of puts while another server of the same size sends a snapshot, which isolates the share of the machine
 /// and the receiver.
-pub fn other_snapshot(subject: &mut Subject<'_>) -> Values {
+pub fn other_snapshot(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let cluster = subject.cluster.another(&subject.settings.directory)?;
-    beside_snapshot(subject, &Subject::new(cluster, subject.settings, subject.keys)?)
+    beside_snapshot(subject, &ServerUnderTest::new(cluster, subject.settings, subject.keys)?)
 }
 
-fn beside_snapshot(subject: &Subject<'_>, sender: &Subject<'_>) -> Values {
+fn beside_snapshot(subject: &ServerUnderTest<'_>, sender: &ServerUnderTest<'_>) -> RowValues {
     let mut control = sender.cluster.control(0)?;
     let receive = || control.call("/etcdserverpb.Maintenance/Snapshot", &[]).map(drop);
-    p99_during(subject, &puts(Which::Hot, VALUE_BYTES), receive)
+    p99_during(subject, &puts(KeyOrder::Hot, VALUE_BYTES), receive)
 }
 
 /// The p99 of puts while a compaction removes an old version of each key.
-pub fn compaction(subject: &mut Subject<'_>) -> Values {
+pub fn compaction(subject: &mut ServerUnderTest<'_>) -> RowValues {
     subject.fill(0..subject.keys)?;
-    p99_during(subject, &puts(Which::Hot, VALUE_BYTES), || subject.compact())
+    p99_during(subject, &puts(KeyOrder::Hot, VALUE_BYTES), || subject.compact())
 }
 
 /// The p99 of puts while etchd writes a checkpoint. etcd has none, because it writes its database all the
 /// time.
-pub fn checkpoint(subject: &mut Subject<'_>) -> Values {
+pub fn checkpoint(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let names = || -> BTreeSet<PathBuf> {
         let files = subject.cluster.directory.files().into_iter().map(|(path, _)| path);
         files
@@ -133,10 +133,10 @@ pub fn checkpoint(subject: &mut Subject<'_>) -> Values {
             .collect()
     };
     let (runs, count, value_bytes) = CHECKPOINT_RUNS;
-    let (mut before, requests) = (names(), puts(Which::Hot, value_bytes));
+    let (mut before, requests) = (names(), puts(KeyOrder::Hot, value_bytes));
     let (mut control, mut quiet, mut loud) = (warm(subject, &requests)?, Vec::new(), Vec::new());
     for _ in 0..if before.is_empty() { 0 } else { runs } {
-        let took = (0..count).map(|_| drive::call(&mut control, &requests, 0)).collect::<Values>()?;
+        let took = (0..count).map(|_| drive::call(&mut control, &requests, 0)).collect::<RowValues>()?;
         let after = names();
         if before == after { &mut quiet } else { &mut loud }.push(quantile(&took, 0.99));
         before = after;
@@ -145,19 +145,19 @@ pub fn checkpoint(subject: &mut Subject<'_>) -> Values {
 }
 
 /// The p50 of puts of a key whose watchers read nothing.
-pub fn stalled_watchers(subject: &mut Subject<'_>) -> Values {
+pub fn stalled_watchers(subject: &mut ServerUnderTest<'_>) -> RowValues {
     beside_stalled(subject, 10, false)
 }
 
 /// The p50 of puts of a key whose watchers read nothing, and have a connection each.
-pub fn stalled_connections(subject: &mut Subject<'_>) -> Values {
+pub fn stalled_connections(subject: &mut ServerUnderTest<'_>) -> RowValues {
     // The kernel buffers megabytes per socket, so without narrow streams a watcher with its own connection would
     // take long to stall.
     beside_stalled(subject, STALLED, true)
 }
 
-fn beside_stalled(subject: &mut Subject<'_>, connections: usize, are_narrow: bool) -> Values {
-    let requests = puts(Which::Hot, VALUE_BYTES);
+fn beside_stalled(subject: &mut ServerUnderTest<'_>, connections: usize, are_narrow: bool) -> RowValues {
+    let requests = puts(KeyOrder::Hot, VALUE_BYTES);
     drive::at_rest(&subject.cluster.pids());
     let quiet = alone(subject, &requests)?;
     let mut stalled = Vec::new();
@@ -171,7 +171,7 @@ fn beside_stalled(subject: &mut Subject<'_>, connections: usize, are_narrow: boo
     }
     // The first events only fill the buffers.
     if are_narrow {
-        subject.send(&requests, MANY, Until::Count(STALLING_PUTS))?;
+        subject.send(&requests, MANY, LoadEnd::Count(STALLING_PUTS))?;
     }
     alone(subject, &requests)?;
     let loud = alone(subject, &requests)?;
@@ -181,8 +181,8 @@ fn beside_stalled(subject: &mut Subject<'_>, connections: usize, are_narrow: boo
 }
 
 /// The CPU of a put beside many watchers of other keys.
-pub fn other_watchers(subject: &mut Subject<'_>) -> Values {
-    let requests = puts(Which::Hot, VALUE_BYTES);
+pub fn other_watchers(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    let requests = puts(KeyOrder::Hot, VALUE_BYTES);
     let quiet = subject.send(&requests, MANY, subject.a_while())?;
     let (mut control, end) = (subject.cluster.control(0)?, 1 + 2 * subject.settings.keys);
     for first in (1..end).step_by(CREATED_TOGETHER as usize) {

@@ -4,14 +4,14 @@ use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
 use super::beside::calls_during;
-use super::{Subject, Values};
+use super::{ServerUnderTest, RowValues};
 use crate::compare::{median, quantile};
-use crate::control::Control;
-use crate::cost::Sample;
+use crate::control::ControlConnection;
+use crate::cost::UsageSample;
 use crate::disk::DirectFile;
-use crate::run::Target;
+use crate::run::RunTarget;
 use crate::suite::drive;
-use crate::suite::requests::{Requests, VALUE_BYTES, Which, gets, puts};
+use crate::suite::requests::{RequestSeries, VALUE_BYTES, KeyOrder, gets, puts};
 
 /// Unmeasured warm-up requests on a new connection.
 const WARMUP_CALLS: u64 = 20;
@@ -23,7 +23,7 @@ const CROWD_THREADS: usize = 4;
 const PUT_EVERY: Duration = Duration::from_millis(5);
 
 /// Connects a client and warms it up.
-pub(super) fn warm(subject: &Subject<'_>, requests: &Requests) -> Result<Control, String> {
+pub(super) fn warm(subject: &ServerUnderTest<'_>, requests: &RequestSeries) -> Result<ControlConnection, String> {
     let mut control = subject.cluster.control(0)?;
     (0..WARMUP_CALLS).try_for_each(|number| drive::call(&mut control, requests, number).map(drop))?;
     Ok(control)
@@ -42,25 +42,25 @@ pub(super) fn repeat<T>(
 }
 
 /// The latencies, in microseconds, of one client's sequential requests.
-pub(super) fn alone(subject: &Subject<'_>, requests: &Requests) -> Values {
+pub(super) fn alone(subject: &ServerUnderTest<'_>, requests: &RequestSeries) -> RowValues {
     let mut control = warm(subject, requests)?;
     repeat(subject.settings.time / 2, || drive::call(&mut control, requests, 0))
 }
 
 /// p50 and p99 of a lone client's puts.
-pub fn lone_put(subject: &mut Subject<'_>) -> Values {
-    let took = alone(subject, &puts(Which::Hot, VALUE_BYTES))?;
+pub fn lone_put(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    let took = alone(subject, &puts(KeyOrder::Hot, VALUE_BYTES))?;
     Ok(vec![median(&took), quantile(&took, 0.99)])
 }
 
 /// p50 of a lone client's gets.
-pub fn lone_get(subject: &mut Subject<'_>) -> Values {
-    Ok(vec![median(&alone(subject, &gets(Which::Hot))?)])
+pub fn lone_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    Ok(vec![median(&alone(subject, &gets(KeyOrder::Hot))?)])
 }
 
 /// Put latency minus that of a durable write. The two alternate, so that both see the disk in the same state.
-pub fn above_disk(subject: &mut Subject<'_>) -> Values {
-    let requests = puts(Which::Hot, VALUE_BYTES);
+pub fn above_disk(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    let requests = puts(KeyOrder::Hot, VALUE_BYTES);
     let failed = |error| format!("direct I/O write to the data disk: {error}");
     let mut file = DirectFile::new(subject.cluster.directory.path()).map_err(failed)?;
     let mut control = warm(subject, &requests)?;
@@ -72,26 +72,26 @@ pub fn above_disk(subject: &mut Subject<'_>) -> Values {
 }
 
 /// Like [`above_disk`], for the server's second client, which the server may assign to another CPU.
-pub fn second_above_disk(subject: &mut Subject<'_>) -> Values {
-    let _first = warm(subject, &gets(Which::Hot))?;
+pub fn second_above_disk(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    let _first = warm(subject, &gets(KeyOrder::Hot))?;
     above_disk(subject)
 }
 
 /// For many clients that connect at once: the CPU time, the time until all are served, and the p99 of concurrent
 /// puts.
-pub fn crowd(subject: &mut Subject<'_>) -> Values {
-    let (put, get) = (puts(Which::Hot, VALUE_BYTES), gets(Which::Hot));
+pub fn crowd(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    let (put, get) = (puts(KeyOrder::Hot, VALUE_BYTES), gets(KeyOrder::Hot));
     let (mut control, pids) = (warm(subject, &put)?, subject.cluster.pids());
-    let Target { endpoints, access, .. } = subject.cluster.target(0, 1)?;
+    let RunTarget { endpoints, access, .. } = subject.cluster.target(0, 1)?;
     let all_have_begun = Barrier::new(CROWD_THREADS);
-    let clients = || -> Result<Vec<Control>, String> {
-        let begun: Result<Vec<Control>, String> = (0..CROWD / CROWD_THREADS)
-            .map(|_| Control::open(&endpoints[0], &access)?.with_long_timeout())
+    let clients = || -> Result<Vec<ControlConnection>, String> {
+        let begun: Result<Vec<ControlConnection>, String> = (0..CROWD / CROWD_THREADS)
+            .map(|_| ControlConnection::open(&endpoints[0], &access)?.with_long_timeout())
             .collect();
         // No handshake ends before the last one has begun, so that none resumes a session.
         all_have_begun.wait();
         let mut clients = begun?;
-        clients.iter_mut().try_for_each(Control::send)?;
+        clients.iter_mut().try_for_each(ControlConnection::send)?;
         clients.iter_mut().try_for_each(|client| drive::call(client, &get, 0).map(drop))?;
         Ok(clients)
     };
@@ -103,7 +103,7 @@ pub fn crowd(subject: &mut Subject<'_>) -> Values {
             served.collect::<Result<Vec<_>, _>>()
         })?;
         let spent =
-            (began.elapsed(), Sample::of(&pids).since(&before).ok_or("the server is no longer running")?);
+            (began.elapsed(), UsageSample::of(&pids).since(&before).ok_or("the server is no longer running")?);
         drop(served);
         Ok(spent)
     })?;

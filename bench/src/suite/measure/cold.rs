@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use super::beside::calls_during;
 use super::clients::{alone, repeat, warm};
-use super::{MANY, Subject, Values};
+use super::{MANY, ServerUnderTest, RowValues};
 use crate::compare::{median, quantile};
 use crate::disk::direct_read;
-use crate::suite::drive::{self, Shape, Until};
-use crate::suite::requests::{List, NAMESPACES, Requests, VALUE_BYTES, Which, gets, lists, puts};
+use crate::suite::drive::{self, LoadConcurrency, LoadEnd};
+use crate::suite::requests::{ListKind, NAMESPACES, RequestSeries, VALUE_BYTES, KeyOrder, gets, lists, puts};
 use etchd_stdx::prng::Prng;
 
 /// The value size.
@@ -23,7 +23,7 @@ const FILLED_TOGETHER: u64 = 100_000;
 const LISTED_NAMESPACES: u64 = 48;
 
 /// The concurrency for measuring get throughput.
-const READERS: Shape = Shape { connections: 16, streams: 4 };
+const READERS: LoadConcurrency = LoadConcurrency { connections: 16, streams: 4 };
 
 /// The number of keys for a value of `--keys`. The default gives 8 GiB of values.
 pub fn keys(set: u64) -> u64 {
@@ -37,8 +37,8 @@ pub fn memory_bytes(set: u64) -> u64 {
 
 /// Runs `act`, and retries it with more memory whenever the server is OOM-killed.
 fn surviving<'a, T>(
-    subject: &mut Subject<'a>,
-    act: impl Fn(&mut Subject<'a>) -> Result<T, String>,
+    subject: &mut ServerUnderTest<'a>,
+    act: impl Fn(&mut ServerUnderTest<'a>) -> Result<T, String>,
 ) -> Result<T, String> {
     loop {
         match act(subject) {
@@ -49,12 +49,12 @@ fn surviving<'a, T>(
 }
 
 /// Fills an empty server.
-pub(super) fn fill(subject: &mut Subject<'_>) -> Result<(), String> {
+pub(super) fn fill(subject: &mut ServerUnderTest<'_>) -> Result<(), String> {
     (0..subject.keys).step_by(FILLED_TOGETHER as usize).try_for_each(|first| {
-        let requests = Requests { may_time_out: true, ..puts(Which::From(first), COLD_VALUE_BYTES) };
+        let requests = RequestSeries { may_time_out: true, ..puts(KeyOrder::From(first), COLD_VALUE_BYTES) };
         let count = FILLED_TOGETHER.min(subject.keys - first);
         surviving(subject, |subject| {
-            drive::exchange(&subject.leader()?, &[], &requests, MANY, Until::Count(count)).map(drop)
+            drive::exchange(&subject.leader()?, &[], &requests, MANY, LoadEnd::Count(count)).map(drop)
         })
     })?;
     drive::at_rest(&subject.cluster.pids());
@@ -63,12 +63,12 @@ pub(super) fn fill(subject: &mut Subject<'_>) -> Result<(), String> {
 
 /// The p50 of a lone client's random gets, of a direct read of one block of the server's files, and of gets of a
 /// hot key. They alternate, so that all see the machine in the same state.
-pub fn lone_get(subject: &mut Subject<'_>) -> Values {
+pub fn lone_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     surviving(subject, |subject| {
         let (requests, files) = (gets(subject.random()), subject.cluster.directory.files());
         let largest = files.iter().map(|(_, about)| about.len()).max().unwrap_or(0);
         let files: Vec<_> = files.iter().filter(|(_, about)| about.len() > largest / 4).collect();
-        let hot = gets(Which::Hot);
+        let hot = gets(KeyOrder::Hot);
         let (mut control, mut prng) = (warm(subject, &hot)?, Prng::new(subject.turns));
         let times = repeat(subject.settings.time, || {
             // The server may have deleted a file since, such as a WAL segment.
@@ -86,17 +86,17 @@ pub fn lone_get(subject: &mut Subject<'_>) -> Values {
 }
 
 /// The rate of gets of random keys.
-pub fn get(subject: &mut Subject<'_>) -> Values {
+pub fn get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     surviving(subject, |subject| {
-        let spent = subject.send(&gets(subject.random()), READERS, Until::Time(3 * subject.settings.time))?;
+        let spent = subject.send(&gets(subject.random()), READERS, LoadEnd::Time(3 * subject.settings.time))?;
         subject.cold_reads += spent.requests as u64;
         Ok(vec![spent.rate(), spent.cpu_us()])
     })
 }
 
 /// Lists namespaces that no recent list has read, and returns the total time in microseconds.
-fn list_some(subject: &Subject<'_>, first: u64) -> Result<f64, String> {
-    let (mut control, requests) = (subject.cluster.control(0)?, lists(List::Namespace, subject.keys, 0));
+fn list_some(subject: &ServerUnderTest<'_>, first: u64) -> Result<f64, String> {
+    let (mut control, requests) = (subject.cluster.control(0)?, lists(ListKind::Namespace, subject.keys, 0));
     let began = Instant::now();
     (first..first + LISTED_NAMESPACES)
         .try_for_each(|number| drive::call(&mut control, &requests, number).map(drop))?;
@@ -105,12 +105,12 @@ fn list_some(subject: &Subject<'_>, first: u64) -> Result<f64, String> {
 
 /// The time of a list, alone and beside a lone client's puts, and the p99 of that client's puts and gets
 /// without and with a list.
-pub fn list(subject: &mut Subject<'_>) -> Values {
+pub fn list(subject: &mut ServerUnderTest<'_>) -> RowValues {
     surviving(subject, |subject| {
         let first = |nth: u64| (3 * subject.turns + nth) * LISTED_NAMESPACES;
         let mut times = vec![list_some(subject, first(0))?];
         let mut tails = Vec::new();
-        for (nth, requests) in [(1, puts(Which::Hot, VALUE_BYTES)), (2, gets(Which::Hot))] {
+        for (nth, requests) in [(1, puts(KeyOrder::Hot, VALUE_BYTES)), (2, gets(KeyOrder::Hot))] {
             let quiet = alone(subject, &requests)?;
             let (took, loud) = calls_during(&mut warm(subject, &requests)?, &requests, None, || {
                 list_some(subject, first(nth))
@@ -124,7 +124,7 @@ pub fn list(subject: &mut Subject<'_>) -> Values {
 }
 
 /// The major page faults of the serving threads, per million keys read at random so far. Only etchd counts them.
-pub fn faults(subject: &mut Subject<'_>) -> Values {
+pub fn faults(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let target = subject.leader()?;
     let text =
         crate::metrics::read(&target.endpoints[0], &target.access).map_err(|error| error.to_string())?;
@@ -134,14 +134,14 @@ pub fn faults(subject: &mut Subject<'_>) -> Values {
 }
 
 /// The CPU time and bytes written per random put, and the duration of the compaction that follows `PUTS` puts.
-pub fn put(subject: &mut Subject<'_>) -> Values {
+pub fn put(subject: &mut ServerUnderTest<'_>) -> RowValues {
     const PUTS: u64 = 50_000;
     surviving(subject, |subject| {
         // Compact once beforehand, because the first compaction scans all earlier writes.
         subject.fill(0..1)?;
         subject.compact()?;
-        let requests = Requests { may_time_out: true, ..puts(subject.random(), COLD_VALUE_BYTES) };
-        let spent = subject.send(&requests, MANY, Until::Count(PUTS.min(subject.keys)))?;
+        let requests = RequestSeries { may_time_out: true, ..puts(subject.random(), COLD_VALUE_BYTES) };
+        let spent = subject.send(&requests, MANY, LoadEnd::Count(PUTS.min(subject.keys)))?;
         let written = spent.used.written_bytes.map_or(f64::NAN, |bytes| bytes as f64 / spent.requests);
         let began = Instant::now();
         subject.compact()?;
@@ -150,18 +150,18 @@ pub fn put(subject: &mut Subject<'_>) -> Values {
 }
 
 /// The startup time after a kill.
-pub fn start(subject: &mut Subject<'_>) -> Values {
+pub fn start(subject: &mut ServerUnderTest<'_>) -> RowValues {
     surviving(subject, |subject| {
         subject.cluster.kill(0);
         let took = subject.cluster.restart(0)?;
-        drive::call(&mut subject.cluster.control(0)?, &lists(List::Count, subject.keys, 0), 0)?;
+        drive::call(&mut subject.cluster.control(0)?, &lists(ListKind::Count, subject.keys, 0), 0)?;
         Ok(vec![took.as_secs_f64() * 1e6])
     })
 }
 
 /// The time until a new member under the same limit has all keys and serves them.
-pub fn join(subject: &mut Subject<'_>) -> Values {
-    let count = lists(List::SerializableCount, subject.keys, 0);
+pub fn join(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    let count = lists(ListKind::SerializableCount, subject.keys, 0);
     surviving(subject, |subject| {
         let took = subject
             .cluster
@@ -171,6 +171,6 @@ pub fn join(subject: &mut Subject<'_>) -> Values {
 }
 
 /// The server's final memory limit.
-pub fn limit(subject: &mut Subject<'_>) -> Values {
+pub fn limit(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![subject.cluster.memory_bytes().map_or(f64::NAN, |bytes| bytes as f64)])
 }

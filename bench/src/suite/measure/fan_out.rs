@@ -7,12 +7,12 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use super::clients::warm;
-use super::{Subject, Values};
+use super::{ServerUnderTest, RowValues};
 use crate::compare::median;
-use crate::control::Control;
+use crate::control::ControlConnection;
 use crate::load::kinds::{bytes_field, int_field};
 use crate::suite::drive;
-use crate::suite::requests::{self, VALUE_BYTES, Which, gets, puts};
+use crate::suite::requests::{self, VALUE_BYTES, KeyOrder, gets, puts};
 use crate::system;
 
 /// Connections with one watcher each.
@@ -28,18 +28,18 @@ const POLLED_TOGETHER: usize = 100;
 /// The longest wait for the events of a put.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-struct Audience {
-    writer: Control,
-    watchers: Vec<Control>,
+struct FanOutClients {
+    writer: ControlConnection,
+    watchers: Vec<ControlConnection>,
 }
 
-impl Audience {
+impl FanOutClients {
     /// Puts the key, and returns the microseconds until every watcher's socket is readable.
     fn put(&mut self) -> Result<f64, String> {
-        let (requests, began) = (puts(Which::From(KEY), VALUE_BYTES), Instant::now());
+        let (requests, began) = (puts(KeyOrder::From(KEY), VALUE_BYTES), Instant::now());
         drive::call(&mut self.writer, &requests, 0)?;
         for some in self.watchers.chunks(POLLED_TOGETHER) {
-            while system::readable(some.iter().map(Control::as_raw_fd), Duration::ZERO).contains(&false) {
+            while system::readable(some.iter().map(ControlConnection::as_raw_fd), Duration::ZERO).contains(&false) {
                 if began.elapsed() > WAIT_MAX {
                     return Err("a watcher received no event".to_owned());
                 }
@@ -62,14 +62,14 @@ impl Audience {
         Ok(())
     }
 
-    /// Like [`Audience::put`], but also returns the latency of the slowest concurrent get, in microseconds.
-    fn put_beside(&mut self, reader: &mut Control) -> Result<(f64, f64), String> {
+    /// Like [`FanOutClients::put`], but also returns the latency of the slowest concurrent get, in microseconds.
+    fn put_beside(&mut self, reader: &mut ControlConnection) -> Result<(f64, f64), String> {
         let (running, ended) = channel::<()>();
         std::thread::scope(|scope| {
             let client = scope.spawn(move || -> Result<f64, String> {
                 // If the kernel rejects this, the figure includes more of the client's scheduling delay.
                 let _ = system::wake_promptly();
-                let (requests, mut slowest) = (gets(Which::Hot), 0_f64);
+                let (requests, mut slowest) = (gets(KeyOrder::Hot), 0_f64);
                 while ended.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
                     slowest = slowest.max(drive::call(reader, &requests, 0)?);
                 }
@@ -85,10 +85,10 @@ impl Audience {
 }
 
 /// The slowest get beside a put, the time until the last watcher has its event, and the CPU of an event.
-pub fn event(subject: &mut Subject<'_>) -> Values {
+pub fn event(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (cluster, pids) = (&subject.cluster, subject.cluster.pids());
-    let mut reader = warm(subject, &gets(Which::Hot))?;
-    let mut audience = Audience { writer: cluster.control(0)?, watchers: Vec::new() };
+    let mut reader = warm(subject, &gets(KeyOrder::Hot))?;
+    let mut audience = FanOutClients { writer: cluster.control(0)?, watchers: Vec::new() };
     for _ in 0..WATCHERS {
         let mut watcher = cluster.control(0)?;
         watcher.watch(&[requests::watch(KEY)], true)?;

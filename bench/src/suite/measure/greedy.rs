@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use super::beside::calls_during;
 use super::clients::warm;
-use super::{FILLING, MANY, Subject, Values};
+use super::{FILLING, MANY, ServerUnderTest, RowValues};
 use crate::compare::quantile;
-use crate::control::Control;
-use crate::cost::Sample;
-use crate::run::Target;
-use crate::suite::drive::{self, Shape, Until};
-use crate::suite::requests::{self, List, NAMESPACES, Requests, VALUE_BYTES, Which, gets, puts};
+use crate::control::ControlConnection;
+use crate::cost::UsageSample;
+use crate::run::RunTarget;
+use crate::suite::drive::{self, LoadConcurrency, LoadEnd};
+use crate::suite::requests::{self, ListKind, NAMESPACES, RequestSeries, VALUE_BYTES, KeyOrder, gets, puts};
 use crate::system;
 
 /// The size of the listed values, chosen so that the default number of keys gives a 1 GB list.
@@ -22,7 +22,7 @@ const MODEST_EVERY: Duration = Duration::from_millis(2);
 /// A greedy client opens this many watches per interval, and closes them before the next.
 const CHURN: (u64, Duration) = (100, Duration::from_millis(100));
 /// A writer with a quarter as many requests in flight as a greedy one.
-const MODEST_WRITER: Shape = Shape { connections: 1, streams: 256 };
+const MODEST_WRITER: LoadConcurrency = LoadConcurrency { connections: 1, streams: 256 };
 
 /// The modest clients' requests count after this time, in which the greedy ones connect.
 const WARMUP: Duration = Duration::from_millis(500);
@@ -33,9 +33,9 @@ const COUNTED_TIMES: u32 = 5;
 const DISK_REST: Duration = Duration::from_millis(700);
 
 /// Work that runs on a thread of its own.
-type Job<'a, T> = Box<dyn FnOnce() -> Result<T, String> + Send + 'a>;
+type LoadThread<'a, T> = Box<dyn FnOnce() -> Result<T, String> + Send + 'a>;
 
-fn together<T: Send, const N: usize>(jobs: [Job<'_, T>; N]) -> Result<Vec<T>, String> {
+fn together<T: Send, const N: usize>(jobs: [LoadThread<'_, T>; N]) -> Result<Vec<T>, String> {
     std::thread::scope(|scope| {
         let threads = jobs.map(|job| scope.spawn(job));
         threads.into_iter().map(|thread| thread.join().expect("a client's thread panicked")).collect()
@@ -43,7 +43,7 @@ fn together<T: Send, const N: usize>(jobs: [Job<'_, T>; N]) -> Result<Vec<T>, St
 }
 
 /// The target for a client whose source address is 127.0.0.`host`.
-fn target_from(subject: &Subject<'_>, host: u8) -> Result<Target, String> {
+fn target_from(subject: &ServerUnderTest<'_>, host: u8) -> Result<RunTarget, String> {
     let mut target = subject.cluster.target(0, 1)?;
     target.endpoints[0].source = Some(Ipv4Addr::new(127, 0, 0, host).into());
     Ok(target)
@@ -51,7 +51,7 @@ fn target_from(subject: &Subject<'_>, host: u8) -> Result<Target, String> {
 
 /// The p99 of each kind of request during `work`, over requests due between [`WARMUP`] and `time`. Each kind has
 /// its own client.
-fn p99s_during(subject: &Subject<'_>, kinds: &[Requests], time: Duration, work: Job<'_, ()>) -> Values {
+fn p99s_during(subject: &ServerUnderTest<'_>, kinds: &[RequestSeries], time: Duration, work: LoadThread<'_, ()>) -> RowValues {
     let Some((first, rest)) = kinds.split_first() else { return work().map(|()| Vec::new()) };
     let others = || p99s_during(subject, rest, time, work);
     let (mut p99s, took) = calls_during(&mut warm(subject, first)?, first, Some(MODEST_EVERY), others)?;
@@ -68,7 +68,7 @@ fn wait_for_disk(pids: &[u32]) {
     while began.elapsed() < Duration::from_secs(60) {
         let before = drive::at_rest(pids);
         std::thread::sleep(DISK_REST);
-        if Sample::of(pids).since(&before).and_then(|used| used.written_bytes).is_none_or(|bytes| bytes == 0)
+        if UsageSample::of(pids).since(&before).and_then(|used| used.written_bytes).is_none_or(|bytes| bytes == 0)
         {
             return;
         }
@@ -80,13 +80,13 @@ fn give_way() -> Result<(), String> {
     system::give_way().map_err(|error| format!("nice 19: {error}"))
 }
 
-fn churn_watches(target: &Target, time: Duration) -> Result<(), String> {
+fn churn_watches(target: &RunTarget, time: Duration) -> Result<(), String> {
     let (began, (count, every)) = (Instant::now(), CHURN);
     let creates: Vec<_> = (1..=count).map(requests::watch).collect();
     for due in
         std::iter::successors(Some(began), |due| Some(*due + every)).take_while(|_| began.elapsed() < time)
     {
-        let mut control = Control::open(&target.endpoints[0], &target.access)?.with_long_timeout()?;
+        let mut control = ControlConnection::open(&target.endpoints[0], &target.access)?.with_long_timeout()?;
         control.watch(&creates, true)?;
         std::thread::sleep((due + every).saturating_duration_since(Instant::now()));
     }
@@ -96,16 +96,16 @@ fn churn_watches(target: &Target, time: Duration) -> Result<(), String> {
 /// The p99 of gets, keepalives and puts next to three greedy clients: one lists everything in a loop, one writes
 /// continuously, and one opens and closes watches. The lister's keys per second and the writer's puts per second
 /// follow. The modest clients continue until the last list has ended.
-pub fn neighbours(subject: &mut Subject<'_>) -> Values {
+pub fn neighbours(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let keys = subject.settings.keys / 2;
     if subject.keys < keys {
         let (fill, count) = requests::transactions(subject.keys..keys, LISTED_VALUE_BYTES);
-        subject.send(&fill, FILLING, Until::Count(count))?;
+        subject.send(&fill, FILLING, LoadEnd::Count(count))?;
         subject.keys = keys;
     }
     let time = WARMUP + COUNTED_TIMES * subject.settings.time;
-    let put = Requests { may_time_out: true, ..puts(Which::Hot, VALUE_BYTES) };
-    let kinds = [gets(Which::Hot), requests::keepalives(&mut subject.cluster.control(0)?)?, put.clone()];
+    let put = RequestSeries { may_time_out: true, ..puts(KeyOrder::Hot, VALUE_BYTES) };
+    let kinds = [gets(KeyOrder::Hot), requests::keepalives(&mut subject.cluster.control(0)?)?, put.clone()];
     let rest = || {
         std::thread::sleep(time);
         Ok(())
@@ -117,13 +117,13 @@ pub fn neighbours(subject: &mut Subject<'_>) -> Values {
     let (lister, writer, watcher) =
         (target_from(subject, 2)?, target_from(subject, 3)?, target_from(subject, 4)?);
     let (list, one) =
-        (requests::lists(List::Last(NAMESPACES), keys, 0), Shape { connections: 1, streams: 1 });
+        (requests::lists(ListKind::Last(NAMESPACES), keys, 0), LoadConcurrency { connections: 1, streams: 1 });
     let load = |target, requests, shape| -> Result<_, String> {
         give_way()?;
-        let (responded, seconds, _) = drive::exchange(target, &[], requests, shape, Until::Time(time))?;
+        let (responded, seconds, _) = drive::exchange(target, &[], requests, shape, LoadEnd::Time(time))?;
         Ok(Some(responded as f64 / seconds))
     };
-    let greedy: [Job<'_, Option<f64>>; 3] = [
+    let greedy: [LoadThread<'_, Option<f64>>; 3] = [
         Box::new(|| Ok(load(&lister, &list, one)?.map(|lists| lists * keys as f64))),
         Box::new(|| load(&writer, &put, MANY)),
         Box::new(|| give_way().and_then(|()| churn_watches(&watcher, time)).map(|()| None)),
@@ -136,9 +136,9 @@ pub fn neighbours(subject: &mut Subject<'_>) -> Values {
 }
 
 /// The puts of each of two greedy writers, as a multiple of those of a modest one.
-pub fn writers(subject: &mut Subject<'_>) -> Values {
-    let (put, until) = (puts(Which::Hot, VALUE_BYTES), subject.a_while());
-    let write = |host, is_greedy| -> Result<Job<'_, u64>, String> {
+pub fn writers(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    let (put, until) = (puts(KeyOrder::Hot, VALUE_BYTES), subject.a_while());
+    let write = |host, is_greedy| -> Result<LoadThread<'_, u64>, String> {
         let (target, put) = (target_from(subject, host)?, &put);
         let shape = if is_greedy { MANY } else { MODEST_WRITER };
         Ok(Box::new(move || {

@@ -4,29 +4,29 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::channel;
 use std::time::Instant;
 
-use super::{MANY, Subject, Values};
-use crate::cost::Sample;
-use crate::report::Faults;
+use super::{MANY, ServerUnderTest, RowValues};
+use crate::cost::UsageSample;
+use crate::report::WatchViolations;
 use crate::report::escape::printable;
 use crate::scenario::Scenario;
-use crate::suite::drive::{self, Shape, Spent, Until};
-use crate::suite::requests::{self, List, NAMESPACES, Requests, VALUE_BYTES, Which, gets, lists, puts};
+use crate::suite::drive::{self, LoadConcurrency, LoadCost, LoadEnd};
+use crate::suite::requests::{self, ListKind, NAMESPACES, RequestSeries, VALUE_BYTES, KeyOrder, gets, lists, puts};
 
 /// Bytes of the values in transactions.
 const TXN_VALUE_BYTES: usize = 80;
 /// Keys that are created after the revision of an old page.
 const CREATED_SINCE: u64 = 1_000;
 /// etcd takes 100 ms for a count, so a thousand concurrent counts would time out.
-const FEW: Shape = Shape { connections: 4, streams: 1 };
-const ONE: Shape = Shape { connections: 1, streams: 1 };
+const FEW: LoadConcurrency = LoadConcurrency { connections: 4, streams: 1 };
+const ONE: LoadConcurrency = LoadConcurrency { connections: 1, streams: 1 };
 
-fn cpu_and_rate(spent: Spent) -> Vec<f64> {
+fn cpu_and_rate(spent: LoadCost) -> Vec<f64> {
     vec![spent.cpu_us(), spent.rate()]
 }
 
-impl Subject<'_> {
-    pub(super) fn random(&self) -> Which {
-        Which::Random { keys: self.keys, seed: self.turns }
+impl ServerUnderTest<'_> {
+    pub(super) fn random(&self) -> KeyOrder {
+        KeyOrder::Random { keys: self.keys, seed: self.turns }
     }
 
     /// The request count of a load that changes the store. It is fixed, so that all servers hold the same data.
@@ -36,22 +36,22 @@ impl Subject<'_> {
 }
 
 /// Microseconds of CPU time per second without requests.
-pub fn idle(subject: &mut Subject<'_>) -> Values {
+pub fn idle(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let pids = subject.cluster.pids();
     let (before, began) = (drive::at_rest(&pids), Instant::now());
     std::thread::sleep(subject.settings.time);
-    let used = Sample::of(&pids).since(&before).ok_or("the server is no longer running")?;
+    let used = UsageSample::of(&pids).since(&before).ok_or("the server is no longer running")?;
     Ok(vec![used.cpu_seconds * 1e6 / began.elapsed().as_secs_f64()])
 }
 
 /// CPU and rate of puts of one key.
-pub fn put_hot(subject: &mut Subject<'_>) -> Values {
-    subject.send(&puts(Which::Hot, VALUE_BYTES), MANY, subject.a_while()).map(cpu_and_rate)
+pub fn put_hot(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    subject.send(&puts(KeyOrder::Hot, VALUE_BYTES), MANY, subject.a_while()).map(cpu_and_rate)
 }
 
 /// CPU and rate of the puts of etcd's own `benchmark`, which uses etcd's Go client. Without that program
 /// there are no values.
-pub fn go_put(subject: &mut Subject<'_>) -> Values {
+pub fn go_put(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let Some(program) = &subject.settings.benchmark else { return Ok(vec![f64::NAN; 2]) };
     let (endpoint, pids) = (subject.leader()?.endpoints.remove(0).authority, subject.cluster.pids());
     let (count, first) = (subject.batch(), subject.cluster.control(0)?.revision()?);
@@ -72,81 +72,81 @@ pub fn go_put(subject: &mut Subject<'_>) -> Values {
 }
 
 /// CPU and rate of puts of existing keys.
-pub fn put_random(subject: &mut Subject<'_>) -> Values {
-    subject.send(&puts(subject.random(), VALUE_BYTES), MANY, Until::Count(subject.batch())).map(cpu_and_rate)
+pub fn put_random(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    subject.send(&puts(subject.random(), VALUE_BYTES), MANY, LoadEnd::Count(subject.batch())).map(cpu_and_rate)
 }
 
 /// Bytes written per 1,000 puts. The load is long enough to include a server's periodic writes.
-pub fn written(subject: &mut Subject<'_>) -> Values {
-    let spent = subject.send(&puts(subject.random(), VALUE_BYTES), MANY, Until::Count(subject.keys / 2))?;
+pub fn written(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    let spent = subject.send(&puts(subject.random(), VALUE_BYTES), MANY, LoadEnd::Count(subject.keys / 2))?;
     Ok(vec![spent.used.written_bytes.map_or(f64::NAN, |bytes| bytes as f64 * 1e3 / spent.requests)])
 }
 
 /// CPU and rate of puts of new keys.
-pub fn put_new(subject: &mut Subject<'_>) -> Values {
-    let (requests, count) = (puts(Which::From(subject.keys), VALUE_BYTES), subject.batch());
-    let spent = subject.send(&requests, MANY, Until::Count(count))?;
+pub fn put_new(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    let (requests, count) = (puts(KeyOrder::From(subject.keys), VALUE_BYTES), subject.batch());
+    let spent = subject.send(&requests, MANY, LoadEnd::Count(count))?;
     subject.keys += count;
     Ok(cpu_and_rate(spent))
 }
 
 /// CPU of a new key in a transaction.
-pub fn txn_new(subject: &mut Subject<'_>) -> Values {
+pub fn txn_new(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let keys = 2 * subject.batch();
     let (requests, count) = requests::transactions(subject.keys..subject.keys + keys, TXN_VALUE_BYTES);
     // 100,000 keys are in flight. On a busy machine, that exceeds etcd's request timeout.
-    let requests = Requests { may_time_out: true, ..requests };
-    let spent = subject.send(&requests, MANY, Until::Count(count))?;
+    let requests = RequestSeries { may_time_out: true, ..requests };
+    let spent = subject.send(&requests, MANY, LoadEnd::Count(count))?;
     subject.keys += keys;
     Ok(vec![spent.used.cpu_seconds * 1e6 / keys as f64])
 }
 
 /// CPU and rate of gets of random keys.
-pub fn get(subject: &mut Subject<'_>) -> Values {
+pub fn get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     subject.send(&gets(subject.random()), MANY, subject.a_while()).map(cpu_and_rate)
 }
 
 /// CPU of a key in a list of all keys.
-pub fn list(subject: &mut Subject<'_>) -> Values {
-    let spent = subject.send(&lists(List::Last(NAMESPACES), subject.keys, 0), ONE, subject.a_while())?;
+pub fn list(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    let spent = subject.send(&lists(ListKind::Last(NAMESPACES), subject.keys, 0), ONE, subject.a_while())?;
     Ok(vec![spent.cpu_us() / subject.keys as f64])
 }
 
 /// CPU of a count of all keys.
-pub fn count(subject: &mut Subject<'_>) -> Values {
-    Ok(vec![subject.send(&lists(List::Count, subject.keys, 0), FEW, subject.a_while())?.cpu_us()])
+pub fn count(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    Ok(vec![subject.send(&lists(ListKind::Count, subject.keys, 0), FEW, subject.a_while())?.cpu_us()])
 }
 
 /// CPU of a page at the newest revision.
-pub fn page(subject: &mut Subject<'_>) -> Values {
-    Ok(vec![subject.send(&lists(List::Page, subject.keys, 0), FEW, subject.a_while())?.cpu_us()])
+pub fn page(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    Ok(vec![subject.send(&lists(ListKind::Page, subject.keys, 0), FEW, subject.a_while())?.cpu_us()])
 }
 
 /// CPU of a page at a revision after which keys were created.
-pub fn old_page(subject: &mut Subject<'_>) -> Values {
+pub fn old_page(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (revision, keys) = match subject.past {
         Some(past) => past,
         None => {
             let past = (subject.cluster.control(0)?.revision()?, subject.keys);
-            subject.send(&puts(Which::From(subject.keys), VALUE_BYTES), MANY, Until::Count(CREATED_SINCE))?;
+            subject.send(&puts(KeyOrder::From(subject.keys), VALUE_BYTES), MANY, LoadEnd::Count(CREATED_SINCE))?;
             subject.keys += CREATED_SINCE;
             *subject.past.insert(past)
         }
     };
-    Ok(vec![subject.send(&lists(List::Page, keys, revision), FEW, subject.a_while())?.cpu_us()])
+    Ok(vec![subject.send(&lists(ListKind::Page, keys, revision), FEW, subject.a_while())?.cpu_us()])
 }
 
 /// CPU of an event, and the p99 of its delay, with 1,000 watchers of one key.
-pub fn watch(subject: &mut Subject<'_>) -> Values {
+pub fn watch(subject: &mut ServerUnderTest<'_>) -> RowValues {
     watch_with(subject, "")
 }
 
 /// CPU per event for watchers that read more slowly than events arrive.
-pub fn slow_watch(subject: &mut Subject<'_>) -> Values {
+pub fn slow_watch(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(watch_with(subject, "slow = '1MiB'")?[..1].to_vec())
 }
 
-fn watch_with(subject: &mut Subject<'_>, setting: &str) -> Values {
+fn watch_with(subject: &mut ServerUnderTest<'_>, setting: &str) -> RowValues {
     let text = format!(
         "duration = {:.3}\nconnections = 10\n[keys.watched]\nprefix = '/watched/'\ncount = 1\n\
          [[put]]\nkeys = 'watched'\nrate = 100\n[[watch]]\nkeys = 'watched'\nwatchers = 1000\n{setting}",
@@ -158,7 +158,7 @@ fn watch_with(subject: &mut Subject<'_>, setting: &str) -> Values {
     if let Some(why) = watch.errors.keys().chain(report.requests[0].errors.keys()).next() {
         return Err(printable(why));
     }
-    if watch.faults != Faults::default() || !report.verdict.is_clean() {
+    if watch.faults != WatchViolations::default() || !report.verdict.is_clean() {
         return Err("events or writes are missing, duplicated or out of order".to_owned());
     }
     let cost = report.cost.as_ref().ok_or("cannot find the server process")?;

@@ -14,27 +14,27 @@ use std::ops::Range;
 
 use etchd_protocol::wire::protobuf::{put_int_field, put_uint_field};
 
-use super::Settings;
-use super::drive::{self, Shape, Spent, Until};
-use super::requests::{Requests, VALUE_BYTES, transactions};
-use super::servers::Cluster;
+use super::SuiteSettings;
+use super::drive::{self, LoadConcurrency, LoadCost, LoadEnd};
+use super::requests::{RequestSeries, VALUE_BYTES, transactions};
+use super::servers::LocalCluster;
 use crate::load::kinds::path;
-use crate::run::Target;
+use crate::run::RunTarget;
 
 /// The values of a measurement's rows. A value that does not apply to the server is NaN.
-pub type Values = Result<Vec<f64>, String>;
+pub type RowValues = Result<Vec<f64>, String>;
 
 /// Many clients, each with many requests in flight.
-const MANY: Shape = Shape { connections: 64, streams: 16 };
+const MANY: LoadConcurrency = LoadConcurrency { connections: 64, streams: 16 };
 /// Few enough concurrent transactions that none waits long.
-const FILLING: Shape = Shape { connections: 4, streams: 4 };
+const FILLING: LoadConcurrency = LoadConcurrency { connections: 4, streams: 4 };
 
 /// A server under test.
-pub struct Subject<'a> {
+pub struct ServerUnderTest<'a> {
     /// Its processes.
-    pub cluster: Cluster,
+    pub cluster: LocalCluster,
     /// The settings from the command line.
-    pub settings: &'a Settings,
+    pub settings: &'a SuiteSettings,
     /// The number of its turns so far, which seeds random choices.
     pub turns: u64,
     /// The keys numbered `0..keys` exist.
@@ -47,15 +47,15 @@ pub struct Subject<'a> {
     cold_reads: u64,
 }
 
-impl<'a> Subject<'a> {
+impl<'a> ServerUnderTest<'a> {
     /// Fills an empty server with `keys` keys.
     ///
     /// # Errors
     /// Fails if the keys can't be written.
-    pub fn new(cluster: Cluster, settings: &'a Settings, keys: u64) -> Result<Subject<'a>, String> {
+    pub fn new(cluster: LocalCluster, settings: &'a SuiteSettings, keys: u64) -> Result<ServerUnderTest<'a>, String> {
         let empty_bytes = drive::at_rest(&cluster.pids()).memory_bytes();
         let mut subject =
-            Subject { cluster, settings, turns: 0, keys, empty_bytes, past: None, cold_reads: 0 };
+            ServerUnderTest { cluster, settings, turns: 0, keys, empty_bytes, past: None, cold_reads: 0 };
         if subject.cluster.memory_bytes().is_some() {
             cold::fill(&mut subject)
         } else {
@@ -66,7 +66,7 @@ impl<'a> Subject<'a> {
 
     fn fill(&mut self, keys: Range<u64>) -> Result<(), String> {
         let (requests, count) = transactions(keys, VALUE_BYTES);
-        self.send(&requests, FILLING, Until::Count(count)).map(drop)
+        self.send(&requests, FILLING, LoadEnd::Count(count)).map(drop)
     }
 
     /// Removes all old versions, and waits until they are gone.
@@ -82,18 +82,18 @@ impl<'a> Subject<'a> {
     ///
     /// # Errors
     /// No leader is elected within the timeout.
-    pub fn leader(&mut self) -> Result<Target, String> {
+    pub fn leader(&mut self) -> Result<RunTarget, String> {
         let leader = self.cluster.leader()?;
         self.cluster.target(leader, self.settings.threads)
     }
 
     /// Sends requests to the leader.
-    fn send(&mut self, requests: &Requests, shape: Shape, until: Until) -> Result<Spent, String> {
+    fn send(&mut self, requests: &RequestSeries, shape: LoadConcurrency, until: LoadEnd) -> Result<LoadCost, String> {
         drive::send(&self.leader()?, &self.cluster.pids(), requests, shape, until)
     }
 
     /// The stop condition of a time-limited load.
-    fn a_while(&self) -> Until {
-        Until::Time(self.settings.time)
+    fn a_while(&self) -> LoadEnd {
+        LoadEnd::Time(self.settings.time)
     }
 }

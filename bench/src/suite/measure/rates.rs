@@ -3,13 +3,13 @@
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use super::{FILLING, MANY, Subject, Values};
-use crate::report::Distribution;
-use crate::run::Target;
-use crate::suite::Settings;
-use crate::suite::drive::{self, Shape, Until};
+use super::{FILLING, MANY, ServerUnderTest, RowValues};
+use crate::report::LatencyDistribution;
+use crate::run::RunTarget;
+use crate::suite::SuiteSettings;
+use crate::suite::drive::{self, LoadConcurrency, LoadEnd};
 use crate::suite::relay::ROUND_TRIP;
-use crate::suite::requests::{self, Requests, VALUE_BYTES, Which, gets, puts};
+use crate::suite::requests::{self, RequestSeries, VALUE_BYTES, KeyOrder, gets, puts};
 
 /// Requests per second in an ordinary cluster, and in a very busy one.
 const ORDINARY: f64 = 1_000.0;
@@ -18,7 +18,7 @@ const BUSY: f64 = 10_000.0;
 const LARGE_BYTES: usize = 5_000;
 /// The value size in Kubernetes' scale tests, and the clients that put such values.
 const HUGE_BYTES: usize = 30_000;
-const HUGE_WRITERS: Shape = Shape { connections: 4, streams: 16 };
+const HUGE_WRITERS: LoadConcurrency = LoadConcurrency { connections: 4, streams: 16 };
 /// The duration of the compaction load as a multiple of `--time`, and the number of compactions during it.
 pub const LONG_TIMES: u32 = 120;
 const COMPACTIONS: u32 = 3;
@@ -26,65 +26,65 @@ const COMPACTIONS: u32 = 3;
 /// of its phases.
 const FAR: f64 = 130.0;
 
-fn at_rate(target: &Target, requests: &Requests, rate: f64, time: Duration) -> Result<Distribution, String> {
+fn at_rate(target: &RunTarget, requests: &RequestSeries, rate: f64, time: Duration) -> Result<LatencyDistribution, String> {
     drive::at_rate(target, requests, rate, (rate * time.as_secs_f64()).ceil() as u64)
 }
 
-fn p50_and_p99(target: &Target, settings: &Settings, requests: &Requests, rate: f64) -> Values {
+fn p50_and_p99(target: &RunTarget, settings: &SuiteSettings, requests: &RequestSeries, rate: f64) -> RowValues {
     let times = at_rate(target, requests, rate, 2 * settings.time)?;
     Ok(vec![times.at(0.5), times.at(0.99)])
 }
 
 /// p50 and p99 of puts at an ordinary rate.
-pub fn put(target: &Target, settings: &Settings) -> Values {
-    p50_and_p99(target, settings, &puts(Which::Hot, VALUE_BYTES), ORDINARY)
+pub fn put(target: &RunTarget, settings: &SuiteSettings) -> RowValues {
+    p50_and_p99(target, settings, &puts(KeyOrder::Hot, VALUE_BYTES), ORDINARY)
 }
 
 /// p50 and p99 of puts in a very busy cluster.
-pub fn busy_put(target: &Target, settings: &Settings) -> Values {
-    p50_and_p99(target, settings, &puts(Which::Hot, VALUE_BYTES), BUSY)
+pub fn busy_put(target: &RunTarget, settings: &SuiteSettings) -> RowValues {
+    p50_and_p99(target, settings, &puts(KeyOrder::Hot, VALUE_BYTES), BUSY)
 }
 
 /// p50 and p99 of large puts at an ordinary rate.
-pub fn large_put(target: &Target, settings: &Settings) -> Values {
-    p50_and_p99(target, settings, &puts(Which::Hot, LARGE_BYTES), ORDINARY)
+pub fn large_put(target: &RunTarget, settings: &SuiteSettings) -> RowValues {
+    p50_and_p99(target, settings, &puts(KeyOrder::Hot, LARGE_BYTES), ORDINARY)
 }
 
 /// p50 and p99 of gets at an ordinary rate. The floor has no value to return, so no value is checked.
-pub fn get(target: &Target, settings: &Settings) -> Values {
-    p50_and_p99(target, settings, &gets(Which::Hot).of_any_value(), ORDINARY)
+pub fn get(target: &RunTarget, settings: &SuiteSettings) -> RowValues {
+    p50_and_p99(target, settings, &gets(KeyOrder::Hot).of_any_value(), ORDINARY)
 }
 
 /// p50 and p99 of linearizable gets at a follower, and their ratio. Arrivals are random, because evenly spaced
 /// gets would never overlap.
-pub fn follower_get(subject: &mut Subject<'_>) -> Values {
+pub fn follower_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (cluster, settings) = (&mut subject.cluster, subject.settings);
     let follower = (cluster.leader()? + 1) % cluster.pids().len();
     let target = cluster.target(follower, settings.threads)?;
-    let times = drive::at_random(&target, &gets(Which::Hot), ORDINARY, 5 * settings.time)?;
+    let times = drive::at_random(&target, &gets(KeyOrder::Hot), ORDINARY, 5 * settings.time)?;
     let (p50, p99) = (times.at(0.5), times.at(0.99));
     Ok(vec![p50, p99, p99 / p50])
 }
 
 /// The CPU per put at an ordinary rate, where each put has its own write and wakeup.
-pub fn put_cpu(subject: &mut Subject<'_>) -> Values {
+pub fn put_cpu(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (target, pids) = (subject.leader()?, subject.cluster.pids());
     let before = drive::at_rest(&pids);
-    let times = at_rate(&target, &puts(Which::Hot, VALUE_BYTES), ORDINARY, subject.settings.time)?;
+    let times = at_rate(&target, &puts(KeyOrder::Hot, VALUE_BYTES), ORDINARY, subject.settings.time)?;
     let used = drive::at_rest(&pids).since(&before).ok_or("the server is no longer running")?;
     Ok(vec![used.cpu_seconds * 1e6 / times.count() as f64])
 }
 
 /// The CPU of a large put in a closed loop.
-pub fn large_put_cpu(subject: &mut Subject<'_>) -> Values {
-    let count = Until::Count(subject.settings.keys / 25);
-    Ok(vec![subject.send(&puts(Which::Hot, LARGE_BYTES), MANY, count)?.cpu_us()])
+pub fn large_put_cpu(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    let count = LoadEnd::Count(subject.settings.keys / 25);
+    Ok(vec![subject.send(&puts(KeyOrder::Hot, LARGE_BYTES), MANY, count)?.cpu_us()])
 }
 
 /// The CPU and the rate of huge puts in a closed loop.
-pub fn huge_put(subject: &mut Subject<'_>) -> Values {
-    let count = Until::Count(subject.settings.keys / 100);
-    let spent = subject.send(&puts(Which::Hot, HUGE_BYTES), HUGE_WRITERS, count)?;
+pub fn huge_put(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    let count = LoadEnd::Count(subject.settings.keys / 100);
+    let spent = subject.send(&puts(KeyOrder::Hot, HUGE_BYTES), HUGE_WRITERS, count)?;
     Ok(vec![spent.cpu_us(), spent.rate()])
 }
 
@@ -94,17 +94,17 @@ pub fn large_keys(keys: u64) -> u64 {
 }
 
 /// p99, p99.9 and the maximum of large puts over a long time.
-pub fn long_put(target: &Target, settings: &Settings) -> Values {
-    let requests = puts(Which::Random { keys: large_keys(settings.keys), seed: 1 }, LARGE_BYTES);
+pub fn long_put(target: &RunTarget, settings: &SuiteSettings) -> RowValues {
+    let requests = puts(KeyOrder::Random { keys: large_keys(settings.keys), seed: 1 }, LARGE_BYTES);
     let times = at_rate(target, &requests, ORDINARY, LONG_TIMES * settings.time)?;
     Ok([0.99, 0.999, 1.0].map(|part| times.at(part)).to_vec())
 }
 
 /// Like [`long_put`], with periodic compactions.
-pub fn beside_compactions(subject: &mut Subject<'_>) -> Values {
+pub fn beside_compactions(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (target, settings) = (subject.leader()?, subject.settings);
     let (fill, count) = requests::transactions(0..large_keys(settings.keys), LARGE_BYTES);
-    subject.send(&fill, FILLING, Until::Count(count))?;
+    subject.send(&fill, FILLING, LoadEnd::Count(count))?;
     let (running, ended) = channel::<()>();
     std::thread::scope(|scope| {
         let load = scope.spawn(move || {
@@ -124,12 +124,12 @@ pub fn beside_compactions(subject: &mut Subject<'_>) -> Values {
 
 /// The round trips between far members that a put, a get and a keepalive take, each at the leader and at a
 /// follower.
-pub fn round_trips(subject: &mut Subject<'_>) -> Values {
+pub fn round_trips(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (cluster, settings) = (&mut subject.cluster, subject.settings);
     let leader = cluster.leader()?;
     let keepalives = requests::keepalives(&mut cluster.control(leader)?)?;
     let mut trips = Vec::new();
-    for requests in [puts(Which::Hot, VALUE_BYTES), gets(Which::Hot), keepalives] {
+    for requests in [puts(KeyOrder::Hot, VALUE_BYTES), gets(KeyOrder::Hot), keepalives] {
         for member in [leader, (leader + 1) % cluster.pids().len()] {
             let times = at_rate(&cluster.target(member, settings.threads)?, &requests, FAR, settings.time)?;
             trips.push(times.at(0.5) / ROUND_TRIP.as_micros() as f64);

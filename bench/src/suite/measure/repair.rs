@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use super::beside::calls_during;
 use super::clients::warm;
-use super::{FILLING, Subject, Values};
+use super::{FILLING, ServerUnderTest, RowValues};
 use crate::compare::{median, quantile};
-use crate::cost::{Sample, number_after};
-use crate::suite::drive::{self, Until};
-use crate::suite::requests::{List, VALUE_BYTES, Which, lists, puts, transactions};
+use crate::cost::{UsageSample, number_after};
+use crate::suite::drive::{self, LoadEnd};
+use crate::suite::requests::{ListKind, VALUE_BYTES, KeyOrder, lists, puts, transactions};
 use crate::{metrics, system};
 
 /// The number of keys and the value size: 1 GB in total, regardless of `--keys`.
@@ -29,10 +29,10 @@ etchd_scrub_last_completed_timestamp_seconds";
 const SCRUB_POLL: Duration = Duration::from_millis(200);
 const SCRUB_TIME: Duration = Duration::from_secs(600);
 
-fn fill(subject: &mut Subject<'_>, keys: u64) -> Result<(), String> {
+fn fill(subject: &mut ServerUnderTest<'_>, keys: u64) -> Result<(), String> {
     if subject.keys < keys {
         let (requests, count) = transactions(0..keys, LARGE_VALUE_BYTES);
-        subject.send(&requests, FILLING, Until::Count(count))?;
+        subject.send(&requests, FILLING, LoadEnd::Count(count))?;
         subject.keys = keys;
     }
     drive::at_rest(&subject.cluster.pids());
@@ -41,9 +41,9 @@ fn fill(subject: &mut Subject<'_>, keys: u64) -> Result<(), String> {
 
 /// The time until a corrupt follower serves all keys again, and the CPU of all members until then. A server
 /// without etchd's revision files cannot repair itself, so its member is replaced.
-pub fn follower(subject: &mut Subject<'_>) -> Values {
+pub fn follower(subject: &mut ServerUnderTest<'_>) -> RowValues {
     fill(subject, KEYS)?;
-    let (count, cluster) = (lists(List::Count, subject.keys, 0), &mut subject.cluster);
+    let (count, cluster) = (lists(ListKind::Count, subject.keys, 0), &mut subject.cluster);
     let leader = cluster.leader()?;
     let member = (leader + 1) % cluster.pids().len();
     let id = cluster.control(member)?.member_id()?;
@@ -63,17 +63,17 @@ pub fn follower(subject: &mut Subject<'_>) -> Values {
     }
     let before = drive::at_rest(&cluster.pids());
     let took = cluster.join(member, leader, |control| drive::call(control, &count, 0).map(drop))?;
-    let cpu = Sample::of(&cluster.pids()).since(&before).map_or(f64::NAN, |used| used.cpu_seconds);
+    let cpu = UsageSample::of(&cluster.pids()).since(&before).map_or(f64::NAN, |used| used.cpu_seconds);
     Ok(vec![took.as_secs_f64() * 1e6, cpu * 1e6])
 }
 
 /// The p99 of puts during a requested pass of etchd's scrubber, divided by that just before the pass.
 /// It is the median of several passes.
-pub fn beside_scrubber(subject: &mut Subject<'_>) -> Values {
+pub fn beside_scrubber(subject: &mut ServerUnderTest<'_>) -> RowValues {
     fill(subject, SCRUB_KEYS)?;
     let target = subject.leader()?;
     let scrubbed = || number_after(&metrics::read(&target.endpoints[0], &target.access).ok()?, SCRUBBED);
-    let requests = puts(Which::Hot, VALUE_BYTES);
+    let requests = puts(KeyOrder::Hot, VALUE_BYTES);
     let (mut control, mut ratios) = (warm(subject, &requests)?, Vec::new());
     let mut put_for = |time| {
         let wait = || {

@@ -3,11 +3,11 @@
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
-use super::{MANY, Subject, Values};
-use crate::cost::Sample;
-use crate::suite::drive::{self, Until};
-use crate::suite::requests::{List, VALUE_BYTES, Which, lists, puts};
-use crate::suite::servers::Cluster;
+use super::{MANY, ServerUnderTest, RowValues};
+use crate::cost::UsageSample;
+use crate::suite::drive::{self, LoadEnd};
+use crate::suite::requests::{ListKind, VALUE_BYTES, KeyOrder, lists, puts};
+use crate::suite::servers::LocalCluster;
 
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
@@ -18,20 +18,20 @@ const PUT_EVERY: Duration = Duration::from_millis(2);
 const JOIN_KEYS: u64 = 50_000;
 const JOIN_VALUE_BYTES: usize = 4_000;
 
-fn memory_per_key(subject: &Subject<'_>) -> f64 {
+fn memory_per_key(subject: &ServerUnderTest<'_>) -> f64 {
     let bytes = drive::at_rest(&subject.cluster.pids()).memory_bytes();
     bytes.saturating_sub(subject.empty_bytes) as f64 / subject.keys as f64
 }
 
 /// Bytes of memory and of files for each key.
-pub fn size(subject: &mut Subject<'_>) -> Values {
+pub fn size(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let memory = memory_per_key(subject);
     let blocks: u64 = subject.cluster.directory.files().iter().map(|(_, about)| about.blocks()).sum();
     Ok(vec![memory, (blocks * BLOCK_BYTES) as f64 / subject.keys as f64])
 }
 
 /// Bytes of memory and of files for each key, after a compaction and a defragmentation.
-pub fn defragmented(subject: &mut Subject<'_>) -> Values {
+pub fn defragmented(subject: &mut ServerUnderTest<'_>) -> RowValues {
     // Write first, because servers reject a second compaction at the same revision.
     subject.fill(0..1)?;
     subject.compact()?;
@@ -40,44 +40,44 @@ pub fn defragmented(subject: &mut Subject<'_>) -> Values {
 }
 
 /// The startup time after a kill, and the memory per key afterwards.
-pub fn start(subject: &mut Subject<'_>) -> Values {
+pub fn start(subject: &mut ServerUnderTest<'_>) -> RowValues {
     subject.cluster.kill(0);
     let took = subject.cluster.restart(0)?;
     let memory = memory_per_key(subject);
-    drive::call(&mut subject.cluster.control(0)?, &lists(List::Count, subject.keys, 0), 0)
+    drive::call(&mut subject.cluster.control(0)?, &lists(ListKind::Count, subject.keys, 0), 0)
         .map_err(|why| format!("counting the keys after startup: {why}"))?;
     Ok(vec![took.as_secs_f64() * 1e6, memory])
 }
 
 /// The CPU time of a single member and a new one until the new one serves, and until both are idle.
-pub fn join(subject: &mut Subject<'_>) -> Values {
+pub fn join(subject: &mut ServerUnderTest<'_>) -> RowValues {
     if subject.keys < JOIN_KEYS {
-        subject.send(&puts(Which::From(0), JOIN_VALUE_BYTES), MANY, Until::Count(JOIN_KEYS))?;
+        subject.send(&puts(KeyOrder::From(0), JOIN_VALUE_BYTES), MANY, LoadEnd::Count(JOIN_KEYS))?;
         subject.keys = JOIN_KEYS;
     }
-    let count = lists(List::SerializableCount, subject.keys, 0);
+    let count = lists(ListKind::SerializableCount, subject.keys, 0);
     let before = drive::at_rest(&subject.cluster.pids());
-    let cpu_us = |now: Sample| now.since(&before).map_or(f64::NAN, |used| used.cpu_seconds * 1e6);
+    let cpu_us = |now: UsageSample| now.since(&before).map_or(f64::NAN, |used| used.cpu_seconds * 1e6);
     subject.cluster.try_learner(
         |control| drive::call(control, &count, 0).map(drop),
-        |_, pids| vec![cpu_us(Sample::of(pids)), cpu_us(drive::at_rest(pids))],
+        |_, pids| vec![cpu_us(UsageSample::of(pids)), cpu_us(drive::at_rest(pids))],
     )
 }
 
 /// The time from killing the leader until another member accepts a put.
-pub fn failover(subject: &mut Subject<'_>) -> Values {
-    without_leader(subject, Cluster::kill)
+pub fn failover(subject: &mut ServerUnderTest<'_>) -> RowValues {
+    without_leader(subject, LocalCluster::kill)
 }
 
 /// The time from freezing the leader until another member accepts a put. The others can detect this failure only
 /// by a timeout.
-pub fn silent_failover(subject: &mut Subject<'_>) -> Values {
+pub fn silent_failover(subject: &mut ServerUnderTest<'_>) -> RowValues {
     without_leader(subject, |cluster, leader| cluster.freeze(leader))
 }
 
-fn without_leader(subject: &mut Subject<'_>, fail: fn(&mut Cluster, usize)) -> Values {
+fn without_leader(subject: &mut ServerUnderTest<'_>, fail: fn(&mut LocalCluster, usize)) -> RowValues {
     let cluster = &mut subject.cluster;
-    let (requests, mut put) = (puts(Which::Hot, VALUE_BYTES), Vec::new());
+    let (requests, mut put) = (puts(KeyOrder::Hot, VALUE_BYTES), Vec::new());
     (requests.write)(0, &mut put);
     let leader = cluster.leader()?;
     let mut control = cluster.control((leader + 1) % cluster.pids().len())?;

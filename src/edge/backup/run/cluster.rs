@@ -8,13 +8,13 @@ use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::envelope::{Recipients, scratch_failed, scratch_file};
-use etchd_backup_core::changes::Lease;
-use etchd_backup_core::changes::Users;
-use etchd_backup_core::clock::Now;
-use etchd_backup_core::names::{ChainId, Kind, Object};
-use etchd_backup_core::run::{Base, Probe, Watch, WatchResponse};
-use etchd_platform::grpc_client::Connection;
+use crate::envelope::{AgeRecipients, scratch_failed, scratch_file};
+use etchd_backup_core::changes::LeaseTtl;
+use etchd_backup_core::changes::AuthVersion;
+use etchd_backup_core::clock::ClockReading;
+use etchd_backup_core::names::{ChainId, ObjectKind, BackupObject};
+use etchd_backup_core::run::{BaseSnapshot, ProbeResult, WatchSpec, WatchResponse};
+use etchd_platform::grpc_client::AuthenticatedConnection;
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest};
@@ -24,7 +24,7 @@ use etchd_stdx::limits::keys::{QUIET_SECONDS_MAX, RESPONSE_BYTES_MAX};
 use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_tool::messages::{RangeResponse, ResponseHeader, SnapshotResponse};
-use etchd_tool::remote::{CallError, Servers, call, decode, granted_ttl};
+use etchd_tool::remote::{CallError, RemoteServers, call, decode, granted_ttl};
 
 const QUIET: Duration = Duration::from_secs(QUIET_SECONDS_MAX);
 /// The size limit of an unfragmented watch message. It fits the deletes of 200,000 keys of 140 bytes each.
@@ -36,19 +36,19 @@ const REWRITES_KEYS: &str = "this endpoint rewrites keys, as grpc-proxy --namesp
     --endpoints directly at the members";
 
 /// Reuses a connection across calls.
-pub(super) struct Caller<'a> {
-    servers: &'a Servers,
-    kept: Option<(usize, Connection)>,
+pub(super) struct ClusterClient<'a> {
+    servers: &'a RemoteServers,
+    kept: Option<(usize, AuthenticatedConnection)>,
 }
 
-impl<'a> Caller<'a> {
-    pub(crate) fn new(servers: &'a Servers) -> Caller<'a> {
-        Caller { servers, kept: None }
+impl<'a> ClusterClient<'a> {
+    pub(crate) fn new(servers: &'a RemoteServers) -> ClusterClient<'a> {
+        ClusterClient { servers, kept: None }
     }
 
     /// Connects to a server, and rejects a proxy that rewrites keys: its snapshots keep the original keys,
     /// so bases and changes would not match.
-    fn connect(&self, endpoint: usize) -> Result<Connection, String> {
+    fn connect(&self, endpoint: usize) -> Result<AuthenticatedConnection, String> {
         let mut connection = self.servers.connect(&self.servers.endpoints[endpoint])?;
         // A server rejects an empty key even in the branch that does not run. With a prefix the key is valid.
         let request = TxnRequest {
@@ -70,7 +70,7 @@ impl<'a> Caller<'a> {
     pub(crate) fn with<T>(
         &mut self,
         endpoint: usize,
-        work: impl Fn(&mut Connection) -> Result<T, CallError>,
+        work: impl Fn(&mut AuthenticatedConnection) -> Result<T, CallError>,
     ) -> Result<T, String> {
         let kept = self.kept.take().filter(|(of, _)| *of == endpoint);
         let is_old = kept.is_some();
@@ -85,17 +85,17 @@ impl<'a> Caller<'a> {
 }
 
 /// Makes a linearizable read.
-pub(super) fn probe(connection: &mut Connection, with_users: bool) -> Result<Probe, CallError> {
-    let users = match with_users.then(|| call::<Users>(connection, Rpc::AuthStatus, &[])) {
+pub(super) fn probe(connection: &mut AuthenticatedConnection, with_users: bool) -> Result<ProbeResult, CallError> {
+    let users = match with_users.then(|| call::<AuthVersion>(connection, Rpc::AuthStatus, &[])) {
         // etcd before 3.5 has no `AuthStatus`.
         None | Some(Err(CallError::Unimplemented)) => None,
         Some(status) => Some(status?),
     };
     let header = read_at(connection, 0)?;
-    Ok(Probe { cluster: header.cluster_id, revision: header.revision, users })
+    Ok(ProbeResult { cluster: header.cluster_id, revision: header.revision, users })
 }
 
-fn read_at(connection: &mut Connection, revision: Revision) -> Result<ResponseHeader, CallError> {
+fn read_at(connection: &mut AuthenticatedConnection, revision: Revision) -> Result<ResponseHeader, CallError> {
     let request =
         RangeRequest { key: Bytes::from_static(&[0]), revision, count_only: true, ..RangeRequest::default() };
     call(connection, Rpc::Range, &encode(&request)).map(|RangeResponse { header, .. }| header)
@@ -103,7 +103,7 @@ fn read_at(connection: &mut Connection, revision: Revision) -> Result<ResponseHe
 
 /// Finds the oldest uncompacted revision up to `last` by binary search. No RPC reports it, short of a watch or a
 /// hash of the whole history.
-fn oldest(connection: &mut Connection, last: Revision) -> Result<Revision, CallError> {
+fn oldest(connection: &mut AuthenticatedConnection, last: Revision) -> Result<Revision, CallError> {
     let (mut compacted, mut oldest) = (0, last);
     while compacted + 1 < oldest {
         let middle = oldest.midpoint(compacted);
@@ -117,8 +117,8 @@ fn oldest(connection: &mut Connection, last: Revision) -> Result<Revision, CallE
 }
 
 /// The leases among `ids` that still exist.
-pub(super) fn leases(connection: &mut Connection, ids: &[LeaseId]) -> Result<Vec<Lease>, CallError> {
-    let lease = |id, ttl| Lease { id, ttl, read_after: None };
+pub(super) fn leases(connection: &mut AuthenticatedConnection, ids: &[LeaseId]) -> Result<Vec<LeaseTtl>, CallError> {
+    let lease = |id, ttl| LeaseTtl { id, ttl, read_after: None };
     ids.iter()
         .filter_map(|&id| granted_ttl(connection, id).map(|ttl| Some(lease(id, ttl?))).transpose())
         .collect()
@@ -126,8 +126,8 @@ pub(super) fn leases(connection: &mut Connection, ids: &[LeaseId]) -> Result<Vec
 
 /// Watches all keys, and passes each message to `take` until that returns false or the watch fails.
 pub(super) fn watch(
-    connection: &mut Connection,
-    Watch { from, is_fragmented, .. }: Watch,
+    connection: &mut AuthenticatedConnection,
+    WatchSpec { from, is_fragmented, .. }: WatchSpec,
     mut take: impl FnMut(WatchResponse) -> bool,
 ) -> Result<(), String> {
     let all = Bytes::from_static(&[0]);
@@ -167,14 +167,14 @@ pub(super) fn watch(
 /// Downloads a snapshot into a temporary file. etcd can't grow its database while it sends one, so the download
 /// must never wait for backup storage.
 pub(super) fn take_base(
-    servers: &Servers,
+    servers: &RemoteServers,
     endpoint: usize,
     chain: ChainId,
-    requested: Now,
-    recipients: &Recipients,
-) -> Result<(Base, File), String> {
+    requested: ClockReading,
+    recipients: &AgeRecipients,
+) -> Result<(BaseSnapshot, File), String> {
     let (file, failed) = (BufWriter::new(scratch_file()?), |error: CallError| error.to_string());
-    let mut second = Caller::new(servers);
+    let mut second = ClusterClient::new(servers);
     second.with(endpoint, |_| Ok(()))?;
     let mut connection = servers.connect(&servers.endpoints[endpoint])?;
     let before = probe(&mut connection, true).map_err(failed)?;
@@ -184,9 +184,9 @@ pub(super) fn take_base(
     if before.cluster != chain.cluster || last < before.revision {
         return Err("the cluster was replaced or restored".to_owned());
     }
-    let object = Object {
+    let object = BackupObject {
         chain,
-        kind: Kind::Base,
+        kind: ObjectKind::Base,
         after: before.revision,
         last,
         time: requested.at(Clock.now()),
@@ -213,5 +213,5 @@ pub(super) fn take_base(
         .map_err(scratch_failed)?;
     // The base snapshot is useful even if its oldest revision stays unknown.
     let oldest = second.with(endpoint, |connection| oldest(connection, last)).unwrap_or(last);
-    Ok((Base { object, bytes, users: before.users, oldest }, file))
+    Ok((BaseSnapshot { object, bytes, users: before.users, oldest }, file))
 }

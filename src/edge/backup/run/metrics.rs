@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use etchd_backup_core::run::Status;
+use etchd_backup_core::run::RunStatus;
 use etchd_platform::net::{Deadline, DeadlineStream};
 use etchd_protocol::wire::http1::take_request;
 
@@ -30,7 +30,7 @@ pub(super) fn listen(urls: &str) -> Result<Vec<TcpListener>, String> {
 }
 
 /// Serves clients one at a time, forever.
-pub(super) fn serve(listener: &TcpListener, status: &Mutex<Status>) {
+pub(super) fn serve(listener: &TcpListener, status: &Mutex<RunStatus>) {
     for stream in listener.incoming() {
         let responded = stream
             .and_then(|stream| respond(DeadlineStream { stream, end: Deadline::after(WAIT_MAX) }, status));
@@ -41,7 +41,7 @@ pub(super) fn serve(listener: &TcpListener, status: &Mutex<Status>) {
     }
 }
 
-fn respond(mut stream: DeadlineStream, status: &Mutex<Status>) -> io::Result<()> {
+fn respond(mut stream: DeadlineStream, status: &Mutex<RunStatus>) -> io::Result<()> {
     let (mut input, mut part) = (Vec::new(), [0; 4_096]);
     let path = loop {
         match take_request(&mut input) {
@@ -66,8 +66,8 @@ fn respond(mut stream: DeadlineStream, status: &Mutex<Status>) -> io::Result<()>
 }
 
 /// The name, type, value and description of each metric.
-fn metrics(status: Status) -> [(&'static str, &'static str, f64, &'static str); 4] {
-    let Status { safe_until, revision, holes, errors } = status;
+fn metrics(status: RunStatus) -> [(&'static str, &'static str, f64, &'static str); 4] {
+    let RunStatus { safe_until, revision, holes, errors } = status;
     [
         (
             "safe_until_timestamp_seconds",
@@ -91,7 +91,7 @@ fn metrics(status: Status) -> [(&'static str, &'static str, f64, &'static str); 
     ]
 }
 
-fn text(status: Status) -> String {
+fn text(status: RunStatus) -> String {
     let lines = |(name, kind, value, help)| {
         format!(
             "# HELP etchd_backup_{name} {help}\n# TYPE etchd_backup_{name} {kind}\netchd_backup_{name} {value}\n"
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn the_metric_reference_is_current() {
-        let rows = metrics(Status::default())
+        let rows = metrics(RunStatus::default())
             .map(|(name, kind, _, help)| format!("| `etchd_backup_{name}` | {kind} | {} |\n", cell(help)));
         let table = format!("| metric | type | description |\n|---|---|---|\n{}", rows.concat());
         assert_current("metrics.md", "backup", &table);

@@ -17,27 +17,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::cluster::Caller;
-use crate::commands::Failure;
-use crate::envelope::{Identities, Recipients, scratch_failed, scratch_file};
+use self::cluster::ClusterClient;
+use crate::commands::CommandFailure;
+use crate::envelope::{AgeIdentities, AgeRecipients, scratch_failed, scratch_file};
 use crate::reading::name;
-use crate::source::Reader;
+use crate::source::ObjectReader;
 use crate::storage::BackupStorage;
 use crate::times::{in_words, span_of};
-use etchd_backup_core::catalogue::Catalogue;
-use etchd_backup_core::clock::Now;
-use etchd_backup_core::names::{ChainId, Object};
+use etchd_backup_core::catalogue::BackupCatalogue;
+use etchd_backup_core::clock::ClockReading;
+use etchd_backup_core::names::{ChainId, BackupObject};
 use etchd_backup_core::retention::Retention;
-use etchd_backup_core::run::{Break, Config, Effect, Outcome, Report, Run, Status, Stopped, TICK, Watch};
-use etchd_platform::log::repeats::Repeats;
+use etchd_backup_core::run::{ChainBreak, RunConfig, RunEffect, EffectOutcome, RunReport, BackupRun, RunStatus, StopSummary, TICK, WatchSpec};
+use etchd_platform::log::repeats::RepeatedWarnings;
 use etchd_platform::log::{self, LogConfig, SUMMARY};
 use etchd_platform::os::clock::Clock;
-use etchd_platform::os::signals::{self, Signals};
+use etchd_platform::os::signals::{self, StopSignals};
 use etchd_platform::os::system;
 use etchd_protocol::wire::client::TOO_LONG;
 use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
 use etchd_tool::command_line::CommandLine;
-use etchd_tool::remote::Servers;
+use etchd_tool::remote::RemoteServers;
 
 /// The limit on changes waiting to be stored. It leaves enough of 128 MiB for a watch message and everything else.
 const WAITING_BYTES_MAX: usize = 48 << 20;
@@ -50,29 +50,29 @@ const OUTCOMES_MAX: usize = 2;
 const STOP_TIME: Duration = Duration::from_secs(10);
 
 /// What all threads share.
-struct Shared {
-    servers: Servers,
+struct SharedRunState {
+    servers: RemoteServers,
     /// It has no secret key, so it can read only unencrypted objects.
-    reader: Reader,
+    reader: ObjectReader,
     keep: Option<Duration>,
-    recipients: Recipients,
-    status: Mutex<Status>,
+    recipients: AgeRecipients,
+    status: Mutex<RunStatus>,
     /// The number of the current watch, and its socket once it is connected.
     watch: Mutex<(u64, Option<TcpStream>)>,
 }
 
 /// Runs the command until a signal stops it. The exit code is 1 if what was received can't be restored by then.
-pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
-    let (keep, recipients) = (span_of(line, "keep")?, Recipients::of(line)?);
+pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
+    let (keep, recipients) = (span_of(line, "keep")?, AgeRecipients::of(line)?);
     let (interval, day) =
         (span_of(line, "interval")?.unwrap_or(Duration::from_secs(1)), Duration::from_secs(86_400));
     let base_interval = span_of(line, "base-interval")?.unwrap_or(day.min(keep.unwrap_or(day)));
     let listeners = line.text("listen-metrics-urls")?.map_or(Ok(Vec::new()), metrics::listen)?;
-    let (servers, storage) = (Servers::of(line, Duration::from_secs(5))?, BackupStorage::of(line, "to")?);
-    scratch_file().map_err(Failure::Work)?;
+    let (servers, storage) = (RemoteServers::of(line, Duration::from_secs(5))?, BackupStorage::of(line, "to")?);
+    scratch_file().map_err(CommandFailure::Work)?;
     let (endpoints, is_encrypted, seed) =
         (servers.endpoints.len(), recipients.encrypt(), Clock.entropy_u64());
-    let config = Config {
+    let config = RunConfig {
         endpoints,
         interval,
         base_interval,
@@ -83,7 +83,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         seed,
     };
 
-    log::set_up(&LogConfig::EARLY).map_err(Failure::Work)?;
+    log::set_up(&LogConfig::EARLY).map_err(CommandFailure::Work)?;
     let understood = format!(
         "Backing up to {storage}, {}. Changes are stored every {}, and a base snapshot at least every {}. \
          {}.",
@@ -102,27 +102,27 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         tracing::info!("{understood}");
     }
     system::map_blocks_from(MAPPED_BLOCK_BYTES_MIN);
-    let _signals = Signals::install()
-        .map_err(|error| Failure::Work(format!("failed to set up signal handling: {error}")))?;
-    let reader = Reader { storage, identities: Identities::default(), bytes_max: COMPARED_BYTES_MAX };
+    let _signals = StopSignals::install()
+        .map_err(|error| CommandFailure::Work(format!("failed to set up signal handling: {error}")))?;
+    let reader = ObjectReader { storage, identities: AgeIdentities::default(), bytes_max: COMPARED_BYTES_MAX };
     let shared =
-        Shared { servers, reader, keep, recipients, status: Mutex::default(), watch: Mutex::default() };
+        SharedRunState { servers, reader, keep, recipients, status: Mutex::default(), watch: Mutex::default() };
     thread::scope(|scope| {
         for listener in listeners.iter().flat_map(|listener| [listener; metrics::THREADS]) {
             scope.spawn(|| metrics::serve(listener, &shared.status));
         }
-        let code = drive(Run::new(config), &shared, scope);
+        let code = drive(BackupRun::new(config), &shared, scope);
         log::flush();
         // Exit without joining the threads, which may be blocked on dead servers.
         std::process::exit(code)
     })
 }
 
-fn drive<'a>(mut run: Run, shared: &'a Shared, scope: &'a Scope<'a, '_>) -> i32 {
+fn drive<'a>(mut run: BackupRun, shared: &'a SharedRunState, scope: &'a Scope<'a, '_>) -> i32 {
     let (outcomes, received) = sync_channel(OUTCOMES_MAX);
     let [probes, leases, bases, changes, checks, pruning] =
         [(); 6].map(|()| worker(shared, outcomes.clone(), scope));
-    let (repeats, mut stopped_at) = (Repeats::new(), None);
+    let (repeats, mut stopped_at) = (RepeatedWarnings::new(), None);
     loop {
         let outcome = received.recv_timeout(TICK);
         let now = read_clocks();
@@ -132,11 +132,11 @@ fn drive<'a>(mut run: Run, shared: &'a Shared, scope: &'a Scope<'a, '_>) -> i32 
         let status = run.status();
         *shared.status.lock().unwrap_or_else(PoisonError::into_inner) = status;
         match stopped {
-            Some(Some(Stopped::Complete)) => {
+            Some(Some(StopSummary::Complete)) => {
                 tracing::info!(revision = status.revision, "stopped; all received changes are stored");
                 return 0;
             }
-            Some(Some(Stopped::StaleUsers)) => {
+            Some(Some(StopSummary::StaleUsers)) => {
                 tracing::error!(
                     revision = status.revision,
                     what_to_do = "start the backup process again, which takes a base snapshot",
@@ -144,7 +144,7 @@ fn drive<'a>(mut run: Run, shared: &'a Shared, scope: &'a Scope<'a, '_>) -> i32 
                 );
                 return 1;
             }
-            Some(Some(Stopped::NoBase)) => {
+            Some(Some(StopSummary::NoBase)) => {
                 tracing::error!(
                     "stopped before a base snapshot was stored, so the current state can't be restored"
                 );
@@ -164,23 +164,23 @@ fn drive<'a>(mut run: Run, shared: &'a Shared, scope: &'a Scope<'a, '_>) -> i32 
         }
         while let Some(effect) = run.poll_effect() {
             let worker = match effect {
-                Effect::Probe(..) => &probes,
-                Effect::RequestTtls(..) => &leases,
-                Effect::TakeBase(..) | Effect::StoreBase(_) => &bases,
-                Effect::Store(..) => &changes,
-                Effect::Check(..) => &checks,
-                Effect::Prune(..) => &pruning,
-                Effect::Watch(endpoint, watch) => {
+                RunEffect::Probe(..) => &probes,
+                RunEffect::RequestTtls(..) => &leases,
+                RunEffect::TakeBase(..) | RunEffect::StoreBase(_) => &bases,
+                RunEffect::Store(..) => &changes,
+                RunEffect::Check(..) => &checks,
+                RunEffect::Prune(..) => &pruning,
+                RunEffect::Watch(endpoint, watch) => {
                     shared.want_watch(watch.number);
                     let outcomes = outcomes.clone();
                     scope.spawn(move || shared.watch(endpoint, watch, &outcomes));
                     continue;
                 }
-                Effect::Unwatch => {
+                RunEffect::Unwatch => {
                     shared.want_watch(0);
                     continue;
                 }
-                Effect::Report(report) => {
+                RunEffect::Report(report) => {
                     notify(&report, &shared.servers, &repeats);
                     continue;
                 }
@@ -191,9 +191,9 @@ fn drive<'a>(mut run: Run, shared: &'a Shared, scope: &'a Scope<'a, '_>) -> i32 
 }
 
 /// Reads both clocks at nearly the same moment. A pause between the reads would look like a wall clock step.
-fn read_clocks() -> Now {
+fn read_clocks() -> ClockReading {
     loop {
-        let now = Now { monotonic: Clock.now(), unix: Clock.unix_millis() };
+        let now = ClockReading { monotonic: Clock.now(), unix: Clock.unix_millis() };
         if Clock.now().since(now.monotonic) < Duration::from_millis(5) {
             return now;
         }
@@ -201,50 +201,50 @@ fn read_clocks() -> Now {
 }
 
 /// Starts a thread that executes effects one at a time.
-fn worker<'a>(shared: &'a Shared, outcomes: SyncSender<Outcome>, scope: &'a Scope<'a, '_>) -> Sender<Effect> {
+fn worker<'a>(shared: &'a SharedRunState, outcomes: SyncSender<EffectOutcome>, scope: &'a Scope<'a, '_>) -> Sender<RunEffect> {
     let (effects, received) = channel();
-    let (mut caller, mut snapshot) = (Caller::new(&shared.servers), None::<File>);
+    let (mut caller, mut snapshot) = (ClusterClient::new(&shared.servers), None::<File>);
     let (storage, mut sealed, mut retention) =
         (&shared.reader.storage, None, shared.keep.map(Retention::new));
     let work = move |effect| match effect {
-        Effect::Probe(endpoint, with_users) => {
-            Outcome::Probed(caller.with(endpoint, |connection| cluster::probe(connection, with_users)))
+        RunEffect::Probe(endpoint, with_users) => {
+            EffectOutcome::Probed(caller.with(endpoint, |connection| cluster::probe(connection, with_users)))
         }
-        Effect::RequestTtls(endpoint, ids) => {
-            Outcome::Ttls(caller.with(endpoint, |connection| cluster::leases(connection, &ids)))
+        RunEffect::RequestTtls(endpoint, ids) => {
+            EffectOutcome::Ttls(caller.with(endpoint, |connection| cluster::leases(connection, &ids)))
         }
-        Effect::TakeBase(endpoint, chain, requested) => {
+        RunEffect::TakeBase(endpoint, chain, requested) => {
             snapshot = None;
             let taken = cluster::take_base(&shared.servers, endpoint, chain, requested, &shared.recipients);
-            Outcome::BaseTaken(taken.map(|(base, file)| {
+            EffectOutcome::BaseTaken(taken.map(|(base, file)| {
                 snapshot = Some(file);
                 base
             }))
         }
-        Effect::StoreBase(object) => {
+        RunEffect::StoreBase(object) => {
             let file = snapshot.as_ref().expect("it was taken");
             let stored = storage
                 .put_file(&object, file)
                 .and_then(|()| Ok(file.metadata().map_err(scratch_failed)?.len()));
-            Outcome::BaseStored(stored.inspect(|_| snapshot = None))
+            EffectOutcome::BaseStored(stored.inspect(|_| snapshot = None))
         }
-        Effect::Store(object, contents) => Outcome::Stored(shared.store(&object, &contents, &mut sealed)),
-        Effect::Check(base, changes) => Outcome::Checked(
+        RunEffect::Store(object, contents) => EffectOutcome::Stored(shared.store(&object, &contents, &mut sealed)),
+        RunEffect::Check(base, changes) => EffectOutcome::Checked(
             storage.sizes(&[base]).and_then(|of_base| Ok([of_base, storage.sizes(&changes)?].concat())),
         ),
-        Effect::Prune(chain) => {
-            Outcome::Pruned(shared.prune(retention.as_mut().expect("it has a time to keep"), chain))
+        RunEffect::Prune(chain) => {
+            EffectOutcome::Pruned(shared.prune(retention.as_mut().expect("it has a time to keep"), chain))
         }
-        Effect::Watch(..) | Effect::Unwatch | Effect::Report(_) => unreachable!("the loop does that"),
+        RunEffect::Watch(..) | RunEffect::Unwatch | RunEffect::Report(_) => unreachable!("the loop does that"),
     };
     scope.spawn(move || received.into_iter().map(work).all(|outcome| outcomes.send(outcome).is_ok()));
     effects
 }
 
-impl Shared {
+impl SharedRunState {
     /// Stores an object, and returns its length. After a failure, `sealed` keeps the bytes for the retry:
     /// encrypting again would give another length, and the first attempt may still arrive.
-    fn store(&self, object: &Object, contents: &[u8], sealed: &mut Option<Bytes>) -> Result<u64, String> {
+    fn store(&self, object: &BackupObject, contents: &[u8], sealed: &mut Option<Bytes>) -> Result<u64, String> {
         let bytes = sealed.take().map_or_else(|| seal(&self.recipients, object, contents), Ok)?;
         let stored = self.reader.storage.put(object, bytes.clone()).map(|()| bytes.len() as u64);
         stored.inspect_err(|_| *sealed = Some(bytes))
@@ -255,13 +255,13 @@ impl Shared {
         storage.each(Some(own.cluster), |object, bytes| {
             if bytes > 0 { &mut whole } else { &mut empty }.push(object)
         })?;
-        let expired = retention.expired((&Catalogue::new(whole), &empty), &self.reader, own, Clock.now());
+        let expired = retention.expired((&BackupCatalogue::new(whole), &empty), &self.reader, own, Clock.now());
         let removed = storage.remove(&expired.objects);
         if removed.is_ok() && !expired.objects.is_empty() {
             tracing::info!(objects = expired.objects.len(), "removed objects that have expired under --keep");
         }
         for note in expired.notes {
-            self.store(&Object { is_encrypted: self.recipients.encrypt(), ..note }, &[], &mut None)?;
+            self.store(&BackupObject { is_encrypted: self.recipients.encrypt(), ..note }, &[], &mut None)?;
             tracing::warn!(
                 folder = %note.chain,
                 what_to_do = "delete this directory from the backup storage when you no longer need it",
@@ -281,7 +281,7 @@ impl Shared {
         drop(socket.map(|socket| socket.shutdown(Shutdown::Both)));
     }
 
-    fn watch(&self, endpoint: usize, watch: Watch, outcomes: &SyncSender<Outcome>) {
+    fn watch(&self, endpoint: usize, watch: WatchSpec, outcomes: &SyncSender<EffectOutcome>) {
         let number = watch.number;
         let watched = self.servers.connect(&self.servers.endpoints[endpoint]).and_then(|mut connection| {
             match &mut *self.watch.lock().unwrap_or_else(PoisonError::into_inner) {
@@ -291,55 +291,55 @@ impl Shared {
                 _ => return Ok(()),
             }
             cluster::watch(&mut connection, watch, |response| {
-                outcomes.send(Outcome::Watched(number, Ok(response))).is_ok()
+                outcomes.send(EffectOutcome::Watched(number, Ok(response))).is_ok()
             })
         });
         let ended = |why: String| match why == TOO_LONG && !watch.is_fragmented {
-            true => Outcome::TooLong(number),
-            false => Outcome::Watched(number, Err(why)),
+            true => EffectOutcome::TooLong(number),
+            false => EffectOutcome::Watched(number, Err(why)),
         };
         drop(watched.map_err(|why| outcomes.send(ended(why))));
     }
 }
 
-fn seal(recipients: &Recipients, object: &Object, contents: &[u8]) -> Result<Bytes, String> {
+fn seal(recipients: &AgeRecipients, object: &BackupObject, contents: &[u8]) -> Result<Bytes, String> {
     let sealer = recipients.seal(object, Vec::with_capacity(contents.len() + 4_096));
     let sealed = sealer.and_then(|mut sealer| sealer.write(contents).and_then(|()| sealer.finish()));
     sealed.map(Bytes::from).map_err(|error| error.to_string())
 }
 
-fn notify(report: &Report, servers: &Servers, repeats: &Repeats) {
+fn notify(report: &RunReport, servers: &RemoteServers, repeats: &RepeatedWarnings) {
     match report {
-        Report::Began(chain, revision) => {
+        RunReport::Began(chain, revision) => {
             tracing::info!(
                 chain = name(*chain),
                 revision,
                 "started a new chain, which needs a base snapshot first"
             )
         }
-        Report::BaseStored(base) => {
+        RunReport::BaseStored(base) => {
             tracing::info!(chain = name(base.chain), revision = base.last, "stored a base snapshot")
         }
-        Report::Broke(revision, why) => tracing::warn!(
+        RunReport::Broke(revision, why) => tracing::warn!(
             revision,
             reason = match why {
-                Break::Compacted => "the cluster has compacted revisions that the backup needs",
-                Break::Restored => "the cluster now has another history, for example after a restore",
-                Break::Lost(_) => "the backup storage has lost all or part of an object in this chain",
-                Break::Unproven => "can't verify that the cluster still has the same history",
+                ChainBreak::Compacted => "the cluster has compacted revisions that the backup needs",
+                ChainBreak::Restored => "the cluster now has another history, for example after a restore",
+                ChainBreak::Lost(_) => "the backup storage has lost all or part of an object in this chain",
+                ChainBreak::Unproven => "can't verify that the cluster still has the same history",
             },
-            object = if let Break::Lost(object) = why { Some(object.to_string()) } else { None },
+            object = if let ChainBreak::Lost(object) = why { Some(object.to_string()) } else { None },
             "the chain ends here, and a new one begins"
         ),
-        Report::Paused => tracing::warn!(
+        RunReport::Paused => tracing::warn!(
             "pausing the watch because the backup storage is far behind; a compaction during the pause \
              will leave a gap"
         ),
-        Report::ClockSet(step) => tracing::warn!(
+        RunReport::ClockSet(step) => tracing::warn!(
             seconds = *step as f64 / 1e3,
             "the system clock was changed; a restore may reject times that are now ambiguous"
         ),
-        Report::Unchecked(error) => {
+        RunReport::Unchecked(error) => {
             if repeats.count("check".to_owned(), Clock.now()).is_some() {
                 tracing::warn!(
                     error,
@@ -348,7 +348,7 @@ fn notify(report: &Report, servers: &Servers, repeats: &Repeats) {
                 );
             }
         }
-        Report::Failed(work, endpoint, error) => {
+        RunReport::Failed(work, endpoint, error) => {
             let endpoint = endpoint.map(|number| &servers.endpoints[number]);
             // Storage errors vary in object names and durations, so leave their text out of the deduplication key.
             let reason = format!("{work} {:?}", endpoint.map(|endpoint| (endpoint, error)));

@@ -13,10 +13,10 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{CredentialProvider, Error, ObjectStore, ObjectStoreExt, PutPayload, Result, RetryConfig};
 
-use super::settings::{NOT_A_HEADER, Settings, is_header_value};
-use super::transport::Connector;
+use super::settings::{NOT_A_HEADER, BucketSettings, is_header_value};
+use super::transport::StorageConnector;
 use super::{path, store_error};
-use etchd_backup_core::names::Object;
+use etchd_backup_core::names::BackupObject;
 
 /// The part size of a multipart upload, unless S3's limit on the number of parts requires larger ones.
 const PART_BYTES: u64 = 8 << 20;
@@ -24,7 +24,7 @@ const PARTS_MAX: u64 = 10_000;
 /// S3's limit on objects per delete request.
 const REMOVALS_MAX: usize = 1_000;
 
-pub(super) struct Bucket {
+pub(super) struct BucketStorage {
     pub description: String,
     pub store: Box<dyn ObjectStore>,
     /// Retries requests that were rejected on `store`, with checksums and one delete per request. Object Lock
@@ -33,37 +33,37 @@ pub(super) struct Bucket {
     needs_checksums: AtomicBool,
 }
 
-impl Bucket {
+impl BucketStorage {
     /// Makes no request yet.
-    pub(crate) fn open(settings: Settings) -> Result<Bucket> {
-        let Settings { builder, prefix, description, timeout } = settings;
+    pub(crate) fn open(settings: BucketSettings) -> Result<BucketStorage> {
+        let BucketSettings { builder, prefix, description, timeout } = settings;
         let retry =
             RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(300), ..RetryConfig::default() };
         // Plain HTTP is allowed, because it is used only for an endpoint that the user has written with
         // http://.
         let builder =
-            builder.with_allow_http(true).with_retry(retry).with_http_connector(Connector::new(timeout));
+            builder.with_allow_http(true).with_retry(retry).with_http_connector(StorageConnector::new(timeout));
         let credentials = CheckedCredentials(Arc::clone(builder.clone().build()?.credentials()));
         let builder = builder.with_credentials(Arc::new(credentials));
         let store = builder.clone().build()?;
         let fallback =
             builder.with_checksum_algorithm(Checksum::SHA256).with_disable_bulk_delete(true).build()?;
         let [store, fallback] = [store, fallback].map(|it| Box::new(PrefixStore::new(it, prefix.clone())));
-        Ok(Bucket { description, store, fallback, needs_checksums: AtomicBool::new(false) })
+        Ok(BucketStorage { description, store, fallback, needs_checksums: AtomicBool::new(false) })
     }
 
-    pub(crate) async fn each(&self, cluster: Option<u64>, mut take: impl FnMut(Object, u64)) -> Result<()> {
+    pub(crate) async fn each(&self, cluster: Option<u64>, mut take: impl FnMut(BackupObject, u64)) -> Result<()> {
         let prefix = cluster.map(|cluster| Path::from(format!("{cluster:016x}")));
         let mut listing = self.store.list(prefix.as_ref());
         while let Some(found) = listing.try_next().await? {
-            if let Some(object) = Object::parse(found.location.as_ref()) {
+            if let Some(object) = BackupObject::parse(found.location.as_ref()) {
                 take(object, found.size);
             }
         }
         Ok(())
     }
 
-    pub(crate) async fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>> {
+    pub(crate) async fn sizes(&self, objects: &[BackupObject]) -> Result<Vec<Option<u64>>> {
         let mut unknown: BTreeSet<_> = objects.iter().map(path).collect();
         let Some(first) = unknown.first().cloned() else { return Ok(Vec::new()) };
         let (mut sizes, mut offset) = (BTreeMap::new(), first.to_string());
@@ -105,11 +105,11 @@ impl Bucket {
         }
     }
 
-    pub(crate) async fn put(&self, object: &Object, contents: PutPayload) -> Result<()> {
+    pub(crate) async fn put(&self, object: &BackupObject, contents: PutPayload) -> Result<()> {
         self.upload(async |store| store.put(&path(object), contents.clone()).await.map(drop)).await
     }
 
-    pub(crate) async fn put_file(&self, object: &Object, file: &File) -> Result<()> {
+    pub(crate) async fn put_file(&self, object: &BackupObject, file: &File) -> Result<()> {
         let length = file.metadata().map_err(store_error)?.len();
         let part_bytes = PART_BYTES.max(length.div_ceil(PARTS_MAX));
         let read = |at: u64| {
@@ -149,7 +149,7 @@ impl Bucket {
         send(&self.fallback).await.inspect(|()| self.needs_checksums.store(true, Relaxed))
     }
 
-    pub(crate) async fn remove(&self, objects: &[Object]) -> Result<()> {
+    pub(crate) async fn remove(&self, objects: &[BackupObject]) -> Result<()> {
         for batch in objects.chunks(REMOVALS_MAX) {
             if remove_with(&self.store, batch).await.is_err() {
                 remove_with(&self.fallback, batch).await?;
@@ -181,7 +181,7 @@ fn is_denied(error: &Error) -> bool {
     matches!(error, Error::PermissionDenied { .. } | Error::Unauthenticated { .. })
 }
 
-async fn remove_with(store: &dyn ObjectStore, objects: &[Object]) -> Result<()> {
+async fn remove_with(store: &dyn ObjectStore, objects: &[BackupObject]) -> Result<()> {
     let paths: Vec<_> = objects.iter().map(|object| Ok(path(object))).collect();
     let mut results = store.delete_stream(stream::iter(paths).boxed());
     while let Some(result) = results.next().await {

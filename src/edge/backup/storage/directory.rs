@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 use object_store::local::LocalFileSystem;
 
 use super::explain;
-use etchd_backup_core::names::Object;
+use etchd_backup_core::names::BackupObject;
 use etchd_platform::disk::sync_parent;
 use etchd_platform::os::system::{try_lock, try_lock_shared};
 
 /// Follows the object's name in the name of its unfinished file.
 const UNFINISHED: char = '#';
 
-pub(super) struct Directory {
+pub(super) struct DirectoryStorage {
     /// The absolute path.
     pub root: PathBuf,
     pub store: LocalFileSystem,
@@ -42,22 +42,22 @@ pub(super) fn meant(given: &Path) -> Result<&Path, &'static str> {
     }
 }
 
-impl Directory {
-    pub(crate) fn open(path: &Path) -> io::Result<Directory> {
+impl DirectoryStorage {
+    pub(crate) fn open(path: &Path) -> io::Result<DirectoryStorage> {
         path.read_dir()?;
         let root = path.canonicalize()?;
-        Ok(Directory { store: LocalFileSystem::new_with_prefix(&root)?, root })
+        Ok(DirectoryStorage { store: LocalFileSystem::new_with_prefix(&root)?, root })
     }
 
     /// Creates the directory if it is missing, and removes abandoned unfinished files. Each can be as large as a
     /// base snapshot.
-    pub(crate) fn open_for_run(path: &Path) -> io::Result<Directory> {
+    pub(crate) fn open_for_run(path: &Path) -> io::Result<DirectoryStorage> {
         make(path, DirBuilder::new().recursive(true).mode(0o700))?;
-        let directory = Directory::open(path)?;
+        let directory = DirectoryStorage::open(path)?;
         // A run does not need read or delete permission, so failures are ignored.
         for cluster in directory.clusters().unwrap_or_default() {
             drop(directory.files(&cluster, |name| {
-                if name.split_once(UNFINISHED).is_some_and(|(name, _)| Object::parse(name).is_some()) {
+                if name.split_once(UNFINISHED).is_some_and(|(name, _)| BackupObject::parse(name).is_some()) {
                     let path = directory.root.join(name);
                     if File::open(&path).and_then(|file| try_lock_shared(file.as_fd())).unwrap_or(false) {
                         drop(fs::remove_file(path));
@@ -69,11 +69,11 @@ impl Directory {
         Ok(directory)
     }
 
-    pub(crate) fn each(&self, cluster: Option<u64>, mut take: impl FnMut(Object, u64)) -> Result<(), String> {
+    pub(crate) fn each(&self, cluster: Option<u64>, mut take: impl FnMut(BackupObject, u64)) -> Result<(), String> {
         self.check_presence()?;
         for cluster in cluster.map_or_else(|| self.clusters(), |id| Ok(vec![format!("{id:016x}")]))? {
             self.files(&cluster, |name| {
-                if let Some(object) = Object::parse(name)
+                if let Some(object) = BackupObject::parse(name)
                     && let Some(bytes) = self.size(name)?
                 {
                     take(object, bytes);
@@ -84,14 +84,14 @@ impl Directory {
         self.check_presence()
     }
 
-    pub(crate) fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>, String> {
+    pub(crate) fn sizes(&self, objects: &[BackupObject]) -> Result<Vec<Option<u64>>, String> {
         self.check_presence()?;
         let sizes = objects.iter().map(|object| self.size(&object.to_string())).collect();
         self.check_presence().and(sizes)
     }
 
     /// A missing root is not recreated, because its disk may have been unmounted.
-    pub(crate) fn put(&self, object: &Object, contents: impl Read) -> Result<(), String> {
+    pub(crate) fn put(&self, object: &BackupObject, contents: impl Read) -> Result<(), String> {
         self.check_presence()?;
         let chain = self.root.join(object.chain.to_string());
         // A backup holds all of its cluster's secrets, so only the owner may enter its directory.
@@ -101,7 +101,7 @@ impl Directory {
             .map_err(at(&chain))
     }
 
-    pub(crate) fn remove(&self, objects: &[Object]) -> Result<(), String> {
+    pub(crate) fn remove(&self, objects: &[BackupObject]) -> Result<(), String> {
         for object in objects {
             let path = self.root.join(object.to_string());
             unless_gone(fs::remove_file(&path).and_then(|()| sync_parent(&path))).map_err(at(&path))?;
@@ -209,8 +209,8 @@ mod tests {
 
     #[test]
     fn a_failed_write_leaves_nothing_and_a_missing_place_is_no_loss() {
-        let (root, object) = (tempfile::tempdir().unwrap(), Object::parse(NAME).unwrap());
-        let (directory, other) = (Directory::open(root.path()).unwrap(), Object { time: 1, ..object });
+        let (root, object) = (tempfile::tempdir().unwrap(), BackupObject::parse(NAME).unwrap());
+        let (directory, other) = (DirectoryStorage::open(root.path()).unwrap(), BackupObject { time: 1, ..object });
         directory.put(&object, &b"whole"[..]).unwrap();
         // Reading a directory fails, which aborts the write midway.
         directory.put(&other, b"part".chain(File::open(&root).unwrap())).unwrap_err();

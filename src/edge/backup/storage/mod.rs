@@ -33,11 +33,11 @@ use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt};
 use tokio::runtime::Runtime;
 
-use self::bucket::Bucket;
-use self::directory::Directory;
-use self::settings::Settings;
-use crate::commands::Failure;
-use etchd_backup_core::names::Object;
+use self::bucket::BucketStorage;
+use self::directory::DirectoryStorage;
+use self::settings::BucketSettings;
+use crate::commands::CommandFailure;
+use etchd_backup_core::names::BackupObject;
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::CommandLine;
 
@@ -46,13 +46,13 @@ const FETCHES: usize = 16;
 
 /// A handle to backup storage. Its errors are safe to print in a terminal.
 pub(crate) struct BackupStorage {
-    storage: Storage,
+    storage: AnyStorage,
     runtime: Runtime,
 }
 
-enum Storage {
-    Directory(Directory),
-    Bucket(Bucket),
+enum AnyStorage {
+    Directory(DirectoryStorage),
+    Bucket(BucketStorage),
 }
 
 impl BackupStorage {
@@ -61,14 +61,14 @@ impl BackupStorage {
     ///
     /// # Errors
     /// The arguments are invalid, or the directory is unusable.
-    pub(crate) fn of(line: &CommandLine, flag: &str) -> Result<BackupStorage, Failure> {
+    pub(crate) fn of(line: &CommandLine, flag: &str) -> Result<BackupStorage, CommandFailure> {
         let given = line
             .value(flag)
             .filter(|storage| !storage.as_encoded_bytes().trim_ascii().is_empty())
             .ok_or_else(|| format!("--{flag} must specify a directory or s3://BUCKET/PATH"))?;
         let storage = match given.to_str().and_then(|text| text.trim_start().split_once("://")) {
             Some(("s3", rest)) => {
-                Storage::Bucket(Bucket::open(Settings::of(line, rest)?).map_err(|error| explain(&error))?)
+                AnyStorage::Bucket(BucketStorage::open(BucketSettings::of(line, rest)?).map_err(|error| explain(&error))?)
             }
             Some((scheme, _)) => {
                 return Err(format!(
@@ -78,9 +78,9 @@ impl BackupStorage {
             }
             None => {
                 let path = directory::meant(given.as_ref()).map_err(|why| format!("--{flag}: {why}"))?;
-                let opened = if flag == "to" { Directory::open_for_run(path) } else { Directory::open(path) };
-                Storage::Directory(opened.map_err(|error| {
-                    Failure::Work(format!("the directory {path:?} can't be used: {}", explain(&error)))
+                let opened = if flag == "to" { DirectoryStorage::open_for_run(path) } else { DirectoryStorage::open(path) };
+                AnyStorage::Directory(opened.map_err(|error| {
+                    CommandFailure::Work(format!("the directory {path:?} can't be used: {}", explain(&error)))
                 })?)
             }
         };
@@ -89,7 +89,7 @@ impl BackupStorage {
             .max_blocking_threads(FETCHES)
             .enable_all()
             .build()
-            .map_err(|error| Failure::Work(format!("failed to start a thread: {error}")))?;
+            .map_err(|error| CommandFailure::Work(format!("failed to start a thread: {error}")))?;
         Ok(BackupStorage { storage, runtime })
     }
 
@@ -98,10 +98,10 @@ impl BackupStorage {
     ///
     /// # Errors
     /// The listing is incomplete, so the objects already passed must be discarded.
-    pub(crate) fn each(&self, cluster: Option<u64>, take: impl FnMut(Object, u64)) -> Result<(), String> {
+    pub(crate) fn each(&self, cluster: Option<u64>, take: impl FnMut(BackupObject, u64)) -> Result<(), String> {
         match &self.storage {
-            Storage::Directory(directory) => directory.each(cluster, take),
-            Storage::Bucket(bucket) => self.wait(bucket.each(cluster, take)),
+            AnyStorage::Directory(directory) => directory.each(cluster, take),
+            AnyStorage::Bucket(bucket) => self.wait(bucket.each(cluster, take)),
         }
     }
 
@@ -111,45 +111,45 @@ impl BackupStorage {
     ///
     /// # Errors
     /// The storage is unavailable, or denies listing. For a single object, read permission is enough.
-    pub(crate) fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>, String> {
+    pub(crate) fn sizes(&self, objects: &[BackupObject]) -> Result<Vec<Option<u64>>, String> {
         match &self.storage {
-            Storage::Directory(directory) => directory.sizes(objects),
-            Storage::Bucket(bucket) => self.wait(bucket.sizes(objects)),
+            AnyStorage::Directory(directory) => directory.sizes(objects),
+            AnyStorage::Bucket(bucket) => self.wait(bucket.sizes(objects)),
         }
     }
 
     /// Stores a small object atomically. After an error, it may or may not be stored.
-    pub(crate) fn put(&self, object: &Object, contents: Bytes) -> Result<(), String> {
+    pub(crate) fn put(&self, object: &BackupObject, contents: Bytes) -> Result<(), String> {
         match &self.storage {
-            Storage::Directory(directory) => directory.put(object, &contents[..]),
-            Storage::Bucket(bucket) => self.wait(bucket.put(object, contents.into())),
+            AnyStorage::Directory(directory) => directory.put(object, &contents[..]),
+            AnyStorage::Bucket(bucket) => self.wait(bucket.put(object, contents.into())),
         }
     }
 
     /// Like [`BackupStorage::put`], with the contents of a file, which need not fit in memory.
-    pub(crate) fn put_file(&self, object: &Object, mut file: &File) -> Result<(), String> {
+    pub(crate) fn put_file(&self, object: &BackupObject, mut file: &File) -> Result<(), String> {
         match &self.storage {
-            Storage::Directory(directory) => {
+            AnyStorage::Directory(directory) => {
                 file.rewind().map_err(|error| explain(&error))?;
                 directory.put(object, file)
             }
-            Storage::Bucket(bucket) => self.wait(bucket.put_file(object, file)),
+            AnyStorage::Bucket(bucket) => self.wait(bucket.put_file(object, file)),
         }
     }
 
     /// Starts downloading a large object, and returns its length too.
-    pub(crate) fn open(&self, object: &Object) -> Result<(Download<'_>, u64), String> {
+    pub(crate) fn open(&self, object: &BackupObject) -> Result<(ObjectDownload<'_>, u64), String> {
         let path = path(object);
         let found = self.wait(self.store().get(&path))?;
         let (length, parts) = (found.meta.size, found.into_stream());
-        Ok((Download { storage: self, path, parts, part: Bytes::new(), received: 0, failure: None }, length))
+        Ok((ObjectDownload { storage: self, path, parts, part: Bytes::new(), received: 0, failure: None }, length))
     }
 
     /// The contents of small objects, in order, with prefetching.
     pub(crate) fn get_all<'a>(
         &self,
-        objects: &'a [Object],
-    ) -> impl Iterator<Item = (&'a Object, Result<Bytes, String>)> {
+        objects: &'a [BackupObject],
+    ) -> impl Iterator<Item = (&'a BackupObject, Result<Bytes, String>)> {
         let fetch = move |object| async move { self.store().get(&path(object)).await?.bytes().await };
         let mut fetched = stream::iter(objects).map(fetch).buffered(FETCHES);
         objects.iter().map(move |object| {
@@ -159,17 +159,17 @@ impl BackupStorage {
 
     /// Removes objects in order, and stops at the first failure. A missing object counts as removed. A bucket
     /// deletes in batches of 1,000, with no order within a batch.
-    pub(crate) fn remove(&self, objects: &[Object]) -> Result<(), String> {
+    pub(crate) fn remove(&self, objects: &[BackupObject]) -> Result<(), String> {
         match &self.storage {
-            Storage::Directory(directory) => directory.remove(objects),
-            Storage::Bucket(bucket) => self.wait(bucket.remove(objects)),
+            AnyStorage::Directory(directory) => directory.remove(objects),
+            AnyStorage::Bucket(bucket) => self.wait(bucket.remove(objects)),
         }
     }
 
     fn store(&self) -> &dyn ObjectStore {
         match &self.storage {
-            Storage::Directory(directory) => &directory.store,
-            Storage::Bucket(bucket) => &bucket.store,
+            AnyStorage::Directory(directory) => &directory.store,
+            AnyStorage::Bucket(bucket) => &bucket.store,
         }
     }
 
@@ -182,14 +182,14 @@ impl fmt::Display for BackupStorage {
     /// Describes the storage as it was understood, without any secret.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.storage {
-            Storage::Directory(directory) => write!(formatter, "the directory {:?}", directory.root),
-            Storage::Bucket(bucket) => formatter.write_str(&bucket.description),
+            AnyStorage::Directory(directory) => write!(formatter, "the directory {:?}", directory.root),
+            AnyStorage::Bucket(bucket) => formatter.write_str(&bucket.description),
         }
     }
 }
 
 /// The contents of an object as they arrive.
-pub(crate) struct Download<'a> {
+pub(crate) struct ObjectDownload<'a> {
     storage: &'a BackupStorage,
     path: Path,
     parts: BoxStream<'static, object_store::Result<Bytes>>,
@@ -200,7 +200,7 @@ pub(crate) struct Download<'a> {
     pub failure: Option<String>,
 }
 
-impl Download<'_> {
+impl ObjectDownload<'_> {
     /// The library resumes a download only a few times, and only in its first minutes. This keeps resuming as long
     /// as each attempt makes progress.
     async fn next_part(&mut self) -> object_store::Result<Option<Bytes>> {
@@ -213,7 +213,7 @@ impl Download<'_> {
     }
 }
 
-impl Read for Download<'_> {
+impl Read for ObjectDownload<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.part.is_empty() {
             match self.storage.wait(self.next_part()) {
@@ -227,7 +227,7 @@ impl Read for Download<'_> {
     }
 }
 
-fn path(object: &Object) -> Path {
+fn path(object: &BackupObject) -> Path {
     Path::from(object.to_string())
 }
 

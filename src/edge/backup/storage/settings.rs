@@ -32,7 +32,7 @@ const HEADER_SETTINGS: [Key; 5] = [
 pub(super) const NOT_A_HEADER: &str =
     "contains a character that is not printable ASCII, such as a curly quote or a line break";
 
-pub(super) struct Settings {
+pub(super) struct BucketSettings {
     pub builder: AmazonS3Builder,
     /// The path in the bucket.
     pub prefix: Path,
@@ -42,12 +42,12 @@ pub(super) struct Settings {
     pub timeout: Option<Duration>,
 }
 
-impl Settings {
+impl BucketSettings {
     /// Reads the settings of `BUCKET/PATH`.
     ///
     /// # Errors
     /// Fails if a setting is invalid or missing. The error names it.
-    pub(crate) fn of(line: &CommandLine, location: &str) -> Result<Settings, String> {
+    pub(crate) fn of(line: &CommandLine, location: &str) -> Result<BucketSettings, String> {
         let (name, prefix) = bucket_and_path(location)?;
         let mut builder = from_variables()?.with_bucket_name(name);
         if builder.get_config_value(&Key::AccessKeyId).is_none() {
@@ -76,7 +76,7 @@ impl Settings {
         };
         let timeout = variable("AWS_TIMEOUT").map(|text| spans::parse(&text)).transpose();
         let timeout = timeout.map_err(|_| "AWS_TIMEOUT must be a duration such as 30s")?;
-        Ok(Settings { builder, prefix, description, timeout })
+        Ok(BucketSettings { builder, prefix, description, timeout })
     }
 }
 

@@ -35,34 +35,34 @@ const PIECE_BYTES: usize = 16 << 10;
 const FRAME_BYTES: Range<u32> = 1 << 14..1 << 24;
 
 #[derive(Debug)]
-pub(super) struct Connector {
+pub(super) struct StorageConnector {
     timeout: Option<Duration>,
     /// Cached, because the library requests several clients and the certificates should be read only once.
     tls: OnceLock<ClientConfig>,
 }
 
-impl Connector {
+impl StorageConnector {
     /// `timeout` is a fixed idle timeout.
-    pub(crate) fn new(timeout: Option<Duration>) -> Connector {
+    pub(crate) fn new(timeout: Option<Duration>) -> StorageConnector {
         // This fails only if there is a provider already.
         drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
-        Connector { timeout, tls: OnceLock::new() }
+        StorageConnector { timeout, tls: OnceLock::new() }
     }
 }
 
-impl HttpConnector for Connector {
+impl HttpConnector for StorageConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let tls = self.tls.get_or_init(|| trust::config(!is_on(options, Key::NoSystemCertificates))).clone();
         let turn = if is_on(options, Key::RandomizeAddresses) { Clock.entropy_u64() as usize } else { 0 };
         let current = Mutex::new((turn, client(options, &tls, turn)?));
         let link =
-            Link { options: options.clone(), tls, current, timeout: AdaptiveTimeout::new(self.timeout) };
-        Ok(HttpClient::new(Service(Arc::new(link))))
+            HttpTransport { options: options.clone(), tls, current, timeout: AdaptiveTimeout::new(self.timeout) };
+        Ok(HttpClient::new(TransportService(Arc::new(link))))
     }
 }
 
 #[derive(Debug)]
-struct Link {
+struct HttpTransport {
     options: ClientOptions,
     tls: ClientConfig,
     /// The index of the address to try first, and the client that starts with it.
@@ -71,16 +71,16 @@ struct Link {
 }
 
 #[derive(Debug)]
-struct Service(Arc<Link>);
+struct TransportService(Arc<HttpTransport>);
 
 #[async_trait::async_trait]
-impl HttpService for Service {
+impl HttpService for TransportService {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type="));
         let (link, sort) = (Arc::clone(&self.0), RequestClass::of(&request));
         let (turn, client) = link.current.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut exchange =
-            Exchange { timeout: link.timeout.with(&sort), link, sort, turn, silence: Duration::ZERO };
+            HttpExchange { timeout: link.timeout.with(&sort), link, sort, turn, silence: Duration::ZERO };
         let (head, body) = http::Response::from(exchange.send(&client, request).await?).into_parts();
         let frames = stream::try_unfold((exchange, body), |(mut exchange, mut body)| async move {
             let frame =
@@ -93,8 +93,8 @@ impl HttpService for Service {
 }
 
 /// One request and its response.
-struct Exchange {
-    link: Arc<Link>,
+struct HttpExchange {
+    link: Arc<HttpTransport>,
     sort: RequestClass,
     turn: usize,
     timeout: Duration,
@@ -102,7 +102,7 @@ struct Exchange {
     silence: Duration,
 }
 
-impl Exchange {
+impl HttpExchange {
     async fn send(&mut self, client: &Client, request: HttpRequest) -> Result<reqwest::Response, HttpError> {
         let ((mut head, body), moved) = (request.into_parts(), Arc::new(Notify::new()));
         // Redirects are followed only if the body is not a stream, so stream only object contents, the only large
@@ -166,7 +166,7 @@ impl Exchange {
     }
 }
 
-impl Drop for Exchange {
+impl Drop for HttpExchange {
     fn drop(&mut self) {
         self.link.timeout.note(&self.sort, self.silence);
     }
@@ -177,15 +177,15 @@ fn pieces(mut part: Bytes) -> impl Iterator<Item = Result<Bytes, HttpError>> {
 }
 
 /// Resolves a host, and rotates its addresses to start at index `turn`.
-struct Resolver {
+struct RotatingResolver {
     turn: usize,
     /// Whether to sort the addresses, since DNS servers change their order in each response.
     sorts: bool,
 }
 
-impl Resolve for Resolver {
+impl Resolve for RotatingResolver {
     fn resolve(&self, name: Name) -> Resolving {
-        let Resolver { turn, sorts } = *self;
+        let RotatingResolver { turn, sorts } = *self;
         Box::pin(async move {
             let mut addresses: Vec<SocketAddr> = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
             if sorts {
@@ -206,7 +206,7 @@ fn client(options: &ClientOptions, tls: &ClientConfig, turn: usize) -> object_st
     let mut builder = Client::builder()
         .user_agent(text(Key::UserAgent).unwrap_or_else(|| "etchd-backup".to_owned()))
         .https_only(!is_on(options, Key::AllowHttp))
-        .dns_resolver(Resolver { turn, sorts: is_on(options, Key::RandomizeAddresses) });
+        .dns_resolver(RotatingResolver { turn, sorts: is_on(options, Key::RandomizeAddresses) });
     let mut tls = tls.clone();
     (builder, tls.alpn_protocols) = match (is_on(options, Key::Http2Only), is_on(options, Key::Http1Only)) {
         (true, _) => (builder.http2_prior_knowledge(), vec!["h2".into()]),

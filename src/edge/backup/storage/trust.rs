@@ -28,7 +28,7 @@ pub(super) fn config(with_system: bool) -> ClientConfig {
     }
     let of_proxy = variable("AWS_PROXY_CA_CERTIFICATE").unwrap_or_default();
     listed.extend(CertificateDer::pem_slice_iter(of_proxy.as_bytes()).flatten());
-    let verifier = Verifier { inner: ServerVerifier::new(&listed), advice };
+    let verifier = StorageVerifier { inner: ServerVerifier::new(&listed), advice };
     ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("the default provider has them")
@@ -39,12 +39,12 @@ pub(super) fn config(with_system: bool) -> ClientConfig {
 
 /// Adds advice to the error about an unknown CA.
 #[derive(Debug)]
-struct Verifier {
+struct StorageVerifier {
     inner: ServerVerifier,
     advice: String,
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for StorageVerifier {
     fn verify_server_cert(
         &self,
         shown: &CertificateDer<'_>,

@@ -3,18 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use super::live::{Disposition, Live, NOW, unreadable};
+use super::live::{KeyComparison, LiveCluster, NOW, unreadable};
 use super::note;
-use super::past::Past;
-use crate::commands::Failure;
-use crate::kubernetes::{Resource, is_of_name};
-use crate::selection::Selection;
+use super::past::BackedUpState;
+use crate::commands::CommandFailure;
+use crate::kubernetes::{KubernetesResource, is_of_name};
+use crate::selection::KeySelection;
 use etchd_backup_core::changes::KeyValue;
 
 const ENCRYPTED: &str = "it is encrypted, and may refer to the namespace";
 
 /// The plan's lines about objects outside the selected namespaces. Fails if the cluster can't be read.
-pub(super) fn lines(live: &mut Live<'_>, past: &Past, selection: &Selection) -> Result<String, Failure> {
+pub(super) fn lines(live: &mut LiveCluster<'_>, past: &BackedUpState, selection: &KeySelection) -> Result<String, CommandFailure> {
     if selection.namespaces.is_empty() {
         return Ok(String::new());
     }
@@ -31,10 +31,10 @@ pub(super) fn lines(live: &mut Live<'_>, past: &Past, selection: &Selection) -> 
     {
         let outcome = match outcome {
             // Skip these, because every object of a cluster may be encrypted.
-            Disposition::Same if tie == ENCRYPTED => continue,
-            Disposition::Same => "unchanged",
-            Disposition::Missing => "deleted",
-            Disposition::Changed(_) => "changed",
+            KeyComparison::Same if tie == ENCRYPTED => continue,
+            KeyComparison::Same => "unchanged",
+            KeyComparison::Missing => "deleted",
+            KeyComparison::Changed(_) => "changed",
         };
         text += &format!("outside    {} ({outcome}; {tie})\n", selection.shown(&pair.key));
     }
@@ -56,7 +56,7 @@ pub(super) fn lines(live: &mut Live<'_>, past: &Past, selection: &Selection) -> 
 
 /// Why an object may be related to one of the namespaces, which contain objects of these `kinds`.
 fn tie(
-    object: &Resource<'_>,
+    object: &KubernetesResource<'_>,
     value: &[u8],
     namespaces: &[String],
     kinds: &BTreeSet<String>,

@@ -3,11 +3,11 @@
 //! Clusters started with the same flags have the same ID, so each key read is also checked against the backup's
 //! history.
 
-use super::past::Past;
-use crate::commands::Failure;
-use crate::selection::Selection;
+use super::past::BackedUpState;
+use crate::commands::CommandFailure;
+use crate::selection::KeySelection;
 use etchd_backup_core::changes::KeyValue;
-use etchd_platform::grpc_client::Connection;
+use etchd_platform::grpc_client::AuthenticatedConnection;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::RangeRequest;
 use etchd_state::api::rpcs::Rpc;
@@ -25,48 +25,48 @@ pub(super) const NOW: Revision = 0;
 
 /// How a backed-up key compares with a later state.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Disposition {
+pub(super) enum KeyComparison {
     Same,
     Missing,
     /// It has another value or lease, and was last written in this revision.
     Changed(Revision),
 }
 
-impl Disposition {
-    pub(crate) fn of(former: &KeyValue, later: Option<&KeyValue>) -> Disposition {
+impl KeyComparison {
+    pub(crate) fn of(former: &KeyValue, later: Option<&KeyValue>) -> KeyComparison {
         match later {
-            None => Disposition::Missing,
-            Some(later) if (&later.value, later.lease) == (&former.value, former.lease) => Disposition::Same,
-            Some(later) => Disposition::Changed(later.mod_revision),
+            None => KeyComparison::Missing,
+            Some(later) if (&later.value, later.lease) == (&former.value, former.lease) => KeyComparison::Same,
+            Some(later) => KeyComparison::Changed(later.mod_revision),
         }
     }
 }
 
 /// The running cluster.
-pub(super) struct Live<'a> {
+pub(super) struct LiveCluster<'a> {
     pub cluster: u64,
     /// Its revision before any key was compared.
     pub revision: Revision,
-    connection: Connection,
-    past: &'a Past,
+    connection: AuthenticatedConnection,
+    past: &'a BackedUpState,
     /// They cover all compared keys, and are sorted so that a prefix precedes those that extend it.
     prefixes: Vec<&'a [u8]>,
     /// The first evidence that the cluster has a different history.
     contradiction: Option<String>,
 }
 
-impl<'a> Live<'a> {
+impl<'a> LiveCluster<'a> {
     /// Identifies the cluster. Fails if it can't be read.
     pub(crate) fn open(
-        mut connection: Connection,
-        past: &'a Past,
-        selection: &'a Selection,
-    ) -> Result<Live<'a>, Failure> {
+        mut connection: AuthenticatedConnection,
+        past: &'a BackedUpState,
+        selection: &'a KeySelection,
+    ) -> Result<LiveCluster<'a>, CommandFailure> {
         let mut prefixes: Vec<&[u8]> = selection.prefixes.iter().map(Vec::as_slice).collect();
         prefixes.extend(selection.prefixes.is_empty().then_some(selection.root.as_bytes()));
         prefixes.sort_unstable();
         connection.set_response_bytes_max(RESPONSE_BYTES_MAX);
-        let mut live = Live { cluster: 0, revision: 0, connection, past, prefixes, contradiction: None };
+        let mut live = LiveCluster { cluster: 0, revision: 0, connection, past, prefixes, contradiction: None };
         // The selected keys may all be deleted or new. Other keys and the cluster's own history give more
         // evidence, if the user may read them.
         for prefix in live.prefixes.clone().into_iter().chain([&b""[..]]) {
@@ -108,7 +108,7 @@ impl<'a> Live<'a> {
         &mut self,
         former: &[&KeyValue],
         revision: Revision,
-    ) -> Result<Vec<Disposition>, CallError> {
+    ) -> Result<Vec<KeyComparison>, CallError> {
         let mut outcomes = Vec::with_capacity(former.len());
         while let rest @ [first, ..] = &former[outcomes.len()..] {
             // A request stays within one prefix, because the user may have no permission between prefixes. It also
@@ -126,7 +126,7 @@ impl<'a> Live<'a> {
             outcomes.extend(
                 requested.iter().take_while(|pair| cut.is_none_or(|cut| pair.key <= cut.key)).map(|pair| {
                     let found = page.kvs.binary_search_by(|it| it.key.cmp(&pair.key));
-                    Disposition::of(pair, found.ok().map(|at| &page.kvs[at]))
+                    KeyComparison::of(pair, found.ok().map(|at| &page.kvs[at]))
                 }),
             );
         }
@@ -134,7 +134,7 @@ impl<'a> Live<'a> {
     }
 
     /// True if a key can be written with this lease, which is 0 for none.
-    pub(crate) fn takes_lease(&mut self, lease: LeaseId) -> Result<bool, Failure> {
+    pub(crate) fn takes_lease(&mut self, lease: LeaseId) -> Result<bool, CommandFailure> {
         Ok(lease == 0 || granted_ttl(&mut self.connection, lease).map_err(unreadable)?.is_some())
     }
 
@@ -167,6 +167,6 @@ pub(super) fn has_code(error: &CallError, code: Code) -> bool {
     matches!(error, CallError::Rejected(rejection) if rejection.code == code as u32)
 }
 
-pub(super) fn unreadable(error: impl std::fmt::Display) -> Failure {
-    Failure::Work(format!("the cluster can't be read: {error}"))
+pub(super) fn unreadable(error: impl std::fmt::Display) -> CommandFailure {
+    CommandFailure::Work(format!("the cluster can't be read: {error}"))
 }

@@ -26,31 +26,31 @@ mod write;
 use std::io::{IsTerminal, Write, stderr, stdin};
 use std::time::Duration;
 
-use self::live::Live;
+use self::live::LiveCluster;
 use self::options::UndoOptions;
-use self::past::Past;
-use self::plan::Plan;
-use self::preview::Memory;
-use crate::commands::Failure;
-use etchd_platform::grpc_client::Connection;
+use self::past::BackedUpState;
+use self::plan::UndoPlan;
+use self::preview::PreviewFile;
+use crate::commands::CommandFailure;
+use etchd_platform::grpc_client::AuthenticatedConnection;
 use etchd_state::api::rpcs::Rpc;
 use etchd_stdx::text::{visible, wrapped};
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{complain, print};
-use etchd_tool::remote::{Attempt, CallError, Servers, call};
+use etchd_tool::remote::{ConnectAttempt, CallError, RemoteServers, call};
 
 /// Runs the command. The exit code is 1 if the user confirmed the plan and one of its keys was not written.
-pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
+pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     let options = UndoOptions::of(line)?;
-    let servers = Servers::of(line, Duration::from_secs(30))?;
-    let past = Past::read(line, &options)?;
-    let mut live = Live::open(connect(&servers)?, &past, &options.selection)?;
-    let memory = Memory::of(line, &servers, live.cluster);
+    let servers = RemoteServers::of(line, Duration::from_secs(30))?;
+    let past = BackedUpState::read(line, &options)?;
+    let mut live = LiveCluster::open(connect(&servers)?, &past, &options.selection)?;
+    let memory = PreviewFile::of(line, &servers, live.cluster);
     let remembered = match options.previewed_at {
         None if options.is_agreed && options.overwrites => memory.recall(&past)?,
         _ => None,
     };
-    let plan = Plan::make(&mut live, &past, &options, options.previewed_at.or(remembered))?;
+    let plan = UndoPlan::make(&mut live, &past, &options, options.previewed_at.or(remembered))?;
     let beside = beside::lines(&mut live, &past, &options.selection)?;
     let foreign = live.why_foreign();
     let notes = foreign.as_deref().map(note).unwrap_or_default();
@@ -85,7 +85,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         && !options.allows_other_cluster
         && !(options.has_chosen_chain && live.cluster == past.start.chain.cluster)
     {
-        return Err(Failure::Work(
+        return Err(CommandFailure::Work(
             "nothing was written, because the backup is not from this cluster. Check --endpoints and \
              --from, or add --other-cluster to write anyway"
                 .to_owned(),
@@ -98,7 +98,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     Ok(code)
 }
 
-fn carry_out(servers: &Servers, plan: &Plan<'_>) -> Result<i32, Failure> {
+fn carry_out(servers: &RemoteServers, plan: &UndoPlan<'_>) -> Result<i32, CommandFailure> {
     let mut code = 0;
     if !plan.steps.is_empty() {
         // Reconnect, because the auth token may have expired while the user was deciding.
@@ -106,7 +106,7 @@ fn carry_out(servers: &Servers, plan: &Plan<'_>) -> Result<i32, Failure> {
         code = print(&format!("done       keys written: {} of {}\n", written.count, plan.steps.len()))
             .max((written.count < plan.steps.len()).into());
         if let Some(why) = written.failure {
-            return Err(Failure::Work(format!(
+            return Err(CommandFailure::Work(format!(
                 "{why}; more keys may have been written. Run the same command again to plan the remaining \
                  keys"
             )));
@@ -125,19 +125,19 @@ fn note(text: &str) -> String {
     wrapped(&format!("note       {text}\n"), 11)
 }
 
-fn connect(servers: &Servers) -> Result<Connection, Failure> {
+fn connect(servers: &RemoteServers) -> Result<AuthenticatedConnection, CommandFailure> {
     let mut failures = String::new();
-    for Attempt { endpoint, connection } in servers.attempts() {
+    for ConnectAttempt { endpoint, connection } in servers.attempts() {
         match connection.and_then(unless_learner) {
             Ok(connection) => return Ok(connection),
             Err(why) => failures += &format!("\n  {}: {why}", visible(endpoint)),
         }
     }
-    Err(Failure::Work(format!("no server in --endpoints responded:{failures}")))
+    Err(CommandFailure::Work(format!("no server in --endpoints responded:{failures}")))
 }
 
 /// Skips learners, which accept connections but reject the calls.
-fn unless_learner(mut connection: Connection) -> Result<Connection, String> {
+fn unless_learner(mut connection: AuthenticatedConnection) -> Result<AuthenticatedConnection, String> {
     match call::<()>(&mut connection, Rpc::MemberList, &[]) {
         Err(CallError::Failed(why)) => Err(visible(why)),
         Err(error) if error.is_of_learner() => Err(error.to_string()),

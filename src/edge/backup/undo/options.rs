@@ -1,18 +1,18 @@
 //! The options of `undo`.
 
 use crate::reading::{point, point_of, revision_of};
-use crate::selection::Selection;
-use etchd_backup_core::catalogue::Point;
+use crate::selection::KeySelection;
+use etchd_backup_core::catalogue::RestorePoint;
 use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
 
 pub(super) struct UndoOptions {
     /// Always has at least one prefix or namespace.
-    pub selection: Selection,
+    pub selection: KeySelection,
     /// The point at which the keys were still correct.
-    pub start: Point,
+    pub start: RestorePoint,
     /// The last change that is to be undone.
-    pub end: Option<Point>,
+    pub end: Option<RestorePoint>,
     pub previewed_at: Option<Revision>,
     pub overwrites: bool,
     pub includes_leased: bool,
@@ -25,11 +25,11 @@ pub(super) struct UndoOptions {
 impl UndoOptions {
     /// Parses and validates the arguments.
     pub(crate) fn of(line: &CommandLine) -> Result<UndoOptions, String> {
-        let (selection, start) = (Selection::of(line)?, point(line)?);
+        let (selection, start) = (KeySelection::of(line)?, point(line)?);
         if selection.prefixes.is_empty() && selection.namespaces.is_empty() {
             return Err("--prefix or --namespace is required; --prefix \"\" selects all keys".to_owned());
         }
-        if start == Point::Newest {
+        if start == RestorePoint::Newest {
             return Err(
                 "--revision or --time must specify when the keys were still correct; find that point with \
                  etchd-backup log"

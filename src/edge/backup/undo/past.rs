@@ -2,58 +2,58 @@
 
 use super::note;
 use super::options::UndoOptions;
-use crate::commands::Failure;
-use crate::reading::Backup;
-use crate::selection::Selection;
-use etchd_backup_core::catalogue::{Gap, Point, Position};
+use crate::commands::CommandFailure;
+use crate::reading::OpenBackup;
+use crate::selection::KeySelection;
+use etchd_backup_core::catalogue::{CoverageGap, RestorePoint, BackupPosition};
 use etchd_backup_core::changes::KeyValue;
 use etchd_backup_core::names::ChainId;
-use etchd_backup_core::replay::State;
+use etchd_backup_core::replay::ReplayedState;
 use etchd_stdx::text::wrapped;
 use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::quoted_bytes;
 
-pub(super) struct Past {
-    pub start: Keys,
-    pub end: Option<Keys>,
+pub(super) struct BackedUpState {
+    pub start: RevisionKeys,
+    pub end: Option<RevisionKeys>,
     /// The first lines of a plan.
     pub description: String,
 }
 
 /// All keys at a revision. The unselected ones help to identify the cluster.
-pub(super) struct Keys {
+pub(super) struct RevisionKeys {
     pub chain: ChainId,
     pub revision: Revision,
     /// Sorted by key.
     pub pairs: Vec<KeyValue>,
 }
 
-impl Past {
+impl BackedUpState {
     /// Reads the backup.
     ///
     /// # Errors
     /// A state is missing, the end precedes the start, or the start has no key for a selected prefix or namespace.
-    pub(crate) fn read(line: &CommandLine, options: &UndoOptions) -> Result<Past, Failure> {
-        let mut backup = Backup::of(line)?;
-        let state = backup.state_at(options.start).map_err(Failure::Work)?;
+    pub(crate) fn read(line: &CommandLine, options: &UndoOptions) -> Result<BackedUpState, CommandFailure> {
+        let mut backup = OpenBackup::of(line)?;
+        let state = backup.state_at(options.start).map_err(CommandFailure::Work)?;
         let mut description = wrapped(&backup.describe(&state, options.start), 11);
-        let start = Keys::of(state);
-        start.check(&options.selection).map_err(Failure::Work)?;
-        let end = options.end.map(|point| backup.state_at(point)).transpose().map_err(Failure::Work)?;
+        let start = RevisionKeys::of(state);
+        start.check(&options.selection).map_err(CommandFailure::Work)?;
+        let end = options.end.map(|point| backup.state_at(point)).transpose().map_err(CommandFailure::Work)?;
         if let Some(end) = &end {
-            let Position { revision, time } = end.table.reached();
+            let BackupPosition { revision, time } = end.table.reached();
             // The plan would omit changes within the range, and report them as later ones.
-            let is_in_gap = |gap: &Gap| matches!(options.end, Some(Point::Time(it)) if gap.has(it));
+            let is_in_gap = |gap: &CoverageGap| matches!(options.end, Some(RestorePoint::Time(it)) if gap.has(it));
             if end.next.is_some() && backup.catalogue.gaps().iter().any(is_in_gap) {
-                return Err(Failure::Work(
+                return Err(CommandFailure::Work(
                     "no backup process was recording at the --until time; find the revision with \
                      etchd-backup log and use --until-revision"
                         .to_owned(),
                 ));
             }
             if revision < start.revision {
-                return Err(Failure::Usage(format!(
+                return Err(CommandFailure::Usage(format!(
                     "the range to undo ends at revision {revision}, before its start at revision {}",
                     start.revision
                 )));
@@ -65,18 +65,18 @@ impl Past {
         for prefix in options.selection.excluded.iter().filter(|prefix| !start.has_prefix(prefix)) {
             description += &note(&format!("--exclude {} matches no key", quoted_bytes(prefix)));
         }
-        Ok(Past { start, end: end.map(Keys::of), description })
+        Ok(BackedUpState { start, end: end.map(RevisionKeys::of), description })
     }
 
     /// The start, and the end if there is one.
-    pub(crate) fn states(&self) -> impl Iterator<Item = &Keys> {
+    pub(crate) fn states(&self) -> impl Iterator<Item = &RevisionKeys> {
         std::iter::once(&self.start).chain(&self.end)
     }
 }
 
-impl Keys {
-    fn of(State { chain, table, .. }: State) -> Keys {
-        Keys { chain, revision: table.reached().revision, pairs: table.with_prefix(b"") }
+impl RevisionKeys {
+    fn of(ReplayedState { chain, table, .. }: ReplayedState) -> RevisionKeys {
+        RevisionKeys { chain, revision: table.reached().revision, pairs: table.with_prefix(b"") }
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&KeyValue> {
@@ -102,7 +102,7 @@ impl Keys {
     }
 
     /// Rejects a prefix or namespace without keys, which would otherwise look as if it had nothing to undo.
-    fn check(&self, selection: &Selection) -> Result<(), String> {
+    fn check(&self, selection: &KeySelection) -> Result<(), String> {
         const ADVICE: &str =
             "check the spelling, and use etchd-backup log to find a revision before the delete";
         let lacks = |what: String| Err(format!("at revision {} the backup has no {what}", self.revision));

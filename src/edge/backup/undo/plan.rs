@@ -2,40 +2,40 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
-use super::live::{Disposition, Live, NOW, has_code, unreadable};
+use super::live::{KeyComparison, LiveCluster, NOW, has_code, unreadable};
 use super::options::UndoOptions;
-use super::past::Past;
+use super::past::BackedUpState;
 use super::preview::outdated;
-use crate::commands::Failure;
+use crate::commands::CommandFailure;
 use etchd_backup_core::changes::KeyValue;
 use etchd_state::api::status::Code;
 use etchd_stdx::text::wrapped;
 use etchd_stdx::types::Revision;
 
 /// A key's backed-up version, and its current mod revision, which is 0 if it does not exist.
-pub(super) type Step<'a> = (&'a KeyValue, Revision);
+pub(super) type KeyRestore<'a> = (&'a KeyValue, Revision);
 
 #[derive(Default)]
-pub(super) struct Plan<'a> {
-    pub steps: Vec<Step<'a>>,
+pub(super) struct UndoPlan<'a> {
+    pub steps: Vec<KeyRestore<'a>>,
     /// One line for each key that differs.
     pub lines: String,
     /// The number of keys skipped only because they changed since the preview.
     pub unseen: usize,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> UndoPlan<'a> {
     /// Plans to write the keys that differ now. After a preview, only keys that differed in the same way at the
     /// preview's revision are written.
     ///
     /// # Errors
     /// The cluster can't be read, or does not have the revision of the preview.
     pub(crate) fn make(
-        live: &mut Live<'_>,
-        past: &'a Past,
+        live: &mut LiveCluster<'_>,
+        past: &'a BackedUpState,
         options: &UndoOptions,
         previewed_at: Option<Revision>,
-    ) -> Result<Plan<'a>, Failure> {
+    ) -> Result<UndoPlan<'a>, CommandFailure> {
         let former: Vec<&KeyValue> =
             past.start.pairs.iter().filter(|pair| options.selection.has(&pair.key)).collect();
         let outcomes = live.outcomes(&former, NOW).map_err(unreadable)?;
@@ -47,14 +47,14 @@ impl<'a> Plan<'a> {
             }
             read => read.map_err(unreadable)?,
         };
-        let (mut plan, mut leases) = (Plan::default(), BTreeMap::new());
+        let (mut plan, mut leases) = (UndoPlan::default(), BTreeMap::new());
         for ((pair, &outcome), &shown) in
             former.into_iter().zip(&outcomes).zip(previewed.as_ref().unwrap_or(&outcomes))
         {
             let (action, seen) = match outcome {
-                Disposition::Same => continue,
-                Disposition::Missing => ("put back", 0),
-                Disposition::Changed(revision) => ("overwrite", revision),
+                KeyComparison::Same => continue,
+                KeyComparison::Missing => ("put back", 0),
+                KeyComparison::Changed(revision) => ("overwrite", revision),
             };
             if let Entry::Vacant(unknown) = leases.entry(pair.lease) {
                 unknown.insert(live.takes_lease(pair.lease)?);
@@ -63,7 +63,7 @@ impl<'a> Plan<'a> {
             let why = if past
                 .end
                 .as_ref()
-                .is_some_and(|end| Disposition::of(pair, end.get(&pair.key)) != outcome)
+                .is_some_and(|end| KeyComparison::of(pair, end.get(&pair.key)) != outcome)
             {
                 "it was changed or deleted after the range to undo"
             } else if !leases[&pair.lease] {
@@ -73,11 +73,11 @@ impl<'a> Plan<'a> {
             } else if pair.lease != 0 && !options.includes_leased {
                 "it has a lease and may be a lock; --include-leased restores it"
             } else if outcome != shown
-                && (options.overwrites || [outcome, shown].contains(&Disposition::Missing))
+                && (options.overwrites || [outcome, shown].contains(&KeyComparison::Missing))
             {
                 plan.unseen += 1;
                 "it was changed or deleted since the preview"
-            } else if outcome != Disposition::Missing && !options.overwrites {
+            } else if outcome != KeyComparison::Missing && !options.overwrites {
                 "it has changed; --overwrite resets it"
             } else {
                 plan.lines += &format!("{action:<11}{name}\n");

@@ -11,20 +11,20 @@ use std::{env, io};
 
 use aws_lc_rs::digest::{SHA256, digest};
 
-use super::live::Live;
-use super::past::Past;
-use crate::commands::{Failure, PROGRAM};
+use super::live::LiveCluster;
+use super::past::BackedUpState;
+use crate::commands::{CommandFailure, PROGRAM};
 use crate::reading::name;
 use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{quoted, quoted_bytes};
-use etchd_tool::remote::Servers;
+use etchd_tool::remote::RemoteServers;
 
 /// The flags for both ends of the range to undo.
 const SPAN: [&str; 4] = ["revision", "time", "until-revision", "until"];
 
 /// The shell command that applies exactly this plan. It omits the password, and will prompt for it.
-pub(super) fn command(line: &CommandLine, servers: &Servers, past: &Past, live: &Live<'_>) -> String {
+pub(super) fn command(line: &CommandLine, servers: &RemoteServers, past: &BackedUpState, live: &LiveCluster<'_>) -> String {
     let program = env::args_os().next().unwrap_or_else(|| PROGRAM.into());
     let mut text = format!("{} undo", quoted_bytes(program.as_bytes()));
     for (flag, value) in line.0.iter().filter_map(|(flag, value)| Some(((*flag)?, value.as_bytes()))) {
@@ -60,22 +60,22 @@ pub(super) fn command(line: &CommandLine, servers: &Servers, past: &Past, live: 
 
 /// The flags with a plan's revisions. They end in `--previewed-at=`, to which the caller appends the cluster's
 /// revision.
-fn revisions(past: &Past) -> String {
+fn revisions(past: &BackedUpState) -> String {
     let end = past.end.as_ref().map(|end| format!(" --until-revision={}", end.revision));
     format!("--revision={}{} --previewed-at=", past.start.revision, end.unwrap_or_default())
 }
 
 /// The error for a stale preview.
-pub(super) fn outdated(why: &str) -> Failure {
-    Failure::Work(format!("{why}. For a new preview, leave out --yes and --previewed-at"))
+pub(super) fn outdated(why: &str) -> CommandFailure {
+    CommandFailure::Work(format!("{why}. For a new preview, leave out --yes and --previewed-at"))
 }
 
 /// The file that records the revisions of a request's last preview. `None` if the user has no home directory.
-pub(super) struct Memory(Option<PathBuf>);
+pub(super) struct PreviewFile(Option<PathBuf>);
 
-impl Memory {
+impl PreviewFile {
     /// Derives the file's name from the cluster, and from the flags that select the keys and the range, as typed.
-    pub(crate) fn of(line: &CommandLine, servers: &Servers, cluster: u64) -> Memory {
+    pub(crate) fn of(line: &CommandLine, servers: &RemoteServers, cluster: u64) -> PreviewFile {
         let flags = ["from", "prefix", "namespace", "etcd-prefix"].iter().chain(&SPAN);
         let values: Vec<Vec<&[u8]>> =
             flags.map(|flag| line.values(flag).map(OsStrExt::as_bytes).collect()).collect();
@@ -83,11 +83,11 @@ impl Memory {
         let hash = u128::from_be_bytes(*hash.as_ref().first_chunk().expect("it has 32 bytes"));
         let directory = env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
         let directory = directory.or_else(|| Some(env::home_dir()?.join(".local/state")));
-        Memory(directory.map(|directory| directory.join(format!("{PROGRAM}/preview-{hash:032x}"))))
+        PreviewFile(directory.map(|directory| directory.join(format!("{PROGRAM}/preview-{hash:032x}"))))
     }
 
     /// Records that a plan was shown while the cluster was at `revision`.
-    pub(crate) fn keep(&self, past: &Past, revision: Revision) -> io::Result<()> {
+    pub(crate) fn keep(&self, past: &BackedUpState, revision: Revision) -> io::Result<()> {
         let path = self.0.as_ref().ok_or_else(|| io::Error::other("HOME is not set"))?;
         DirBuilder::new().recursive(true).mode(0o700).create(path.parent().expect("it is in a folder"))?;
         fs::write(path, format!("{}{revision}\n", revisions(past)))
@@ -97,7 +97,7 @@ impl Memory {
     ///
     /// # Errors
     /// That preview was of another backup state, as happens with `--time "10m ago"`, or its file is corrupt.
-    pub(crate) fn recall(&self, past: &Past) -> Result<Option<Revision>, Failure> {
+    pub(crate) fn recall(&self, past: &BackedUpState) -> Result<Option<Revision>, CommandFailure> {
         let Some(kept) = self.0.as_ref().and_then(|path| fs::read(path).ok()) else { return Ok(None) };
         let kept = String::from_utf8_lossy(&kept);
         let revision =

@@ -1,9 +1,9 @@
 //! Writes a plan's keys, each only if it still has the mod revision that the plan saw.
 
-use super::plan::Step;
-use etchd_platform::grpc_client::Connection;
-use etchd_platform::log::progress::{Progress, Unit};
-use etchd_protocol::wire::client::Rejection;
+use super::plan::KeyRestore;
+use etchd_platform::grpc_client::AuthenticatedConnection;
+use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
+use etchd_protocol::wire::client::GrpcError;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{Compare, CompareOperand, PutRequest, RequestOp, TxnRequest};
 use etchd_state::api::rpcs::Rpc;
@@ -17,16 +17,16 @@ use etchd_tool::remote::{CallError, call};
 const BATCH_MAX: (usize, usize) = (128, 1 << 20);
 
 #[derive(Default)]
-pub(super) struct Written {
+pub(super) struct UndoResult {
     pub count: usize,
     /// Why the rest was not tried.
     pub failure: Option<String>,
 }
 
 /// Writes the keys, and prints those that it must skip.
-pub(super) fn write(connection: &mut Connection, steps: &[Step<'_>]) -> Written {
+pub(super) fn write(connection: &mut AuthenticatedConnection, steps: &[KeyRestore<'_>]) -> UndoResult {
     let (mut written, mut rest, mut progress) =
-        (Written::default(), steps, Progress::on_terminal(Unit::Keys));
+        (UndoResult::default(), steps, ProgressDisplay::on_terminal(ProgressUnit::Keys));
     while !rest.is_empty() && written.failure.is_none() {
         progress.note("writing keys", (steps.len() - rest.len()) as u64, steps.len() as u64);
         let sizes = rest.iter().take(BATCH_MAX.0).scan(0, |bytes, (pair, _)| {
@@ -42,16 +42,16 @@ pub(super) fn write(connection: &mut Connection, steps: &[Step<'_>]) -> Written 
 }
 
 /// Writes keys in one transaction. If that is rejected or a key has changed, retries each half separately.
-fn write_batch(connection: &mut Connection, steps: &[Step<'_>], written: &mut Written) {
+fn write_batch(connection: &mut AuthenticatedConnection, steps: &[KeyRestore<'_>], written: &mut UndoResult) {
     /// The compare target for the mod revision.
     const MOD: i32 = 2;
-    let compare = |(pair, seen): &Step<'_>| Compare {
+    let compare = |(pair, seen): &KeyRestore<'_>| Compare {
         target: MOD,
         key: pair.key.clone(),
         operand: CompareOperand::ModRevision(*seen),
         ..Compare::default()
     };
-    let put = |(pair, _): &Step<'_>| {
+    let put = |(pair, _): &KeyRestore<'_>| {
         RequestOp::Put(PutRequest {
             key: pair.key.clone(),
             value: pair.value.clone(),
@@ -82,7 +82,7 @@ fn write_batch(connection: &mut Connection, steps: &[Step<'_>], written: &mut Wr
 }
 
 /// True if a transaction with a subset of the keys might succeed.
-fn is_about_keys(rejection: &Rejection) -> bool {
+fn is_about_keys(rejection: &GrpcError) -> bool {
     let is = |code: Code| code as u32 == rejection.code;
     // gRPC's code for an oversized message is also etcd's for a full database, where smaller batches don't help.
     [Code::InvalidArgument, Code::NotFound, Code::PermissionDenied].into_iter().any(is)

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use super::server::Client;
+use super::server::CommandClient;
 use etchd_platform::grpc_client::{CONNECTION_REFUSED, NOT_CONNECTED};
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
@@ -15,7 +15,7 @@ use etchd_stdx::text::visible;
 use etchd_tool::command_line::{CommandLine, is_true};
 use etchd_tool::messages::{AlarmResponse, MemberListResponse, RangeResponse};
 use etchd_tool::output::{complain, print};
-use etchd_tool::remote::{CallError, Servers, call, setting};
+use etchd_tool::remote::{CallError, RemoteServers, call, setting};
 
 /// Runs the program, and returns the exit code: 0 if all servers are healthy, and otherwise 1.
 ///
@@ -25,7 +25,7 @@ pub fn health(line: &CommandLine) -> Result<i32, String> {
     if line.words() != ["health"] {
         return Err("only endpoint health is supported; use etcdctl for status and hashkv".to_owned());
     }
-    let client = Client::of(line)?;
+    let client = CommandClient::of(line)?;
     let servers = &client.servers;
     if !is_true("cluster", &setting(line, "cluster")?)? {
         return Ok(report(servers, &servers.endpoints));
@@ -37,7 +37,7 @@ pub fn health(line: &CommandLine) -> Result<i32, String> {
 }
 
 /// Checks all endpoints at once, prints a line for each, and returns the exit code.
-fn report(servers: &Servers, endpoints: &[String]) -> i32 {
+fn report(servers: &RemoteServers, endpoints: &[String]) -> i32 {
     let mut code = 0;
     thread::scope(|scope| {
         let checks: Vec<_> =
@@ -64,7 +64,7 @@ fn report(servers: &Servers, endpoints: &[String]) -> i32 {
 
 /// Retries until `--command-timeout` while the server or the leader is absent, because scripts use this command to
 /// wait for startup.
-fn check_with_retries(servers: &Servers, endpoint: &str) -> Result<Duration, CallError> {
+fn check_with_retries(servers: &RemoteServers, endpoint: &str) -> Result<Duration, CallError> {
     let began = Clock.now();
     loop {
         match check(servers, endpoint) {
@@ -78,7 +78,7 @@ fn check_with_retries(servers: &Servers, endpoint: &str) -> Result<Duration, Cal
 }
 
 /// The read's latency, if the server is healthy.
-fn check(servers: &Servers, endpoint: &str) -> Result<Duration, CallError> {
+fn check(servers: &RemoteServers, endpoint: &str) -> Result<Duration, CallError> {
     let mut connection = servers.connect(endpoint).map_err(CallError::Failed)?;
     let began = Clock.now();
     let request = RangeRequest { key: "health".into(), keys_only: true, ..RangeRequest::default() };

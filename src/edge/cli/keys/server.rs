@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use prost::Message;
 
-use etchd_platform::grpc_client::{CONNECTION_REFUSED, Connection};
+use etchd_platform::grpc_client::{CONNECTION_REFUSED, AuthenticatedConnection};
 use etchd_state::api::codec::{Encode, encode};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{Code, USER_EMPTY};
@@ -13,7 +13,7 @@ use etchd_stdx::limits::keys::{CONNECT_PAUSE_MILLISECONDS, RESPONSE_BYTES_MAX};
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::{CommandLine, is_true};
 use etchd_tool::output::complain;
-use etchd_tool::remote::{Attempt, CallError, Servers, call, not_followed, setting, variable_of};
+use etchd_tool::remote::{ConnectAttempt, CallError, RemoteServers, call, not_followed, setting, variable_of};
 
 /// The number of attempts while every server reports "connection refused", because the previous command may have
 /// just started one.
@@ -23,7 +23,7 @@ const CONNECT_ROUNDS_MAX: usize = 20;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a request to a server failed.
-pub(super) enum Failure {
+pub(super) enum RequestFailure {
     /// The request can be tried on another server.
     OfServer(String),
     /// The request must not be tried on another server.
@@ -40,7 +40,7 @@ pub(super) fn send_request<A: Message + Default>(
     request: &impl Encode,
     show: impl Fn(A) -> i32,
 ) -> Result<i32, String> {
-    let client = Client::of(line)?;
+    let client = CommandClient::of(line)?;
     let request = encode(request);
     if request.len() > bytes_max(line, "max-request-bytes")?.unwrap_or(usize::MAX) {
         return Err("the request exceeds ETCDCTL_MAX_REQUEST_BYTES".to_owned());
@@ -57,17 +57,17 @@ fn bytes_max(line: &CommandLine, name: &str) -> Result<Option<usize>, String> {
 }
 
 /// The servers of a command that etcdctl has, too.
-pub(super) struct Client {
-    pub servers: Servers,
+pub(super) struct CommandClient {
+    pub servers: RemoteServers,
     response_bytes_max: usize,
 }
 
-impl Client {
+impl CommandClient {
     /// Reads the flags and variables.
     ///
     /// # Errors
     /// They are invalid, or request a feature that only etcdctl has.
-    pub(super) fn of(line: &CommandLine) -> Result<Client, String> {
+    pub(super) fn of(line: &CommandLine) -> Result<CommandClient, String> {
         if !matches!(setting(line, "write-out")?.as_str(), "" | "simple") {
             return Err(
                 "--write-out and ETCDCTL_WRITE_OUT support only simple; use etcdctl for other formats"
@@ -93,7 +93,7 @@ impl Client {
         if lists.len() > 1 {
             joined.0.push((Some("endpoints"), lists.join(",".as_ref())));
         }
-        Ok(Client { servers: Servers::of(&joined, TIMEOUT)?, response_bytes_max })
+        Ok(CommandClient { servers: RemoteServers::of(&joined, TIMEOUT)?, response_bytes_max })
     }
 
     /// Makes one call, and prints its response. Returns the exit code.
@@ -104,34 +104,34 @@ impl Client {
         show: impl Fn(A) -> i32,
     ) -> i32 {
         let no_response = |why: String| match rpc {
-            Rpc::Range | Rpc::MemberList => Failure::OfServer(why),
-            _ => Failure::Final(format!("{why}; the change may or may not have been made")),
+            Rpc::Range | Rpc::MemberList => RequestFailure::OfServer(why),
+            _ => RequestFailure::Final(format!("{why}; the change may or may not have been made")),
         };
         self.with_any(|connection| match call(connection, rpc, request) {
             Ok(response) => Ok(show(response)),
-            Err(error) if error.is_of_learner() => Err(Failure::OfServer(error.to_string())),
+            Err(error) if error.is_of_learner() => Err(RequestFailure::OfServer(error.to_string())),
             Err(CallError::Failed(why)) => Err(no_response(why)),
             Err(CallError::Rejected(rejection)) if rejection.code == Code::Unavailable as u32 => {
                 Err(no_response(rejection.text))
             }
-            Err(error) => Err(Failure::Final(error.to_string())),
+            Err(error) => Err(RequestFailure::Final(error.to_string())),
         })
     }
 
     /// Tries `work` on each server in turn. Returns its exit code, or prints the failures and returns 1.
-    pub(super) fn with_any(&self, mut work: impl FnMut(&mut Connection) -> Result<i32, Failure>) -> i32 {
+    pub(super) fn with_any(&self, mut work: impl FnMut(&mut AuthenticatedConnection) -> Result<i32, RequestFailure>) -> i32 {
         let mut failures = Vec::new();
         for _ in 0..CONNECT_ROUNDS_MAX {
             failures.clear();
-            for Attempt { endpoint, connection } in self.servers.attempts() {
-                let done = connection.map_err(Failure::OfServer).and_then(|mut connection| {
+            for ConnectAttempt { endpoint, connection } in self.servers.attempts() {
+                let done = connection.map_err(RequestFailure::OfServer).and_then(|mut connection| {
                     connection.set_response_bytes_max(self.response_bytes_max);
                     work(&mut connection)
                 });
                 match done {
                     Ok(code) => return code,
-                    Err(Failure::OfServer(why)) => failures.push((endpoint, why)),
-                    Err(Failure::Final(why)) => {
+                    Err(RequestFailure::OfServer(why)) => failures.push((endpoint, why)),
+                    Err(RequestFailure::Final(why)) => {
                         failures.push((endpoint, why));
                         return report(&failures);
                     }

@@ -4,9 +4,9 @@
 use std::io::{ErrorKind, IsTerminal, Write, stdout};
 use std::time::Duration;
 
-use super::server::{Client, Failure};
+use super::server::{CommandClient, RequestFailure};
 use super::{number, range, shown};
-use etchd_platform::grpc_client::Connection;
+use etchd_platform::grpc_client::AuthenticatedConnection;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{WatchCreateRequest, WatchRequest};
 use etchd_state::api::rpcs::Rpc;
@@ -32,27 +32,27 @@ pub fn watch(line: &CommandLine) -> Result<i32, String> {
         start_revision,
         ..WatchCreateRequest::default()
     }));
-    Ok(Client::of(line)?.with_any(|connection| follow(connection, &request, start_revision)))
+    Ok(CommandClient::of(line)?.with_any(|connection| follow(connection, &request, start_revision)))
 }
 
-fn follow(connection: &mut Connection, request: &[u8], start: Revision) -> Result<i32, Failure> {
+fn follow(connection: &mut AuthenticatedConnection, request: &[u8], start: Revision) -> Result<i32, RequestFailure> {
     // The first revision not yet printed; `None` until the server has created the watch.
     let mut next = None;
     let mut message = connection.open_stream(Rpc::Watch.row().path, request);
     loop {
         let response: WatchResponse = decode(message).map_err(|why| match next {
-            None => Failure::OfServer(why.to_string()),
-            Some(next) => Failure::Final(format!(
+            None => RequestFailure::OfServer(why.to_string()),
+            Some(next) => RequestFailure::Final(format!(
                 "the watch has ended: {why}; use --rev={next} to resume without missing events"
             )),
         })?;
         // A watch that has lost its permission has a compact revision, too, but also a reason.
         if response.compact_revision != 0 && response.cancel_reason.is_empty() {
             let (text, oldest) = (COMPACTED.message, response.compact_revision);
-            return Err(Failure::Final(format!("{text}; the oldest available revision is --rev={oldest}")));
+            return Err(RequestFailure::Final(format!("{text}; the oldest available revision is --rev={oldest}")));
         }
         if response.canceled {
-            return Err(Failure::Final(format!(
+            return Err(RequestFailure::Final(format!(
                 "the server has canceled the watch: {}",
                 response.cancel_reason
             )));
@@ -71,7 +71,7 @@ fn follow(connection: &mut Connection, request: &[u8], start: Revision) -> Resul
         match stdout().write_all(&shown(lines)) {
             Ok(()) => {}
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(0),
-            Err(error) => return Err(Failure::Final(format!("failed to write the output: {error}"))),
+            Err(error) => return Err(RequestFailure::Final(format!("failed to write the output: {error}"))),
         }
         message = connection.next_message(Duration::from_secs(QUIET_SECONDS_MAX));
     }

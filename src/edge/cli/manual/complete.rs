@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use super::words::{self, Value, Word};
+use super::words::{self, ValueHint, CommandWord};
 use etchd_member::config::commands::{self, COMMANDS};
 
 /// What the shell offers besides the candidates. The values are the directives of cobra, etcdctl's CLI library.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum More {
+enum CompletionDirective {
     Files = 0,
     Nothing = 4,
     /// Nothing, and no space is added after a candidate, because its value follows.
@@ -17,7 +17,7 @@ enum More {
 
 /// The candidates with their descriptions, and the directive for the shell.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Completions(Vec<(String, String)>, More);
+pub(super) struct Completions(Vec<(String, String)>, CompletionDirective);
 
 /// cobra's format: one candidate per line, with its description after a tab, and the directive on the last line.
 impl fmt::Display for Completions {
@@ -29,20 +29,20 @@ impl fmt::Display for Completions {
     }
 }
 
-impl Value {
+impl ValueHint {
     /// The completions of a value that starts with `begun`.
     fn complete(&self, begun: &str) -> Completions {
         let beginning = |words: &[String], before: &str| {
             let words = words.iter().map(|word| (format!("{before}{word}"), String::new()));
-            Completions(words.filter(|(word, _)| word.starts_with(begun)).collect(), More::Nothing)
+            Completions(words.filter(|(word, _)| word.starts_with(begun)).collect(), CompletionDirective::Nothing)
         };
         match self {
-            Value::Switch => beginning(&["true".to_owned(), "false".to_owned()], ""),
-            Value::OneOf(words) => beginning(words, ""),
-            Value::SomeOf(words) => beginning(words, &begun[..begun.rfind(',').map_or(0, |comma| comma + 1)]),
-            Value::File => Completions(Vec::new(), More::Files),
-            Value::Directory => Completions(Vec::new(), More::Directories),
-            Value::Other(_) => Completions(Vec::new(), More::Nothing),
+            ValueHint::Switch => beginning(&["true".to_owned(), "false".to_owned()], ""),
+            ValueHint::OneOf(words) => beginning(words, ""),
+            ValueHint::SomeOf(words) => beginning(words, &begun[..begun.rfind(',').map_or(0, |comma| comma + 1)]),
+            ValueHint::File => Completions(Vec::new(), CompletionDirective::Files),
+            ValueHint::Directory => Completions(Vec::new(), CompletionDirective::Directories),
+            ValueHint::Other(_) => Completions(Vec::new(), CompletionDirective::Nothing),
         }
     }
 }
@@ -58,9 +58,9 @@ pub(super) fn complete(typed: &[&str]) -> Completions {
         let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
         words.iter().find(|word| word.name.strip_prefix("--") == Some(name))
     };
-    let mut waits: Option<&Word> = None;
+    let mut waits: Option<&CommandWord> = None;
     for word in before {
-        waits = if waits.is_some() { None } else { flag(word).filter(|flag| flag.value != Value::Switch) };
+        waits = if waits.is_some() { None } else { flag(word).filter(|flag| flag.value != ValueHint::Switch) };
     }
     if let Some(flag) = waits {
         return flag.value.complete(begun);
@@ -68,38 +68,38 @@ pub(super) fn complete(typed: &[&str]) -> Completions {
     if let Some((name, value)) = begun.split_once('=') {
         if name.starts_with('-') {
             return flag(name)
-                .map_or(Completions(Vec::new(), More::Nothing), |flag| flag.value.complete(value));
+                .map_or(Completions(Vec::new(), CompletionDirective::Nothing), |flag| flag.value.complete(value));
         }
-        let setting = words.iter().find(|word| word.name == name && word.value != Value::Switch);
+        let setting = words.iter().find(|word| word.name == name && word.value != ValueHint::Switch);
         let Completions(values, _) =
-            setting.map_or(Completions(Vec::new(), More::Nothing), |word| word.value.complete(value));
+            setting.map_or(Completions(Vec::new(), CompletionDirective::Nothing), |word| word.value.complete(value));
         let whole = values.into_iter().map(|(value, help)| (format!("{name}={value}"), help));
-        return Completions(whole.collect(), More::Nothing);
+        return Completions(whole.collect(), CompletionDirective::Nothing);
     }
     if begun.starts_with('-') {
         let dashes = if begun == "-" || begun.starts_with("--") { "--" } else { "-" };
         let flags = words
             .into_iter()
             .filter_map(|word| Some((format!("{dashes}{}", word.name.strip_prefix("--")?), word.help)));
-        return Completions(flags.filter(|(flag, _)| flag.starts_with(begun)).collect(), More::Nothing);
+        return Completions(flags.filter(|(flag, _)| flag.starts_with(begun)).collect(), CompletionDirective::Nothing);
     }
     let Some(command) = command else {
         let commands = COMMANDS.iter().filter(|command| before.is_empty() && command.name.starts_with(begun));
         let described = commands.map(|command| (command.name.to_owned(), command.summary.to_owned()));
-        return Completions(described.collect(), More::Nothing);
+        return Completions(described.collect(), CompletionDirective::Nothing);
     };
     let plain = words.into_iter().filter(|word| word.name.starts_with(begun) && !word.name.starts_with('-'));
-    let (plain, settings): (Vec<Word>, Vec<Word>) = plain.partition(|word| word.value == Value::Switch);
+    let (plain, settings): (Vec<CommandWord>, Vec<CommandWord>) = plain.partition(|word| word.value == ValueHint::Switch);
     let candidates = plain.into_iter().map(|word| (word.name, word.help)).collect::<Vec<_>>();
     if !settings.is_empty() {
         let settings = settings.into_iter().map(|word| (format!("{}=", word.name), word.help));
-        return Completions(settings.collect(), More::NothingYet);
+        return Completions(settings.collect(), CompletionDirective::NothingYet);
     }
-    let operand = Value::named(command.arguments.split(' ').next().unwrap_or_default());
-    let more = if matches!(operand, Value::File | Value::Directory) {
+    let operand = ValueHint::named(command.arguments.split(' ').next().unwrap_or_default());
+    let more = if matches!(operand, ValueHint::File | ValueHint::Directory) {
         operand.complete(begun).1
     } else {
-        More::Nothing
+        CompletionDirective::Nothing
     };
     Completions(candidates, more)
 }
@@ -108,7 +108,7 @@ pub(super) fn complete(typed: &[&str]) -> Completions {
 mod tests {
     use super::*;
     use etchd_member::config::arguments::from_arguments;
-    use etchd_member::config::flags::{FLAGS, Group};
+    use etchd_member::config::flags::{FLAGS, HelpGroup};
 
     /// The candidates and the directive, separated by spaces.
     fn completed(line: &str) -> String {
@@ -173,11 +173,11 @@ mod tests {
         assert!(lines.ends_with("\n:4\n"), "{lines}");
     }
 
-    /// The values of some flags are hard-coded in `Value::of`, so they could drift from what the server accepts.
+    /// The values of some flags are hard-coded in `ValueHint::of`, so they could drift from what the server accepts.
     #[test]
     fn the_server_takes_every_value_that_is_offered() {
-        for flag in FLAGS.iter().filter(|flag| flag.group != Group::Deprecated) {
-            let (Value::OneOf(words) | Value::SomeOf(words)) = Value::of(flag) else { continue };
+        for flag in FLAGS.iter().filter(|flag| flag.group != HelpGroup::Deprecated) {
+            let (ValueHint::OneOf(words) | ValueHint::SomeOf(words)) = ValueHint::of(flag) else { continue };
             for word in words {
                 let argument = format!("--{}={word}", flag.name);
                 // A gate may need another one.

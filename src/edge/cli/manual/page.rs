@@ -2,16 +2,16 @@
 
 use roff::{Inline, Roff, bold, italic, roman};
 
-use super::words::{self, Value, Word};
+use super::words::{self, ValueHint, CommandWord};
 use etchd_member::config::commands::{COMMANDS, calls};
-use etchd_member::config::flags::{Class, FLAGS, Flag, Group};
+use etchd_member::config::flags::{FlagSupport, FLAGS, Flag, HelpGroup};
 use etchd_member::config::options::EXAMPLES;
 use etchd_member::server::EXIT_LOG_FAILED;
-use etchd_tool::command::{Row, example_lines, sign};
+use etchd_tool::command::{HelpRow, example_lines, sign};
 
 /// Renders the page as roff, with this date.
 pub(super) fn page(date: &str) -> String {
-    let mut page = Page(Roff::new());
+    let mut page = ManPage(Roff::new());
     page.0.control("TH", ["ETCHD", "8", date, concat!("etchd ", env!("CARGO_PKG_VERSION"))]);
     page.section("NAME");
     page.text("etchd - drop-in replacement for etcd v3");
@@ -31,10 +31,10 @@ pub(super) fn page(date: &str) -> String {
          --config-file, settings from other flags and from the environment are ignored, except those listed \
          for that flag.",
     );
-    for group in Group::ALL {
+    for group in HelpGroup::ALL {
         page.0.control("SS", [group.title()]);
-        for flag in FLAGS.iter().filter(|flag| flag.group == group && flag.class != Class::Legacy) {
-            page.word(&format!("--{}", flag.name), &Value::of(flag), meaning(flag));
+        for flag in FLAGS.iter().filter(|flag| flag.group == group && flag.class != FlagSupport::Legacy) {
+            page.word(&format!("--{}", flag.name), &ValueHint::of(flag), meaning(flag));
         }
     }
     page.examples("etchd", EXAMPLES);
@@ -44,12 +44,12 @@ pub(super) fn page(date: &str) -> String {
         let mut words = words::of(command).into_iter();
         for row in command.rows {
             match row {
-                Row::Text(text) => {
+                HelpRow::Text(text) => {
                     page.0.control("PP", []);
                     page.text(text);
                 }
-                Row::Word(..) | Row::Repeatable(..) => {
-                    let Word { name, value, help } = words.next().expect("there is one for each");
+                HelpRow::Word(..) | HelpRow::Repeatable(..) => {
+                    let CommandWord { name, value, help } = words.next().expect("there is one for each");
                     page.word(&name, &value, vec![roman(help)]);
                 }
             }
@@ -84,9 +84,9 @@ pub(super) fn page(date: &str) -> String {
     page.0.render()
 }
 
-struct Page(Roff);
+struct ManPage(Roff);
 
-impl Page {
+impl ManPage {
     fn section(&mut self, title: &str) {
         self.0.control("SH", [title]);
     }
@@ -112,7 +112,7 @@ impl Page {
         self.0.text(text);
     }
 
-    fn word(&mut self, name: &str, value: &Value, help: Vec<Inline>) {
+    fn word(&mut self, name: &str, value: &ValueHint, help: Vec<Inline>) {
         let value = value.shown();
         let sign = sign(name, &value);
         self.item([bold(name), roman(sign), italic(value)], help);
@@ -126,9 +126,9 @@ fn meaning(flag: &Flag) -> Vec<Inline> {
         text.extend([roman(" The default is "), bold(flag.default), roman(".")]);
     }
     text.push(roman(match flag.class {
-        Class::Works | Class::Legacy | Class::Alias(_) => "",
-        Class::Ignored => " It has no effect in etchd.",
-        Class::Gone(_) => " It has been removed from etcd.",
+        FlagSupport::Works | FlagSupport::Legacy | FlagSupport::Alias(_) => "",
+        FlagSupport::Ignored => " It has no effect in etchd.",
+        FlagSupport::Gone(_) => " It has been removed from etcd.",
     }));
     text
 }
@@ -141,7 +141,7 @@ mod tests {
     fn the_page_has_all_flags_and_programs() {
         let page = page("2026-12-23");
         assert!(page.contains("\n.TH ETCHD 8 2026-12-23 \"etchd "), "{page}");
-        for flag in FLAGS.iter().filter(|flag| flag.class != Class::Legacy) {
+        for flag in FLAGS.iter().filter(|flag| flag.class != FlagSupport::Legacy) {
             let name = flag.name.replace('-', r"\-");
             assert!(page.contains(&format!("\n.TP\n\\fB\\-\\-{name}\\fR")), "{}", flag.name);
         }

@@ -1,20 +1,20 @@
 //! A uniform description of the arguments of the server and the subcommands.
 
 use etchd_member::config::commands::meaning;
-use etchd_member::config::flags::{Class, FLAGS, Flag, GATES, Group, Kind, STAGES};
-use etchd_tool::command::{Command, Row};
+use etchd_member::config::flags::{FlagSupport, FLAGS, Flag, GATES, HelpGroup, FlagKind, STAGES};
+use etchd_tool::command::{Command, HelpRow};
 
 /// A flag, a `NAME=VALUE` setting, or a literal word.
-pub(super) struct Word {
+pub(super) struct CommandWord {
     /// The name. Only a flag's name starts with two dashes.
     pub name: String,
-    pub value: Value,
+    pub value: ValueHint,
     pub help: String,
 }
 
 /// What a value may be.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Value {
+pub(super) enum ValueHint {
     /// No value is needed, but a flag accepts `true` or `false`.
     Switch,
     /// One of these.
@@ -27,82 +27,82 @@ pub(super) enum Value {
     Other(String),
 }
 
-impl Value {
+impl ValueHint {
     /// The value type for a placeholder in the table of commands.
-    pub(super) fn named(text: &str) -> Value {
+    pub(super) fn named(text: &str) -> ValueHint {
         match text {
-            "" => Value::Switch,
-            "DIR" => Value::Directory,
-            "FILE" | "SOURCE" => Value::File,
-            _ if text.contains('|') => Value::OneOf(text.split('|').map(str::to_owned).collect()),
-            _ => Value::Other(text.to_owned()),
+            "" => ValueHint::Switch,
+            "DIR" => ValueHint::Directory,
+            "FILE" | "SOURCE" => ValueHint::File,
+            _ if text.contains('|') => ValueHint::OneOf(text.split('|').map(str::to_owned).collect()),
+            _ => ValueHint::Other(text.to_owned()),
         }
     }
 
     /// The value of a flag of the server.
-    pub(super) fn of(flag: &Flag) -> Value {
+    pub(super) fn of(flag: &Flag) -> ValueHint {
         let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
-        // These flags validate their own values, so their `Kind` does not list them.
+        // These flags validate their own values, so their `FlagKind` does not list them.
         match flag.name {
-            "auto-compaction-mode" => return Value::named("periodic|revision"),
-            "log-format" => return Value::named("json|console"),
-            "log-level" => return Value::named("debug|info|warn|error|panic|fatal"),
-            "metrics" => return Value::named("basic|extensive"),
-            "tls-min-version" | "tls-max-version" => return Value::named("TLS1.2|TLS1.3"),
-            "data-dir" | "wal-dir" => return Value::Directory,
+            "auto-compaction-mode" => return ValueHint::named("periodic|revision"),
+            "log-format" => return ValueHint::named("json|console"),
+            "log-level" => return ValueHint::named("debug|info|warn|error|panic|fatal"),
+            "metrics" => return ValueHint::named("basic|extensive"),
+            "tls-min-version" | "tls-max-version" => return ValueHint::named("TLS1.2|TLS1.3"),
+            "data-dir" | "wal-dir" => return ValueHint::Directory,
             _ => {}
         }
         match flag.kind {
-            Kind::Bool => Value::Switch,
-            Kind::Path => Value::File,
-            Kind::OneOf(words) => Value::OneOf(owned(words)),
-            Kind::SomeOf(words) => Value::SomeOf(owned(words)),
-            Kind::Gates => {
-                let gates = GATES.iter().filter(|gate| gate.class == Class::Works).map(|gate| gate.name);
+            FlagKind::Bool => ValueHint::Switch,
+            FlagKind::Path => ValueHint::File,
+            FlagKind::OneOf(words) => ValueHint::OneOf(owned(words)),
+            FlagKind::SomeOf(words) => ValueHint::SomeOf(owned(words)),
+            FlagKind::Gates => {
+                let gates = GATES.iter().filter(|gate| gate.class == FlagSupport::Works).map(|gate| gate.name);
                 let all = STAGES.into_iter().chain(gates);
-                Value::SomeOf(
+                ValueHint::SomeOf(
                     all.flat_map(|gate| [format!("{gate}=true"), format!("{gate}=false")]).collect(),
                 )
             }
-            Kind::Text => Value::Other("TEXT".to_owned()),
-            Kind::Int | Kind::Uint | Kind::Uint32 => Value::Other("NUMBER".to_owned()),
-            Kind::Size | Kind::SignedSize => Value::Other("SIZE".to_owned()),
-            Kind::Duration => Value::Other("TIME".to_owned()),
-            Kind::Urls | Kind::Origins => Value::Other("URL,...".to_owned()),
+            FlagKind::Text => ValueHint::Other("TEXT".to_owned()),
+            FlagKind::Int | FlagKind::Uint | FlagKind::Uint32 => ValueHint::Other("NUMBER".to_owned()),
+            FlagKind::Size | FlagKind::SignedSize => ValueHint::Other("SIZE".to_owned()),
+            FlagKind::Duration => ValueHint::Other("TIME".to_owned()),
+            FlagKind::Urls | FlagKind::Origins => ValueHint::Other("URL,...".to_owned()),
         }
     }
 
     /// The value's placeholder in help text.
     pub(super) fn shown(&self) -> String {
         match self {
-            Value::Switch => String::new(),
-            Value::OneOf(words) => words.join("|"),
-            Value::SomeOf(_) => "WORD,...".to_owned(),
-            Value::File => "FILE".to_owned(),
-            Value::Directory => "DIR".to_owned(),
-            Value::Other(text) => text.clone(),
+            ValueHint::Switch => String::new(),
+            ValueHint::OneOf(words) => words.join("|"),
+            ValueHint::SomeOf(_) => "WORD,...".to_owned(),
+            ValueHint::File => "FILE".to_owned(),
+            ValueHint::Directory => "DIR".to_owned(),
+            ValueHint::Other(text) => text.clone(),
         }
     }
 }
 
 /// The server flags that have an effect, under their current names.
-pub(super) fn of_server() -> Vec<Word> {
-    let flags = FLAGS.iter().filter(|flag| flag.class == Class::Works && flag.group != Group::Deprecated);
-    let word = |flag: &Flag| Word {
+pub(super) fn of_server() -> Vec<CommandWord> {
+    let flags = FLAGS.iter().filter(|flag| flag.class == FlagSupport::Works && flag.group != HelpGroup::Deprecated);
+    let word = |flag: &Flag| CommandWord {
         name: format!("--{}", flag.name),
-        value: Value::of(flag),
+        value: ValueHint::of(flag),
         help: flag.help.to_owned(),
     };
     flags.map(word).collect()
 }
 
 /// The flags and settings of a subcommand.
-pub(super) fn of(command: &Command) -> Vec<Word> {
-    let word = |row: &Row| match *row {
-        Row::Text(_) => None,
-        Row::Word(name, value, help) | Row::Repeatable(name, value, help) => Some(Word {
+pub(super) fn of(command: &Command) -> Vec<CommandWord> {
+    let word = |row: &HelpRow| match *row {
+        HelpRow::Text(_) => None,
+        HelpRow::Word(name, value, help) | HelpRow::Repeatable(name, value, help) => Some(CommandWord {
             name: name.to_owned(),
-            value: Value::named(value),
+            value: ValueHint::named(value),
             help: meaning(name, help) + row.help_suffix(),
         }),
     };

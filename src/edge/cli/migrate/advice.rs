@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use super::facts::{Agreement, Facts, Member};
+use super::facts::{ComparisonResult, ClusterSurvey, SurveyedMember};
 use super::obstacles::{USER_ADVICE, obstacles, warnings};
-use super::steps::{Step, Steps};
+use super::steps::{MigrationStep, StepBuilder};
 use super::{lists, releases};
 use etchd_state::api::status::INVALID_AUTH_TOKEN;
-use etchd_state::shadow::Verdict;
+use etchd_state::shadow::ShadowVerdict;
 use etchd_tool::units::span;
 
 /// An older comparison says too little about the current data. A shadow compares at least once an hour.
@@ -34,7 +34,7 @@ pub(super) struct MigrateOptions {
 
 /// How far a migration has progressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum MigrationStage {
     NoShadow,
     CatchingUp,
     Comparing,
@@ -45,22 +45,22 @@ pub(super) enum Stage {
     Done,
 }
 
-impl Stage {
+impl MigrationStage {
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Stage::NoShadow => "no-shadow",
-            Stage::CatchingUp => "catching-up",
-            Stage::Comparing => "comparing",
-            Stage::Ready => "ready",
-            Stage::Mixed => "mixed",
-            Stage::Done => "done",
+            MigrationStage::NoShadow => "no-shadow",
+            MigrationStage::CatchingUp => "catching-up",
+            MigrationStage::Comparing => "comparing",
+            MigrationStage::Ready => "ready",
+            MigrationStage::Mixed => "mixed",
+            MigrationStage::Done => "done",
         }
     }
 }
 
 /// The advice for the operator.
-pub(super) struct Advice {
-    pub stage: Stage,
+pub(super) struct MigrationAdvice {
+    pub stage: MigrationStage,
     /// Problems to fix first. While there are any, there is no next step.
     pub obstacles: Vec<String>,
     /// Notes to read before the next step.
@@ -68,19 +68,19 @@ pub(super) struct Advice {
     /// The reason to wait, if any.
     pub wait: Option<String>,
     /// While `wait` is set, this can only be a reminder to start a learner.
-    pub next: Option<Step>,
+    pub next: Option<MigrationStep>,
 }
 
-impl Advice {
-    pub(crate) fn new(facts: &Facts, options: &MigrateOptions) -> Advice {
-        let steps = Steps::new(facts, &options.etcdctl_flags);
+impl MigrationAdvice {
+    pub(crate) fn new(facts: &ClusterSurvey, options: &MigrateOptions) -> MigrationAdvice {
+        let steps = StepBuilder::new(facts, &options.etcdctl_flags);
         let (mut advice, awaited) =
             if options.goes_back { back(facts, options, &steps) } else { forth(facts, options, &steps) };
         advice.obstacles.extend(obstacles(facts, awaited, advice.stage, options.goes_back));
         advice.warnings.extend(warnings(facts, advice.stage, options.goes_back));
         // Once etcd and etchd voters are mixed, finishing the migration ends the risk soonest. A lone voter is
         // never in a mixed cluster.
-        let has_choice = !matches!(advice.stage, Stage::Mixed | Stage::Done)
+        let has_choice = !matches!(advice.stage, MigrationStage::Mixed | MigrationStage::Done)
             && !options.goes_back
             && facts.voters().count() > 1;
         match releases::other_rules(facts) {
@@ -88,7 +88,7 @@ impl Advice {
                 "{rules} Upgrade etcd first. If your clients send no such requests, continue with \
                  --allow-older-etcd."
             )),
-            Some(rules) if advice.stage != Stage::Done => advice.warnings.push(rules),
+            Some(rules) if advice.stage != MigrationStage::Done => advice.warnings.push(rules),
             _ => {}
         }
         // All other advice relies on one of these lists, and could recommend removing a real voter.
@@ -107,8 +107,8 @@ impl Advice {
         advice
     }
 
-    fn at(stage: Stage, wait: Option<String>, next: Option<Step>) -> Advice {
-        Advice { stage, obstacles: Vec::new(), warnings: Vec::new(), wait, next }
+    fn at(stage: MigrationStage, wait: Option<String>, next: Option<MigrationStep>) -> MigrationAdvice {
+        MigrationAdvice { stage, obstacles: Vec::new(), warnings: Vec::new(), wait, next }
     }
 
     pub(crate) fn exit_code(&self) -> i32 {
@@ -121,46 +121,46 @@ impl Advice {
 }
 
 /// The voter to replace next. The leader comes last, so that leadership changes only once.
-fn next_voter(facts: &Facts, is_etchd: bool) -> Option<&Member> {
+fn next_voter(facts: &ClusterSurvey, is_etchd: bool) -> Option<&SurveyedMember> {
     facts.voters().filter(|member| member.is_etchd() == is_etchd).min_by_key(|member| facts.leads(member))
 }
 
-fn not_started(learner: &Member) -> Option<String> {
+fn not_started(learner: &SurveyedMember) -> Option<String> {
     Some(format!("The learner {} has not started, or is still catching up.", learner.name()))
 }
 
 /// Returns the advice for migrating to etchd, and the learner that this step expects but is not yet a shadow.
-fn forth<'a>(facts: &'a Facts, options: &MigrateOptions, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
-    let has_begun = facts.voters().any(Member::is_etchd);
+fn forth<'a>(facts: &'a ClusterSurvey, options: &MigrateOptions, steps: &StepBuilder<'_>) -> (MigrationAdvice, Option<&'a SurveyedMember>) {
+    let has_begun = facts.voters().any(SurveyedMember::is_etchd);
     let advice = match (next_voter(facts, false), facts.shadow()) {
-        (None, None) => Advice::at(Stage::Done, None, None),
-        (None, Some((shadow, _))) => Advice::at(Stage::Mixed, None, Some(steps.remove_shadow(shadow))),
-        (Some(voter), _) if has_begun => Advice::at(Stage::Mixed, None, Some(steps.take_over(voter))),
-        (Some(_), Some((shadow, _))) if shadow.is_behind() => Advice::at(Stage::CatchingUp, None, None),
+        (None, None) => MigrationAdvice::at(MigrationStage::Done, None, None),
+        (None, Some((shadow, _))) => MigrationAdvice::at(MigrationStage::Mixed, None, Some(steps.remove_shadow(shadow))),
+        (Some(voter), _) if has_begun => MigrationAdvice::at(MigrationStage::Mixed, None, Some(steps.take_over(voter))),
+        (Some(_), Some((shadow, _))) if shadow.is_behind() => MigrationAdvice::at(MigrationStage::CatchingUp, None, None),
         (Some(voter), Some((_, verdict))) => match too_early(verdict, options.trial, facts.now) {
-            None if facts.users == Agreement::Unknown => Advice::at(
-                Stage::Comparing,
+            None if facts.users == ComparisonResult::Unknown => MigrationAdvice::at(
+                MigrationStage::Comparing,
                 Some(format!("The users could not be compared. {USER_ADVICE}")),
                 None,
             ),
-            None => Advice::at(Stage::Ready, None, Some(steps.take_over(voter))),
-            wait => Advice::at(Stage::Comparing, wait, None),
+            None => MigrationAdvice::at(MigrationStage::Ready, None, Some(steps.take_over(voter))),
+            wait => MigrationAdvice::at(MigrationStage::Comparing, wait, None),
         },
         (Some(_), None) => match facts.other_learners().find(|learner| !learner.has_run()) {
             Some(new) => {
                 return (
-                    Advice::at(Stage::CatchingUp, not_started(new), Some(steps.start_shadow(new))),
+                    MigrationAdvice::at(MigrationStage::CatchingUp, not_started(new), Some(steps.start_shadow(new))),
                     Some(new),
                 );
             }
-            None => Advice::at(Stage::NoShadow, None, Some(steps.add_shadow())),
+            None => MigrationAdvice::at(MigrationStage::NoShadow, None, Some(steps.add_shadow())),
         },
     };
     (advice, None)
 }
 
 /// Returns the reason to wait if the shadow's comparisons are not yet conclusive.
-fn too_early(verdict: Verdict, trial: Duration, now: u64) -> Option<String> {
+fn too_early(verdict: ShadowVerdict, trial: Duration, now: u64) -> Option<String> {
     let age = Duration::from_secs(now.saturating_sub(verdict.last_equal_time));
     let left = trial.saturating_sub(Duration::from_millis(verdict.equal_milliseconds));
     if verdict.equal == 0 {
@@ -184,25 +184,25 @@ fn too_early(verdict: Verdict, trial: Duration, now: u64) -> Option<String> {
 }
 
 /// Returns the advice for rolling back to etcd, and the learner that replaces a voter.
-fn back<'a>(facts: &'a Facts, options: &MigrateOptions, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
+fn back<'a>(facts: &'a ClusterSurvey, options: &MigrateOptions, steps: &StepBuilder<'_>) -> (MigrationAdvice, Option<&'a SurveyedMember>) {
     let voters = facts.voters().count();
     // A voter is missing midway through its replacement. Starting on the next one would shrink the cluster.
     let is_short = voters < options.voters.unwrap_or(if options.is_in_place { voters } else { voters | 1 });
-    let stage = if facts.voters().all(Member::is_etchd) && !is_short { Stage::Ready } else { Stage::Mixed };
-    let rejects_tokens = |voter: &&Member| {
+    let stage = if facts.voters().all(SurveyedMember::is_etchd) && !is_short { MigrationStage::Ready } else { MigrationStage::Mixed };
+    let rejects_tokens = |voter: &&SurveyedMember| {
         voter.rejection().is_some_and(|why| why.contains(&*INVALID_AUTH_TOKEN.message))
             && releases::needs_restart(voter, facts)
     };
     if let Some(voter) = facts.voters().find(rejects_tokens) {
-        return (Advice::at(stage, None, Some(steps.restart_etcd(voter))), None);
+        return (MigrationAdvice::at(stage, None, Some(steps.restart_etcd(voter))), None);
     }
     let advice = match (next_voter(facts, true), facts.shadow(), facts.other_learners().next()) {
-        (_, Some((shadow, _)), _) => Advice::at(stage, None, Some(steps.remove_shadow(shadow))),
+        (_, Some((shadow, _)), _) => MigrationAdvice::at(stage, None, Some(steps.remove_shadow(shadow))),
         (_, _, Some(new)) if is_short && new.has_run() => {
-            return (Advice::at(stage, None, Some(steps.promote(new))), Some(new));
+            return (MigrationAdvice::at(stage, None, Some(steps.promote(new))), Some(new));
         }
         (_, _, Some(new)) if is_short => {
-            return (Advice::at(stage, not_started(new), Some(steps.start_etcd(new))), Some(new));
+            return (MigrationAdvice::at(stage, not_started(new), Some(steps.start_etcd(new))), Some(new));
         }
         _ if is_short => {
             let missing = format!(
@@ -210,13 +210,13 @@ fn back<'a>(facts: &'a Facts, options: &MigrateOptions, steps: &Steps<'_>) -> (A
                  --learner --peer-urls=URL`. If the voter count of {voters} is intended, confirm it with \
                  --voters {voters}."
             );
-            Advice { obstacles: vec![missing], ..Advice::at(stage, None, None) }
+            MigrationAdvice { obstacles: vec![missing], ..MigrationAdvice::at(stage, None, None) }
         }
-        (None, ..) => Advice::at(Stage::Done, None, None),
-        (Some(voter), ..) if options.is_in_place => Advice::at(stage, None, Some(steps.roll_back(voter))),
+        (None, ..) => MigrationAdvice::at(MigrationStage::Done, None, None),
+        (Some(voter), ..) if options.is_in_place => MigrationAdvice::at(stage, None, Some(steps.roll_back(voter))),
         (Some(voter), ..) => {
             let step = if voters == 1 { steps.restore_etcd(voter) } else { steps.replace_by_etcd(voter) };
-            Advice { warnings: vec![IN_PLACE.to_owned()], ..Advice::at(stage, None, Some(step)) }
+            MigrationAdvice { warnings: vec![IN_PLACE.to_owned()], ..MigrationAdvice::at(stage, None, Some(step)) }
         }
     };
     (advice, None)

@@ -1,21 +1,21 @@
 //! The state of a cluster, as found by one survey.
 
-use etchd_state::shadow::{ShadowReport, Verdict};
+use etchd_state::shadow::{ShadowReport, ShadowVerdict};
 use etchd_state::usage::messages::ListedMember;
 use etchd_stdx::text::visible;
 use etchd_tool::messages::StatusResponse;
 
 /// The surveyed state of the cluster.
-pub(crate) struct Facts {
+pub(crate) struct ClusterSurvey {
     /// The members, sorted by name.
-    pub members: Vec<Member>,
+    pub members: Vec<SurveyedMember>,
     /// The id of the leader, or 0 if there is none.
     pub leader: u64,
     /// The programs that manage the cluster, detected by their keys.
     pub managers: Vec<&'static str>,
     /// Whether the shadow's leases match the voters'. HashKV covers neither leases nor users.
-    pub leases: Agreement,
-    pub users: Agreement,
+    pub leases: ComparisonResult,
+    pub users: ComparisonResult,
     /// False if authentication is known to be off.
     pub has_users: bool,
     /// The current Unix time in seconds.
@@ -24,14 +24,14 @@ pub(crate) struct Facts {
 
 /// The result of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Agreement {
+pub(crate) enum ComparisonResult {
     Equal,
     Different,
     Unknown,
 }
 
 /// A member and its response to the survey.
-pub(crate) struct Member {
+pub(crate) struct SurveyedMember {
     pub listed: ListedMember,
     /// The error says why it did not respond.
     pub response: Result<MemberReport, String>,
@@ -51,7 +51,7 @@ pub(crate) struct MemberReport {
     pub rejection: Option<String>,
 }
 
-impl Member {
+impl SurveyedMember {
     /// Its name, escaped for printing, or its ID if it has never run.
     pub(crate) fn name(&self) -> String {
         if self.has_run() { visible(&self.listed.name) } else { format!("{:x}", self.listed.id) }
@@ -74,7 +74,7 @@ impl Member {
     }
 
     /// The verdict, if it was started as a shadow.
-    pub(crate) fn verdict(&self) -> Option<Verdict> {
+    pub(crate) fn verdict(&self) -> Option<ShadowVerdict> {
         self.report()?.verdict
     }
 
@@ -91,37 +91,37 @@ impl Member {
     }
 }
 
-impl Facts {
-    pub(crate) fn voters(&self) -> impl Iterator<Item = &Member> {
+impl ClusterSurvey {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &SurveyedMember> {
         self.members.iter().filter(|member| !member.listed.is_learner)
     }
 
     /// The learners that are not known to be shadows.
-    pub(crate) fn other_learners(&self) -> impl Iterator<Item = &Member> {
+    pub(crate) fn other_learners(&self) -> impl Iterator<Item = &SurveyedMember> {
         self.members.iter().filter(|member| member.listed.is_learner && !member.is_shadow())
     }
 
     /// The shadow. If there are several, one that has found a difference is preferred.
-    pub(crate) fn shadow(&self) -> Option<(&Member, Verdict)> {
+    pub(crate) fn shadow(&self) -> Option<(&SurveyedMember, ShadowVerdict)> {
         let shadows = self.members.iter().filter(|member| member.is_shadow());
         shadows
             .filter_map(|member| Some((member, member.verdict()?)))
             .max_by_key(|(_, verdict)| verdict.different)
     }
 
-    pub(crate) fn leads(&self, member: &Member) -> bool {
+    pub(crate) fn leads(&self, member: &SurveyedMember) -> bool {
         member.listed.id == self.leader
     }
 
     /// The largest data size of any voter in bytes, excluding free space in its files.
     pub(crate) fn data_bytes(&self) -> u64 {
-        let sizes = self.voters().filter_map(Member::status).map(|status| status.db_size_in_use);
+        let sizes = self.voters().filter_map(SurveyedMember::status).map(|status| status.db_size_in_use);
         sizes.max().unwrap_or(0).max(0).unsigned_abs()
     }
 
     /// The cluster version, such as `3.5`. Only etchd reports it over gRPC.
     pub(crate) fn cluster_version(&self) -> Option<(u64, u64)> {
-        let mut reports = self.members.iter().filter_map(Member::report);
+        let mut reports = self.members.iter().filter_map(SurveyedMember::report);
         reports.find_map(|report| etchd_consensus::cluster::major_minor(&report.cluster_version))
     }
 }

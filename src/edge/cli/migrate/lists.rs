@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::facts::{Facts, Member};
+use super::facts::{ClusterSurvey, SurveyedMember};
 use etchd_state::usage::messages::ListedMember;
 use etchd_stdx::text::visible;
 
 /// The members that have caught up and reported a member list, each with its list.
-pub(super) fn reported(facts: &Facts) -> Vec<(&Member, &[ListedMember])> {
+pub(super) fn reported(facts: &ClusterSurvey) -> Vec<(&SurveyedMember, &[ListedMember])> {
     let current = facts.members.iter().filter(|member| !member.is_behind());
     current.filter_map(|member| Some((member, member.response.as_ref().ok()?.list.as_deref()?))).collect()
 }
 
 /// Describes the entries on which the member lists disagree, if any.
-pub(super) fn disagreement(facts: &Facts) -> Option<String> {
+pub(super) fn disagreement(facts: &ClusterSurvey) -> Option<String> {
     let lists = reported(facts);
     let ids: BTreeSet<u64> = lists.iter().flat_map(|(_, list)| list.iter().map(|listed| listed.id)).collect();
     let about = |id: u64| {

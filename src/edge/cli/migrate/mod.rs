@@ -22,10 +22,10 @@ mod tests;
 
 use std::time::Duration;
 
-use self::advice::{Advice, MigrateOptions};
+use self::advice::{MigrationAdvice, MigrateOptions};
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{complain, print};
-use etchd_tool::remote::Servers;
+use etchd_tool::remote::RemoteServers;
 use etchd_tool::spans;
 
 /// The default of `--after`.
@@ -38,7 +38,7 @@ const TRIAL: Duration = Duration::from_secs(24 * 3_600);
 /// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     let (options, is_json) = (options(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
-    let facts = match survey::survey(&Servers::of(line, Duration::from_secs(5))?) {
+    let facts = match survey::survey(&RemoteServers::of(line, Duration::from_secs(5))?) {
         Ok(facts) => facts,
         Err(failures) if is_json => return Ok(print(&output::json_of_failures(&failures)).max(1)),
         Err(failures) => {
@@ -51,7 +51,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
             return Ok(1);
         }
     };
-    let advice = Advice::new(&facts, &options);
+    let advice = MigrationAdvice::new(&facts, &options);
     let text = if is_json { output::json(&facts, &advice) } else { output::text(&facts, &advice) };
     Ok(if print(&text) == 0 { advice.exit_code() } else { 1 })
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::advice::Stage;
-use super::facts::{Agreement, Facts, Member};
+use super::advice::MigrationStage;
+use super::facts::{ComparisonResult, ClusterSurvey, SurveyedMember};
 use super::{lists, releases};
 use etchd_consensus::cluster::{ETCD_VERSION, major_minor};
 use etchd_platform::tls;
@@ -25,9 +25,9 @@ pub(super) fn needs_user(why: &str) -> bool {
 
 /// The problems to fix first, each with its remedy. `awaited` is a learner that the current step has added.
 pub(super) fn obstacles(
-    facts: &Facts,
-    awaited: Option<&Member>,
-    stage: Stage,
+    facts: &ClusterSurvey,
+    awaited: Option<&SurveyedMember>,
+    stage: MigrationStage,
     goes_back: bool,
 ) -> Vec<String> {
     let mut found = Vec::new();
@@ -35,7 +35,7 @@ pub(super) fn obstacles(
         found.push("The cluster has no leader. Bring a majority of its voters back online.".to_owned());
     }
     // Only a shadow and a rollback need the learner slot.
-    let has_begun = !goes_back && matches!(stage, Stage::Mixed | Stage::Done);
+    let has_begun = !goes_back && matches!(stage, MigrationStage::Mixed | MigrationStage::Done);
     for member in &facts.members {
         let is_awaited = awaited.is_some_and(|it| it.listed.id == member.listed.id);
         if !is_awaited || member.has_run() {
@@ -43,10 +43,10 @@ pub(super) fn obstacles(
         }
     }
     found.extend(of_alarms(facts));
-    if stage == Stage::Done {
+    if stage == MigrationStage::Done {
         found.extend(facts.voters().filter_map(of_rejection));
     }
-    let statuses = || facts.voters().filter_map(Member::status);
+    let statuses = || facts.voters().filter_map(SurveyedMember::status);
     if !goes_back {
         if statuses().any(|status| status.downgrade_info.enabled) {
             found
@@ -59,7 +59,7 @@ pub(super) fn obstacles(
                  etchd on a snapshot."
             )
         }));
-        if stage != Stage::Done {
+        if stage != MigrationStage::Done {
             found.extend(facts.members.iter().flat_map(of_urls));
         }
         found.extend(of_shadow(facts));
@@ -70,7 +70,7 @@ pub(super) fn obstacles(
     found
 }
 
-fn of_alarms(facts: &Facts) -> Vec<String> {
+fn of_alarms(facts: &ClusterSurvey) -> Vec<String> {
     let remedies = [
         (
             "NOSPACE",
@@ -89,7 +89,7 @@ fn of_alarms(facts: &Facts) -> Vec<String> {
         id.is_some_and(|id| facts.members.iter().all(|member| member.listed.id != id))
     };
     let of_alarm = |(alarm, remedy): (&str, &str)| {
-        let errors = facts.voters().filter_map(Member::status).flat_map(|status| &status.errors);
+        let errors = facts.voters().filter_map(SurveyedMember::status).flat_map(|status| &status.errors);
         let errors: Vec<&String> = errors.filter(|error| error.contains(alarm)).collect();
         let left = "It is left over from a removed member. Run `etcdctl alarm disarm`.";
         let remedy = if errors.iter().all(is_of_removed) { left } else { remedy };
@@ -99,7 +99,7 @@ fn of_alarms(facts: &Facts) -> Vec<String> {
 }
 
 /// A message for each URL at which etcd members and clients could not reach this member if it ran etchd.
-fn of_urls(member: &Member) -> impl Iterator<Item = String> {
+fn of_urls(member: &SurveyedMember) -> impl Iterator<Item = String> {
     let update =
         format!("with `etcdctl member update {:x}` and --initial-advertise-peer-urls", member.listed.id);
     let peer_urls = member.listed.peer_urls.iter().map(move |url| (url, update.clone()));
@@ -115,21 +115,21 @@ fn of_urls(member: &Member) -> impl Iterator<Item = String> {
     })
 }
 
-fn of_rejection(voter: &Member) -> Option<String> {
+fn of_rejection(voter: &SurveyedMember) -> Option<String> {
     let why = voter.rejection()?;
     let advice = if needs_user(why) { USER_ADVICE } else { "Check its log for the cause." };
     Some(format!("{} failed to serve a client request ({}). {advice}", voter.name(), visible(why)))
 }
 
-fn is_last_etcd_left(facts: &Facts) -> bool {
+fn is_last_etcd_left(facts: &ClusterSurvey) -> bool {
     facts.voters().filter(|voter| !voter.is_etchd()).count() == 1
 }
 
 /// A message for each etchd voter that would raise the cluster version.
-fn rising_version(facts: &Facts) -> impl Iterator<Item = String> {
+fn rising_version(facts: &ClusterSurvey) -> impl Iterator<Item = String> {
     let is_older = facts.cluster_version().is_some_and(|version| Some(version) < major_minor(ETCD_VERSION));
     let lets_rise =
-        move |voter: &&Member| is_older && voter.report().is_some_and(|report| !report.keeps_cluster_version);
+        move |voter: &&SurveyedMember| is_older && voter.report().is_some_and(|report| !report.keeps_cluster_version);
     facts.voters().filter(lets_rise).map(|voter| {
         format!(
             "{} will upgrade the cluster version once all members are etchd, because it has \
@@ -141,7 +141,7 @@ fn rising_version(facts: &Facts) -> impl Iterator<Item = String> {
 }
 
 /// The obstacles that one member causes. With `may_learn`, being a learner is not one.
-fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
+fn of_member(facts: &ClusterSurvey, member: &SurveyedMember, may_learn: bool) -> Vec<String> {
     let (name, removal) = (member.name(), format!("`etcdctl member remove {:x}`", member.listed.id));
     // A single list cannot be cross-checked. It may have the wrong role or address for a healthy member.
     let doubt = match lists::reported(facts).len() {
@@ -206,7 +206,7 @@ fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
     found
 }
 
-fn of_shadow(facts: &Facts) -> Vec<String> {
+fn of_shadow(facts: &ClusterSurvey) -> Vec<String> {
     let Some((shadow, verdict)) = facts.shadow() else { return Vec::new() };
     let (mut found, name) = (Vec::new(), shadow.name());
     if verdict.different > 0 {
@@ -226,7 +226,7 @@ fn of_shadow(facts: &Facts) -> Vec<String> {
         ));
     }
     for (what, agreement) in [("leases", facts.leases), ("users and roles", facts.users)] {
-        if agreement == Agreement::Different {
+        if agreement == ComparisonResult::Different {
             found.push(format!("The {what} of {name} differ from the cluster's. Do not migrate."));
         }
     }
@@ -234,10 +234,10 @@ fn of_shadow(facts: &Facts) -> Vec<String> {
 }
 
 /// Warnings for this stage, which do not block the next step.
-pub(super) fn warnings(facts: &Facts, stage: Stage, goes_back: bool) -> Vec<String> {
+pub(super) fn warnings(facts: &ClusterSurvey, stage: MigrationStage, goes_back: bool) -> Vec<String> {
     let mut found = Vec::new();
-    let is_replacing = matches!(stage, Stage::Ready | Stage::Mixed);
-    if stage == Stage::NoShadow {
+    let is_replacing = matches!(stage, MigrationStage::Ready | MigrationStage::Mixed);
+    if stage == MigrationStage::NoShadow {
         found.extend(COSTS_OF_A_LEARNER.map(str::to_owned));
     }
     if is_replacing
@@ -250,16 +250,16 @@ pub(super) fn warnings(facts: &Facts, stage: Stage, goes_back: bool) -> Vec<Stri
                 .to_owned(),
         );
     }
-    if stage == Stage::Ready && facts.leases == Agreement::Unknown && !goes_back {
+    if stage == MigrationStage::Ready && facts.leases == ComparisonResult::Unknown && !goes_back {
         found.push("The leases could not be compared, because they changed during every attempt.".to_owned());
     }
-    if stage == Stage::Done && facts.voters().count().is_multiple_of(2) {
+    if stage == MigrationStage::Done && facts.voters().count().is_multiple_of(2) {
         found.push("The number of voters is even. If you have removed one, add it again.".to_owned());
     }
-    if stage != Stage::Done {
+    if stage != MigrationStage::Done {
         found.extend(releases::known_bugs(facts));
     }
-    if goes_back && stage == Stage::Ready && facts.voters().count() > 1 {
+    if goes_back && stage == MigrationStage::Ready && facts.voters().count() > 1 {
         found.push(format!(
             "Use the latest etcd patch release. Releases before {} apply requests that etchd rejects.",
             releases::fitting(facts)

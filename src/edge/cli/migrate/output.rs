@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::advice::{Advice, Stage};
-use super::facts::{Agreement, Facts, Member};
-use super::steps::{Action, Step, What};
+use super::advice::{MigrationAdvice, MigrationStage};
+use super::facts::{ComparisonResult, ClusterSurvey, SurveyedMember};
+use super::steps::{StepAction, MigrationStep, ActionKind};
 use etchd_sequencer::node::memory_to_hold;
-use etchd_state::shadow::Verdict;
+use etchd_state::shadow::ShadowVerdict;
 use etchd_stdx::text::{COLUMNS, visible, wrapped};
 use etchd_tool::units::{bytes, count, span};
 
@@ -20,18 +20,18 @@ const LOG_SPACE_BYTES: u64 = 128 << 20;
 
 /// The bytes of memory needed to keep all values in RAM, and the bytes of free disk space needed. Keys are
 /// included only once an etchd member has reported their number.
-fn needs(facts: &Facts) -> (u64, u64) {
-    let keys = facts.members.iter().filter_map(Member::report).map(|report| report.keys).max().unwrap_or(0);
+fn needs(facts: &ClusterSurvey) -> (u64, u64) {
+    let keys = facts.members.iter().filter_map(SurveyedMember::report).map(|report| report.keys).max().unwrap_or(0);
     (
         memory_to_hold(facts.data_bytes(), keys),
         facts.data_bytes().saturating_mul(3).saturating_add(LOG_SPACE_BYTES),
     )
 }
 
-pub(super) fn text(facts: &Facts, advice: &Advice) -> String {
+pub(super) fn text(facts: &ClusterSurvey, advice: &MigrationAdvice) -> String {
     let mut rows = vec![("cluster", cluster(facts))];
     rows.extend(facts.shadow().map(|(_, verdict)| ("shadow", shadow(facts, verdict))));
-    if matches!(advice.stage, Stage::NoShadow | Stage::CatchingUp | Stage::Comparing | Stage::Ready)
+    if matches!(advice.stage, MigrationStage::NoShadow | MigrationStage::CatchingUp | MigrationStage::Comparing | MigrationStage::Ready)
         && facts.voters().any(|voter| !voter.is_etchd())
     {
         let (memory, disk) = needs(facts);
@@ -49,14 +49,14 @@ pub(super) fn text(facts: &Facts, advice: &Advice) -> String {
     rows.extend(advice.obstacles.iter().map(|text| ("in the way", text.clone())));
     rows.extend(advice.wait.iter().map(|text| ("wait", text.clone())));
     rows.extend(advice.next.iter().map(|step| ("next", step.text.clone())));
-    if advice.stage == Stage::Done && advice.exit_code() == 0 {
+    if advice.stage == MigrationStage::Done && advice.exit_code() == 0 {
         rows.push(("done", done(facts).to_owned()));
     }
     let row = |(label, text): &(&str, String)| wrapped(&format!("{label:<INDENT$}{text}\n"), INDENT);
     rows.iter().map(row).chain(advice.next.as_ref().map(script)).collect()
 }
 
-fn done(facts: &Facts) -> &'static str {
+fn done(facts: &ClusterSurvey) -> &'static str {
     match facts
         .voters()
         .map(|voter| voter.report().map(|report| report.keeps_cluster_version))
@@ -77,12 +77,12 @@ fn done(facts: &Facts) -> &'static str {
     }
 }
 
-fn program(member: &Member) -> Option<String> {
+fn program(member: &SurveyedMember) -> Option<String> {
     let version = &member.status()?.version;
     Some(if member.is_etchd() { "etchd".to_owned() } else { format!("etcd {}", visible(version)) })
 }
 
-fn cluster(facts: &Facts) -> String {
+fn cluster(facts: &ClusterSurvey) -> String {
     let mut programs: BTreeMap<String, usize> = BTreeMap::new();
     for voter in facts.voters() {
         *programs
@@ -98,14 +98,14 @@ fn counted(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", count(number as f64), if number == 1 { "" } else { "s" })
 }
 
-fn shadow(facts: &Facts, verdict: Verdict) -> String {
+fn shadow(facts: &ClusterSurvey, verdict: ShadowVerdict) -> String {
     let (equal, revisions) =
         (counted(verdict.equal, "comparison"), counted(verdict.equal_revisions, "revision"));
     let mut parts = vec![match verdict {
-        Verdict { different: 1.., .. } => {
+        ShadowVerdict { different: 1.., .. } => {
             format!("DIFFERENT in {}", counted(verdict.different, "comparison"))
         }
-        Verdict { equal: 0, .. } => "no result yet".to_owned(),
+        ShadowVerdict { equal: 0, .. } => "no result yet".to_owned(),
         _ => format!(
             "equal for {}: {equal}, {revisions}, no difference",
             span(Duration::from_millis(verdict.equal_milliseconds))
@@ -120,16 +120,16 @@ fn shadow(facts: &Facts, verdict: Verdict) -> String {
     }
     parts.extend([("leases", facts.leases), ("users", facts.users)].map(
         |(what, agreement)| match agreement {
-            Agreement::Equal => format!("{what} are equal"),
-            Agreement::Different => format!("{what} DIFFER"),
-            Agreement::Unknown => format!("{what} could not be compared"),
+            ComparisonResult::Equal => format!("{what} are equal"),
+            ComparisonResult::Different => format!("{what} DIFFER"),
+            ComparisonResult::Unknown => format!("{what} could not be compared"),
         },
     ));
     parts.join("; ")
 }
 
 /// Formats the actions of a step as a shell script.
-fn script(step: &Step) -> String {
+fn script(step: &MigrationStep) -> String {
     let mut text = String::new();
     for actions in step.actions.chunk_by(|one, next| one.machine == next.machine) {
         let place =
@@ -137,8 +137,8 @@ fn script(step: &Step) -> String {
         text += &format!("\n  # {place}:\n");
         for action in actions {
             text += &match &action.what {
-                What::Run(words) | What::Start(words) => continued(words),
-                What::Stop => "  # Stop the server.\n".to_owned(),
+                ActionKind::Run(words) | ActionKind::Start(words) => continued(words),
+                ActionKind::Stop => "  # Stop the server.\n".to_owned(),
             };
         }
     }
@@ -159,13 +159,13 @@ fn continued(words: &[String]) -> String {
     lines.join(" \\\n") + "\n"
 }
 
-pub(super) fn json(facts: &Facts, advice: &Advice) -> String {
+pub(super) fn json(facts: &ClusterSurvey, advice: &MigrationAdvice) -> String {
     let agreement = |agreement| match agreement {
-        Agreement::Equal => "equal",
-        Agreement::Different => "different",
-        Agreement::Unknown => "unknown",
+        ComparisonResult::Equal => "equal",
+        ComparisonResult::Different => "different",
+        ComparisonResult::Unknown => "unknown",
     };
-    let member = |member: &Member| {
+    let member = |member: &SurveyedMember| {
         json!({
             "id": format!("{:x}", member.listed.id),
             "name": member.listed.name,
@@ -186,7 +186,7 @@ pub(super) fn json(facts: &Facts, advice: &Advice) -> String {
         object
     });
     let (memory, disk) = needs(facts);
-    let next = |step: &Step| json!({"text": step.text, "actions": step.actions.iter().map(action).collect::<Vec<_>>()});
+    let next = |step: &MigrationStep| json!({"text": step.text, "actions": step.actions.iter().map(action).collect::<Vec<_>>()});
     let all = json!({
         "stage": advice.stage.name(),
         "members": facts.members.iter().map(member).collect::<Vec<_>>(),
@@ -200,11 +200,11 @@ pub(super) fn json(facts: &Facts, advice: &Advice) -> String {
     format!("{all}\n")
 }
 
-fn action(action: &Action) -> Value {
+fn action(action: &StepAction) -> Value {
     let (kind, words) = match &action.what {
-        What::Run(words) => ("run", Some(words)),
-        What::Start(words) => ("start", Some(words)),
-        What::Stop => ("stop", None),
+        ActionKind::Run(words) => ("run", Some(words)),
+        ActionKind::Start(words) => ("start", Some(words)),
+        ActionKind::Stop => ("stop", None),
     };
     json!({"machine": action.machine, "kind": kind, "command": words.map(|words| words.join(" "))})
 }

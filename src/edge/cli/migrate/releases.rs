@@ -2,61 +2,61 @@
 //!
 //! `docs/older-etcd-versions.md` lists the same changes with their upstream threads, and the harmless ones too.
 
-use super::facts::{Facts, Member};
-use etchd_consensus::cluster::releases::{self, Change};
+use super::facts::{ClusterSurvey, SurveyedMember};
+use etchd_consensus::cluster::releases::{self, ReleaseChange};
 use etchd_stdx::text::visible;
 
 /// Replaces the patch number for a minor version that never got the change.
 const NEVER: u64 = u64::MAX;
 
 /// A new member that lacks this change has to be restarted.
-const RESTART: Change = Change {
+const RESTART: ReleaseChange = ReleaseChange {
     since: [6, 0, 0],
     needs_users: true,
     text: "rejects users after it receives a snapshot, until it is restarted.",
 };
 
 /// etcd bugs that affect a cluster with or without etchd, and how to avoid them.
-const KNOWN_BUGS: [Change; 8] = [
-    Change {
+const KNOWN_BUGS: [ReleaseChange; 8] = [
+    ReleaseChange {
         since: [3, 0, 0],
         needs_users: true,
         text: "rejects the simple tokens issued by all later releases, and therefore etchd's. If clients \
             authenticate with a password and use several members, upgrade etcd first.",
     },
     RESTART,
-    Change {
+    ReleaseChange {
         since: [23, 5, 0],
         needs_users: false,
         text: "can corrupt its data if it crashes or receives a snapshot during defragmentation. Do not \
             defragment during the migration.",
     },
-    Change {
+    ReleaseChange {
         since: [26, 0, 0],
         needs_users: false,
         text: "leaves incorrect member records in its database, especially after a promotion. etchd \
             corrects them, but etcd 3.6 may not. Upgrade to 3.5.26 or later before you upgrade to etcd \
             3.6.",
     },
-    Change {
+    ReleaseChange {
         since: [0, 4, 0],
         needs_users: false,
         text: "can fail to start after a learner was promoted. Use 3.6.4 or later.",
     },
-    Change {
+    ReleaseChange {
         since: [31, 12, 0],
         needs_users: false,
         text: "lists a learner as a voter after `etcdctl member update`. Never update a learner or the shadow: remove it, and add it \
                again.",
     },
-    Change {
+    ReleaseChange {
         since: [NEVER, NEVER, 0],
         needs_users: false,
         text: "applies a write transaction that reads a compacted or future revision, except on the \
             member that received the request. etchd never applies it. The members then diverge, as they \
             would without etchd.",
     },
-    Change {
+    ReleaseChange {
         since: [NEVER, 0, 0],
         needs_users: false,
         text: "can hold v2 API keys, which etchd drops, and allows only one learner. Leave etchd's \
@@ -65,22 +65,22 @@ const KNOWN_BUGS: [Change; 8] = [
 ];
 
 /// The version of a member that runs etcd.
-fn version_of(member: &Member) -> Option<&str> {
+fn version_of(member: &SurveyedMember) -> Option<&str> {
     member.status().filter(|_| !member.is_etchd()).map(|status| status.version.as_str())
 }
 
 /// The earliest releases that apply this cluster's requests as etchd does.
-pub(super) fn fitting(facts: &Facts) -> String {
+pub(super) fn fitting(facts: &ClusterSurvey) -> String {
     releases::fitting(facts.has_users)
 }
 
 /// Describes any requests that an etcd member would apply but etchd rejects.
-pub(super) fn other_rules(facts: &Facts) -> Option<String> {
+pub(super) fn other_rules(facts: &ClusterSurvey) -> Option<String> {
     releases::other_rules(&facts.members.iter().filter_map(version_of).collect::<Vec<_>>(), facts.has_users)
 }
 
 /// A warning for each known bug that affects an etcd member.
-pub(super) fn known_bugs(facts: &Facts) -> impl Iterator<Item = String> {
+pub(super) fn known_bugs(facts: &ClusterSurvey) -> impl Iterator<Item = String> {
     KNOWN_BUGS.iter().filter_map(|fault| {
         let mut versions = facts.members.iter().filter_map(version_of);
         let version = versions.find(|version| fault.is_missing_in(version, facts.has_users))?;
@@ -89,6 +89,6 @@ pub(super) fn known_bugs(facts: &Facts) -> impl Iterator<Item = String> {
 }
 
 /// True if the member runs an etcd release that must be restarted after it receives a snapshot.
-pub(super) fn needs_restart(member: &Member, facts: &Facts) -> bool {
+pub(super) fn needs_restart(member: &SurveyedMember, facts: &ClusterSurvey) -> bool {
     version_of(member).is_some_and(|version| RESTART.is_missing_in(version, facts.has_users))
 }

@@ -1,26 +1,26 @@
 //! The steps of a migration, as shell commands. Variables stand for values that only the operator knows.
 
-use super::facts::{Facts, Member};
+use super::facts::{ClusterSurvey, SurveyedMember};
 use super::releases;
 use etchd_stdx::text::visible;
 use etchd_tool::output::quoted;
 
 /// One step of a migration.
-pub(super) struct Step {
+pub(super) struct MigrationStep {
     /// What the step does, and what its variables stand for.
     pub text: String,
-    pub actions: Vec<Action>,
+    pub actions: Vec<StepAction>,
 }
 
 /// A part of a step.
-pub(super) struct Action {
+pub(super) struct StepAction {
     /// The member on whose machine to perform it, or `None` for this machine.
     pub machine: Option<String>,
-    pub what: What,
+    pub what: ActionKind,
 }
 
 /// The kind of an action. A command is a list of shell-quoted words.
-pub(super) enum What {
+pub(super) enum ActionKind {
     /// Run a command to completion.
     Run(Vec<String>),
     /// Start a server.
@@ -35,20 +35,20 @@ const SHADOW_FLAGS: &str = "CLIENT_URL is its client URL, such as https://10.0.0
     valid for the shadow's machine.";
 
 /// Builds the steps for a cluster.
-pub(super) struct Steps<'a> {
-    facts: &'a Facts,
+pub(super) struct StepBuilder<'a> {
+    facts: &'a ClusterSurvey,
     etcdctl_flags: &'a [(&'static str, String)],
 }
 
-impl<'a> Steps<'a> {
-    pub(crate) fn new(facts: &'a Facts, etcdctl_flags: &'a [(&'static str, String)]) -> Steps<'a> {
-        Steps { facts, etcdctl_flags }
+impl<'a> StepBuilder<'a> {
+    pub(crate) fn new(facts: &'a ClusterSurvey, etcdctl_flags: &'a [(&'static str, String)]) -> StepBuilder<'a> {
+        StepBuilder { facts, etcdctl_flags }
     }
 
-    pub(crate) fn add_shadow(&self) -> Step {
+    pub(crate) fn add_shadow(&self) -> MigrationStep {
         let url = "\"$PEER_URL\"";
         let add = self.etcdctl(None, &format!("member add shadow --learner --peer-urls={url}"));
-        Step {
+        MigrationStep {
             text: format!(
                 "Add a shadow on a separate machine. PEER_URL is its peer URL, such as \
                  https://10.0.0.9:2380. {SHADOW_FLAGS}"
@@ -57,8 +57,8 @@ impl<'a> Steps<'a> {
         }
     }
 
-    pub(crate) fn start_shadow(&self, learner: &Member) -> Step {
-        Step {
+    pub(crate) fn start_shadow(&self, learner: &SurveyedMember) -> MigrationStep {
+        MigrationStep {
             text: format!(
                 "If you added this learner as the shadow and have not started it, start it now. \
                 {SHADOW_FLAGS}"
@@ -67,7 +67,7 @@ impl<'a> Steps<'a> {
         }
     }
 
-    fn shadow_at(&self, learner: Option<&Member>, urls: &[String]) -> Action {
+    fn shadow_at(&self, learner: Option<&SurveyedMember>, urls: &[String]) -> StepAction {
         let mut command = words("etchd $FLAGS --shadow --name=shadow --data-dir=shadow.etcd");
         command.extend(
             ["listen-client-urls", "advertise-client-urls"].map(|flag| format!("--{flag}=\"$CLIENT_URL\"")),
@@ -77,27 +77,27 @@ impl<'a> Steps<'a> {
                 .map(|flag| format!("--{flag}={}", urls.join(","))),
         );
         command.extend(self.joining(learner, "shadow", urls));
-        Action { machine: Some("shadow".to_owned()), what: What::Start(command) }
+        StepAction { machine: Some("shadow".to_owned()), what: ActionKind::Start(command) }
     }
 
-    pub(crate) fn remove_shadow(&self, shadow: &Member) -> Step {
-        Step {
+    pub(crate) fn remove_shadow(&self, shadow: &SurveyedMember) -> MigrationStep {
+        MigrationStep {
             text: "Remove the shadow. It then exits automatically.".to_owned(),
             actions: vec![self.etcdctl(None, &format!("member remove {:x}", shadow.listed.id))],
         }
     }
 
-    pub(crate) fn take_over(&self, voter: &Member) -> Step {
+    pub(crate) fn take_over(&self, voter: &SurveyedMember) -> MigrationStep {
         // The server repeats the version check, which the operator has overridden to get here.
-        let is_first = !self.facts.voters().any(Member::is_etchd) && self.facts.voters().count() > 1;
+        let is_first = !self.facts.voters().any(SurveyedMember::is_etchd) && self.facts.voters().count() > 1;
         let flag =
             if is_first && releases::other_rules(self.facts).is_some() { " --allow-older-etcd" } else { "" };
         let whats = [
-            What::Stop,
-            What::Run(words(&format!("etchd --check $FLAGS{flag}"))),
-            What::Start(words(&format!("etchd $FLAGS{flag}"))),
+            ActionKind::Stop,
+            ActionKind::Run(words(&format!("etchd --check $FLAGS{flag}"))),
+            ActionKind::Start(words(&format!("etchd $FLAGS{flag}"))),
         ];
-        Step {
+        MigrationStep {
             text: format!(
                 "Replace {}. FLAGS holds its etcd flags. Run the commands as the same user as etcd. If \
                  the check fails, start etcd again. Otherwise etchd imports the data, and keeps etcd's \
@@ -108,7 +108,7 @@ impl<'a> Steps<'a> {
         }
     }
 
-    pub(crate) fn roll_back(&self, voter: &Member) -> Step {
+    pub(crate) fn roll_back(&self, voter: &SurveyedMember) -> MigrationStep {
         // With authentication, the command needs the patch release.
         let version = self
             .facts
@@ -120,32 +120,32 @@ impl<'a> Steps<'a> {
             format!("etchd rollback --to={version} --data-dir=\"$DATA_DIR\" --wal-dir=\"$WAL_DIR\"");
         let outage =
             if self.facts.voters().count() < 3 { " The cluster is unavailable meanwhile." } else { "" };
-        Step {
+        MigrationStep {
             text: format!(
                 "Roll back {}, to {}.{outage} FLAGS holds the member's original etcd flags. DATA_DIR is its \
                  data directory, and WAL_DIR is its --wal-dir or empty.{explanation}",
                 self.described(voter),
                 self.fitting_etcd(),
             ),
-            actions: on(voter, [What::Stop, What::Run(words(&convert)), What::Start(words("etcd $FLAGS"))]),
+            actions: on(voter, [ActionKind::Stop, ActionKind::Run(words(&convert)), ActionKind::Start(words("etcd $FLAGS"))]),
         }
     }
 
-    pub(crate) fn replace_by_etcd(&self, voter: &Member) -> Step {
+    pub(crate) fn replace_by_etcd(&self, voter: &SurveyedMember) -> MigrationStep {
         let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
-        let mut actions = on(voter, [What::Stop, What::Run(words(MOVE_DATA_AWAY))]);
+        let mut actions = on(voter, [ActionKind::Stop, ActionKind::Run(words(MOVE_DATA_AWAY))]);
         // Stop first, which lets in-flight calls finish, whereas a removal aborts them. With two voters the
         // removal must come first, because it needs both for a quorum.
         let place = usize::from(self.facts.voters().count() > 2);
         actions.insert(place, self.etcdctl(Some(voter), &format!("member remove {:x}", voter.listed.id)));
         let mut add = self.etcdctl_words(Some(voter), "member add --learner");
         add.extend([format!("--peer-urls={}", urls.join(",")), "--".to_owned(), name.clone()]);
-        actions.push(Action { machine: None, what: What::Run(add) });
+        actions.push(StepAction { machine: None, what: ActionKind::Run(add) });
         actions.extend(on(
             voter,
-            [What::Start([words("etcd $FLAGS"), self.joining(Some(voter), &name, &urls)].concat())],
+            [ActionKind::Start([words("etcd $FLAGS"), self.joining(Some(voter), &name, &urls)].concat())],
         ));
-        Step {
+        MigrationStep {
             text: format!(
                 "Replace {}, with {}. FLAGS holds the member's original etcd flags, and DATA_DIR is its \
                  data directory. {FLAGS} If the member has a --wal-dir, empty that directory too. If \
@@ -157,21 +157,21 @@ impl<'a> Steps<'a> {
         }
     }
 
-    pub(crate) fn start_etcd(&self, learner: &Member) -> Step {
+    pub(crate) fn start_etcd(&self, learner: &SurveyedMember) -> MigrationStep {
         let command =
             [words("etcd $FLAGS"), self.joining(Some(learner), "\"$NAME\"", &peer_urls(learner))].concat();
-        Step {
+        MigrationStep {
             text: format!(
                 "If you have not done so, start {} with an empty data directory. NAME is the member's \
                  name, and FLAGS holds its original etcd flags. {FLAGS}",
                 self.fitting_etcd()
             ),
-            actions: on(learner, [What::Start(command)]),
+            actions: on(learner, [ActionKind::Start(command)]),
         }
     }
 
-    pub(crate) fn promote(&self, learner: &Member) -> Step {
-        let mut step = Step {
+    pub(crate) fn promote(&self, learner: &SurveyedMember) -> MigrationStep {
+        let mut step = MigrationStep {
             text: format!(
                 "Promote {} to a voter. If etcdctl reports that it is not in sync, retry the command.",
                 learner.name()
@@ -186,18 +186,18 @@ impl<'a> Steps<'a> {
         step
     }
 
-    pub(crate) fn restart_etcd(&self, member: &Member) -> Step {
-        Step {
+    pub(crate) fn restart_etcd(&self, member: &SurveyedMember) -> MigrationStep {
+        MigrationStep {
             text: format!(
                 "Restart {}, because its etcd release rejects users after receiving a snapshot. FLAGS \
                  holds its flags.",
                 member.name()
             ),
-            actions: on(member, [What::Stop, What::Start(words("etcd $FLAGS"))]),
+            actions: on(member, [ActionKind::Stop, ActionKind::Start(words("etcd $FLAGS"))]),
         }
     }
 
-    pub(crate) fn restore_etcd(&self, voter: &Member) -> Step {
+    pub(crate) fn restore_etcd(&self, voter: &SurveyedMember) -> MigrationStep {
         let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
         // The index in the name keeps a failed save from restoring the file of an earlier attempt.
         let file = format!("back-{}.db", voter.status().map_or(0, |status| status.raft_index));
@@ -211,12 +211,12 @@ impl<'a> Steps<'a> {
         restore
             .extend(words(&format!("&& {MOVE_DATA_AWAY} && mv \"$DATA_DIR/restored/member\" \"$DATA_DIR\"")));
         let whats = [
-            What::Run(self.etcdctl_words(None, &format!("snapshot save {file}"))),
-            What::Stop,
-            What::Run(restore),
-            What::Start(words("etcd $FLAGS")),
+            ActionKind::Run(self.etcdctl_words(None, &format!("snapshot save {file}"))),
+            ActionKind::Stop,
+            ActionKind::Run(restore),
+            ActionKind::Start(words("etcd $FLAGS")),
         ];
-        Step {
+        MigrationStep {
             text: format!(
                 "Use a snapshot to roll a single member back to {}. To get from 3.7 to etcd 3.6, run \
                  `etcdctl downgrade enable 3.6` first. Stop the clients, because writes after the \
@@ -229,7 +229,7 @@ impl<'a> Steps<'a> {
         }
     }
 
-    fn described(&self, voter: &Member) -> String {
+    fn described(&self, voter: &SurveyedMember) -> String {
         format!(
             "{}, which is {}",
             voter.name(),
@@ -246,7 +246,7 @@ impl<'a> Steps<'a> {
 
     /// The flags for joining the cluster under `name`. `former` is the member's existing entry in the member list,
     /// if any.
-    fn joining(&self, former: Option<&Member>, name: &str, urls: &[String]) -> Vec<String> {
+    fn joining(&self, former: Option<&SurveyedMember>, name: &str, urls: &[String]) -> Vec<String> {
         let others = self
             .facts
             .members
@@ -258,14 +258,14 @@ impl<'a> Steps<'a> {
         vec!["--initial-cluster-state=existing".to_owned(), format!("--initial-cluster={}", all.join(","))]
     }
 
-    fn etcdctl(&self, leaving: Option<&Member>, command: &str) -> Action {
-        Action { machine: None, what: What::Run(self.etcdctl_words(leaving, command)) }
+    fn etcdctl(&self, leaving: Option<&SurveyedMember>, command: &str) -> StepAction {
+        StepAction { machine: None, what: ActionKind::Run(self.etcdctl_words(leaving, command)) }
     }
 
     /// An etcdctl command addressed to the leader, or to another voter if the leader is `leaving`. A follower
     /// would forward a promotion without the client's certificate. The endpoint is passed in the environment,
     /// because etcdctl rejects a flag whose environment variable is also set.
-    fn etcdctl_words(&self, leaving: Option<&Member>, command: &str) -> Vec<String> {
+    fn etcdctl_words(&self, leaving: Option<&SurveyedMember>, command: &str) -> Vec<String> {
         let staying =
             self.facts.voters().filter(|voter| leaving.is_none_or(|it| it.listed.id != voter.listed.id));
         let responding = staying
@@ -281,9 +281,9 @@ impl<'a> Steps<'a> {
 /// Only `member` is moved, because the data directory may be a mount point.
 const MOVE_DATA_AWAY: &str = "mv -T --backup=numbered \"$DATA_DIR/member\" \"$DATA_DIR/member.old\"";
 
-fn on(member: &Member, whats: impl IntoIterator<Item = What>) -> Vec<Action> {
+fn on(member: &SurveyedMember, whats: impl IntoIterator<Item = ActionKind>) -> Vec<StepAction> {
     let name = || if member.has_run() { member.name() } else { visible(member.listed.peer_urls.join(",")) };
-    whats.into_iter().map(|what| Action { machine: Some(name()), what }).collect()
+    whats.into_iter().map(|what| StepAction { machine: Some(name()), what }).collect()
 }
 
 /// Splits a command at spaces. It must contain no external input.
@@ -291,7 +291,7 @@ fn words(command: &str) -> Vec<String> {
     command.split(' ').map(str::to_owned).collect()
 }
 
-fn peer_urls(member: &Member) -> Vec<String> {
+fn peer_urls(member: &SurveyedMember) -> Vec<String> {
     member.listed.peer_urls.iter().map(|url| quoted(url)).collect()
 }
 

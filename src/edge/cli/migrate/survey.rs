@@ -1,10 +1,10 @@
-//! Queries a cluster for its [`Facts`].
+//! Queries a cluster for its [`ClusterSurvey`].
 
 use std::thread;
 use std::time::Duration;
 
-use super::facts::{Agreement, Facts, Member, MemberReport};
-use etchd_platform::grpc_client::Connection;
+use super::facts::{ComparisonResult, ClusterSurvey, SurveyedMember, MemberReport};
+use etchd_platform::grpc_client::AuthenticatedConnection;
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{MemberListRequest, RangeRequest};
@@ -16,7 +16,7 @@ use etchd_state::usage::messages::ListedMember;
 use etchd_tool::messages::{
     AuthStatusResponse, LeaseLeasesResponse, MemberListResponse, RangeResponse, StatusResponse,
 };
-use etchd_tool::remote::{CallError, Servers, call, usable_urls};
+use etchd_tool::remote::{CallError, RemoteServers, call, usable_urls};
 
 /// How often to poll a member that is behind, and to compare leases and users.
 const ATTEMPTS: usize = 10;
@@ -27,9 +27,9 @@ const RESPONSE_BYTES_MAX: usize = 64 << 20;
 const MANAGERS: [(&str, &str); 2] = [("k3s", "k3s/apiaddresses"), ("RKE2", "rke2/apiaddresses")];
 
 /// The voter that returned the member list.
-struct First<'a> {
+struct FirstVoter<'a> {
     endpoint: &'a str,
-    connection: Connection,
+    connection: AuthenticatedConnection,
     list: MemberListResponse,
     status: StatusResponse,
 }
@@ -38,12 +38,12 @@ struct First<'a> {
 ///
 /// # Errors
 /// One line per endpoint, saying why it returned no list.
-pub(crate) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
+pub(crate) fn survey(servers: &RemoteServers) -> Result<ClusterSurvey, Vec<String>> {
     let mut failures = Vec::new();
     let mut first = servers.endpoints.iter().filter_map(|endpoint| {
         query_first(servers, endpoint).map_err(|why| failures.push(format!("{endpoint}: {why}"))).ok()
     });
-    let Some(First { endpoint, mut connection, list, status }) = first.next() else { return Err(failures) };
+    let Some(FirstVoter { endpoint, mut connection, list, status }) = first.next() else { return Err(failures) };
     // Reuse the token: one login is enough, and a member without a leader could not serve one.
     let requester =
         SurveyClient { servers, token: connection.token().map(str::to_owned), committed: status.raft_index };
@@ -56,9 +56,9 @@ pub(crate) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
         if listed.id == status.header.member_id {
             endpoints.insert(0, endpoint.to_owned());
         }
-        Member { response: requester.query_member(&listed, &endpoints), listed }
+        SurveyedMember { response: requester.query_member(&listed, &endpoints), listed }
     };
-    let mut members: Vec<Member> = thread::scope(|scope| {
+    let mut members: Vec<SurveyedMember> = thread::scope(|scope| {
         let threads: Vec<_> =
             list.members.into_iter().map(|listed| scope.spawn(|| request(listed))).collect();
         threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
@@ -66,11 +66,11 @@ pub(crate) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
     members.sort_by_key(|member| (!member.has_run(), member.listed.name.clone(), member.listed.id));
     let managers =
         MANAGERS.into_iter().filter(|(_, key)| has_key(&mut connection, key)).map(|(name, _)| name).collect();
-    let (leases, users) = (Agreement::Unknown, Agreement::Unknown);
+    let (leases, users) = (ComparisonResult::Unknown, ComparisonResult::Unknown);
     let has_users =
         call::<AuthStatusResponse>(&mut connection, Rpc::AuthStatus, &[]).map_or(true, |it| it.enabled);
     let now = Clock.unix_time().as_secs();
-    let mut facts = Facts { members, leader: status.leader, managers, leases, users, has_users, now };
+    let mut facts = ClusterSurvey { members, leader: status.leader, managers, leases, users, has_users, now };
     let shadow =
         facts.shadow().and_then(|(shadow, _)| shadow.response.as_ref().ok()).filter(|it| !it.is_behind);
     if let Some(mut shadow) = shadow.and_then(|shadow| requester.connect(&shadow.endpoint).ok()) {
@@ -87,25 +87,25 @@ pub(crate) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
     Ok(facts)
 }
 
-fn query_first<'a>(servers: &Servers, endpoint: &'a str) -> Result<First<'a>, CallError> {
+fn query_first<'a>(servers: &RemoteServers, endpoint: &'a str) -> Result<FirstVoter<'a>, CallError> {
     let mut connection = servers.connect(endpoint).map_err(CallError::Failed)?;
     let status: StatusResponse = call(&mut connection, Rpc::Status, &[])?;
     // Without a leader only the member's local list can be read, which is enough for a diagnosis.
     let request = MemberListRequest { linearizable: status.leader != 0 };
     let list = call(&mut connection, Rpc::MemberList, &encode(&request))?;
-    Ok(First { endpoint, connection, list, status })
+    Ok(FirstVoter { endpoint, connection, list, status })
 }
 
 /// Queries individual members.
 struct SurveyClient<'a> {
-    servers: &'a Servers,
+    servers: &'a RemoteServers,
     token: Option<String>,
     /// The commit index when the survey began.
     committed: u64,
 }
 
 impl SurveyClient<'_> {
-    fn connect(&self, endpoint: &str) -> Result<Connection, String> {
+    fn connect(&self, endpoint: &str) -> Result<AuthenticatedConnection, String> {
         self.servers.connect_with_token(endpoint, self.token.clone())
     }
 
@@ -166,11 +166,11 @@ impl SurveyClient<'_> {
     }
 }
 
-fn report(connection: &mut Connection) -> Result<ShadowReport, CallError> {
+fn report(connection: &mut AuthenticatedConnection) -> Result<ShadowReport, CallError> {
     call(connection, Rpc::ShadowReport, &[])
 }
 
-fn has_key(connection: &mut Connection, key: &'static str) -> bool {
+fn has_key(connection: &mut AuthenticatedConnection, key: &'static str) -> bool {
     let request =
         RangeRequest { key: key.into(), serializable: true, keys_only: true, ..RangeRequest::default() };
     call::<RangeResponse>(connection, Rpc::Range, &encode(&request)).is_ok_and(|found| !found.kvs.is_empty())
@@ -178,15 +178,15 @@ fn has_key(connection: &mut Connection, key: &'static str) -> bool {
 
 /// Compares two numbers that can't be read atomically. They count as different only if both stay constant over all
 /// attempts.
-pub(super) fn compare(mut read: impl FnMut() -> Result<(u64, u64), CallError>) -> Agreement {
+pub(super) fn compare(mut read: impl FnMut() -> Result<(u64, u64), CallError>) -> ComparisonResult {
     let mut pairs = Vec::new();
     while pairs.len() < ATTEMPTS {
         match read() {
-            Ok((theirs, own)) if theirs == own => return Agreement::Equal,
+            Ok((theirs, own)) if theirs == own => return ComparisonResult::Equal,
             Ok(pair) => pairs.push(pair),
-            Err(_) => return Agreement::Unknown,
+            Err(_) => return ComparisonResult::Unknown,
         }
         thread::sleep(PAUSE);
     }
-    if pairs.iter().all(|pair| *pair == pairs[0]) { Agreement::Different } else { Agreement::Unknown }
+    if pairs.iter().all(|pair| *pair == pairs[0]) { ComparisonResult::Different } else { ComparisonResult::Unknown }
 }

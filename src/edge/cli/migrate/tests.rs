@@ -1,16 +1,16 @@
 //! Tests of the advice on synthetic clusters. `tests/compat/migrate.py` follows the advice on real ones.
 
-use super::advice::Stage;
-use super::facts::{Agreement, Facts, Member, MemberReport};
+use super::advice::MigrationStage;
+use super::facts::{ComparisonResult, ClusterSurvey, SurveyedMember, MemberReport};
 use super::*;
 use etchd_member::config::commands::line_of;
-use etchd_state::shadow::{ShadowReport, Verdict};
+use etchd_state::shadow::{ShadowReport, ShadowVerdict};
 use etchd_state::usage::messages::ListedMember;
 use etchd_tool::messages::StatusResponse;
 use etchd_tool::output::quoted;
 
 const NOW: u64 = 1_000_000;
-const PROVEN: Verdict = Verdict {
+const PROVEN: ShadowVerdict = ShadowVerdict {
     equal: 300,
     different: 0,
     unknown: 0,
@@ -26,7 +26,7 @@ const PROVEN: Verdict = Verdict {
 
 /// A cluster with one member per letter, led by the first: `e` is an etcd voter, `h` an etchd voter, `s` a shadow,
 /// `l` an etcd learner, `n` a learner that has never run, and `x` an unresponsive voter.
-fn cluster(letters: &str) -> Facts {
+fn cluster(letters: &str) -> ClusterSurvey {
     let member = |(letter, id): (char, u64)| {
         let listed = ListedMember {
             id,
@@ -53,35 +53,35 @@ fn cluster(letters: &str) -> Facts {
             list: None,
             rejection: None,
         };
-        Member { listed, response: if "nx".contains(letter) { Err("refused".into()) } else { Ok(response) } }
+        SurveyedMember { listed, response: if "nx".contains(letter) { Err("refused".into()) } else { Ok(response) } }
     };
-    let mut members: Vec<Member> = letters.chars().zip(1..).map(member).collect();
+    let mut members: Vec<SurveyedMember> = letters.chars().zip(1..).map(member).collect();
     let list: Vec<ListedMember> = members.iter().map(|member| member.listed.clone()).collect();
     for response in members.iter_mut().filter_map(|member| member.response.as_mut().ok()) {
         response.list = Some(list.clone());
     }
-    Facts {
+    ClusterSurvey {
         members,
         leader: 1,
         managers: Vec::new(),
-        leases: Agreement::Equal,
-        users: Agreement::Equal,
+        leases: ComparisonResult::Equal,
+        users: ComparisonResult::Equal,
         has_users: false,
         now: NOW,
     }
 }
 
-fn response_of(facts: &mut Facts, nth: usize) -> &mut MemberReport {
+fn response_of(facts: &mut ClusterSurvey, nth: usize) -> &mut MemberReport {
     facts.members[nth].response.as_mut().unwrap()
 }
 
-fn verdict(facts: &mut Facts) -> &mut Verdict {
+fn verdict(facts: &mut ClusterSurvey) -> &mut ShadowVerdict {
     response_of(facts, 3).report.as_mut().unwrap().verdict.as_mut().unwrap()
 }
 
 /// The stage, the exit code, and the text without its line breaks.
-fn reported(facts: &Facts, flags: &str) -> (Stage, i32, String) {
-    let advice = Advice::new(facts, &options(&line_of(&format!("migrate {flags}")).unwrap()).unwrap());
+fn reported(facts: &ClusterSurvey, flags: &str) -> (MigrationStage, i32, String) {
+    let advice = MigrationAdvice::new(facts, &options(&line_of(&format!("migrate {flags}")).unwrap()).unwrap());
     let text = output::text(facts, &advice);
     assert!(text.lines().all(|line| line.len() <= 80 || line.contains("--initial-cluster=")), "{text}");
     (
@@ -94,37 +94,37 @@ fn reported(facts: &Facts, flags: &str) -> (Stage, i32, String) {
 #[test]
 fn each_stage_has_its_next_step() {
     for (letters, flags, stage, code, said) in [
-        ("eee", "", Stage::NoShadow, 0, "ETCDCTL_ENDPOINTS=h1:2379 etcdctl member add shadow --learner"),
-        ("eeen", "", Stage::CatchingUp, 3, "m3=http://h3:2380,shadow=http://h4:2380"),
-        ("eees", "--after 72h", Stage::Comparing, 3, "equal for another 47 hours"),
-        ("eees", "--after 72h", Stage::Comparing, 3, "otherwise once per hour"),
-        ("ehes", "", Stage::Mixed, 0, "`kubeadm join` needs. Before you join a node, remove the shadow"),
-        ("eees", "", Stage::Ready, 0, "Replace m2, which is a follower."),
-        ("ehes", "--after 72h", Stage::Mixed, 0, "Replace m3, which is a follower."),
-        ("ehh", "", Stage::Mixed, 0, "Replace m1, which is the leader."),
-        ("hhhs", "", Stage::Mixed, 0, "etcdctl member remove 4"),
-        ("hhh", "", Stage::Done, 0, "All members are etchd."),
-        ("es", "", Stage::Ready, 0, "is unavailable while a voter is being replaced"),
-        ("hhhs", "--back", Stage::Ready, 0, "etcdctl member remove 4"),
-        ("hhh", "--back", Stage::Ready, 0, "Replace m2, which is a follower, with etcd 3.5"),
-        ("hee", "--back", Stage::Mixed, 0, "ETCDCTL_ENDPOINTS=h2:2379 etcdctl member remove 1"),
-        ("hh", "--back", Stage::Mixed, 1, "A voter seems to be missing."),
-        ("hhh", "--back --voters 4", Stage::Mixed, 1, "A voter seems to be missing."),
-        ("hh", "--back --voters 2", Stage::Ready, 0, "member remove 2 # On the machine of m2: # Stop"),
+        ("eee", "", MigrationStage::NoShadow, 0, "ETCDCTL_ENDPOINTS=h1:2379 etcdctl member add shadow --learner"),
+        ("eeen", "", MigrationStage::CatchingUp, 3, "m3=http://h3:2380,shadow=http://h4:2380"),
+        ("eees", "--after 72h", MigrationStage::Comparing, 3, "equal for another 47 hours"),
+        ("eees", "--after 72h", MigrationStage::Comparing, 3, "otherwise once per hour"),
+        ("ehes", "", MigrationStage::Mixed, 0, "`kubeadm join` needs. Before you join a node, remove the shadow"),
+        ("eees", "", MigrationStage::Ready, 0, "Replace m2, which is a follower."),
+        ("ehes", "--after 72h", MigrationStage::Mixed, 0, "Replace m3, which is a follower."),
+        ("ehh", "", MigrationStage::Mixed, 0, "Replace m1, which is the leader."),
+        ("hhhs", "", MigrationStage::Mixed, 0, "etcdctl member remove 4"),
+        ("hhh", "", MigrationStage::Done, 0, "All members are etchd."),
+        ("es", "", MigrationStage::Ready, 0, "is unavailable while a voter is being replaced"),
+        ("hhhs", "--back", MigrationStage::Ready, 0, "etcdctl member remove 4"),
+        ("hhh", "--back", MigrationStage::Ready, 0, "Replace m2, which is a follower, with etcd 3.5"),
+        ("hee", "--back", MigrationStage::Mixed, 0, "ETCDCTL_ENDPOINTS=h2:2379 etcdctl member remove 1"),
+        ("hh", "--back", MigrationStage::Mixed, 1, "A voter seems to be missing."),
+        ("hhh", "--back --voters 4", MigrationStage::Mixed, 1, "A voter seems to be missing."),
+        ("hh", "--back --voters 2", MigrationStage::Ready, 0, "member remove 2 # On the machine of m2: # Stop"),
         (
             "hhh",
             "--back",
-            Stage::Ready,
+            MigrationStage::Ready,
             0,
             "# Stop the server. # Here: ETCDCTL_ENDPOINTS=h1:2379 etcdctl member remove 2",
         ),
-        ("hhn", "--back", Stage::Mixed, 3, "m2=http://h2:2380,\"$NAME\"=http://h3:2380"),
-        ("hhl", "--back", Stage::Mixed, 0, "etcdctl member promote 3"),
-        ("h", "--back", Stage::Ready, 0, "=http://h1:2380 && mv -T"),
-        ("hhh", "--back", Stage::Ready, 0, "Add --in-place"),
-        ("hhh", "--back --in-place", Stage::Ready, 0, "m2: # Stop the server. etchd rollback --to=3.5"),
-        ("hh", "--back --in-place", Stage::Ready, 0, "The cluster is unavailable meanwhile."),
-        ("eee", "--back", Stage::Done, 0, "All members are etcd."),
+        ("hhn", "--back", MigrationStage::Mixed, 3, "m2=http://h2:2380,\"$NAME\"=http://h3:2380"),
+        ("hhl", "--back", MigrationStage::Mixed, 0, "etcdctl member promote 3"),
+        ("h", "--back", MigrationStage::Ready, 0, "=http://h1:2380 && mv -T"),
+        ("hhh", "--back", MigrationStage::Ready, 0, "Add --in-place"),
+        ("hhh", "--back --in-place", MigrationStage::Ready, 0, "m2: # Stop the server. etchd rollback --to=3.5"),
+        ("hh", "--back --in-place", MigrationStage::Ready, 0, "The cluster is unavailable meanwhile."),
+        ("eee", "--back", MigrationStage::Done, 0, "All members are etcd."),
     ] {
         let (found, exit, text) = reported(&cluster(letters), flags);
         assert!(
@@ -136,7 +136,7 @@ fn each_stage_has_its_next_step() {
 
 #[test]
 fn no_member_is_named_while_something_is_wrong_or_missing() {
-    type Change = fn(&mut Facts);
+    type Change = fn(&mut ClusterSurvey);
     let cases: [(&str, Change, i32, &str); 25] = [
         (
             "eee",
@@ -212,8 +212,8 @@ fn no_member_is_named_while_something_is_wrong_or_missing() {
         ),
         ("ehes", |facts| verdict(facts).different = 1, 1, "Do not migrate"),
         ("eees", |facts| verdict(facts).disputed_revision = 7, 1, "differ among themselves at revision 7"),
-        ("eees", |facts| facts.leases = Agreement::Different, 1, "The leases of m4 differ"),
-        ("eees", |facts| facts.users = Agreement::Unknown, 3, "The users could not be compared"),
+        ("eees", |facts| facts.leases = ComparisonResult::Different, 1, "The leases of m4 differ"),
+        ("eees", |facts| facts.users = ComparisonResult::Unknown, 3, "The users could not be compared"),
         (
             "eees",
             |facts| facts.members[3].response = Err("h4: etcdserver: user name is empty".into()),
@@ -258,7 +258,7 @@ fn an_older_etcd_is_in_the_way_only_before_the_first_voter_is_replaced() {
         ("es", "3.6.4", true, "", 0, true),
         ("ehh", "3.6.4", true, "--back", 0, true),
     ] {
-        let mut facts = Facts { has_users, ..cluster(letters) };
+        let mut facts = ClusterSurvey { has_users, ..cluster(letters) };
         response_of(&mut facts, 0).status.version = version.into();
         let (_, exit, text) = reported(&facts, flags);
         let names_it = text.contains(&format!("etcd {version} applies requests that etchd rejects"));
@@ -269,17 +269,17 @@ fn an_older_etcd_is_in_the_way_only_before_the_first_voter_is_replaced() {
 #[test]
 fn an_etcd_that_rejects_users_after_a_snapshot_is_restarted() {
     let restarts = |letters, version: &str, rejection: Option<&str>| {
-        let mut facts = Facts { has_users: true, ..cluster(letters) };
+        let mut facts = ClusterSurvey { has_users: true, ..cluster(letters) };
         response_of(&mut facts, 2).status.version = version.into();
         response_of(&mut facts, 2).rejection = rejection.map(str::to_owned);
         let (stage, exit, text) = reported(&facts, "--back");
         (stage, exit, text.contains("of m3: # Stop the server. etcd $FLAGS #"))
     };
     let rejection = Some("etcdserver: invalid auth token");
-    assert_eq!(restarts("hhl", "3.5.5", None), (Stage::Mixed, 0, true));
-    assert_eq!(restarts("hhl", "3.5.6", None), (Stage::Mixed, 0, false));
-    assert_eq!(restarts("eee", "3.5.1", rejection), (Stage::Mixed, 0, true));
-    assert_eq!(restarts("eee", "3.5.6", rejection), (Stage::Done, 1, false));
+    assert_eq!(restarts("hhl", "3.5.5", None), (MigrationStage::Mixed, 0, true));
+    assert_eq!(restarts("hhl", "3.5.6", None), (MigrationStage::Mixed, 0, false));
+    assert_eq!(restarts("eee", "3.5.1", rejection), (MigrationStage::Mixed, 0, true));
+    assert_eq!(restarts("eee", "3.5.6", rejection), (MigrationStage::Done, 1, false));
 }
 
 #[test]
@@ -335,9 +335,9 @@ fn what_changes_while_it_is_compared_is_neither_equal_nor_different() {
         changing += 1;
         Ok((changing, 0))
     };
-    assert_eq!(survey::compare(changes), Agreement::Unknown);
-    assert_eq!(survey::compare(|| Ok((1, 2))), Agreement::Different);
-    assert_eq!(survey::compare(|| Ok((2, 2))), Agreement::Equal);
+    assert_eq!(survey::compare(changes), ComparisonResult::Unknown);
+    assert_eq!(survey::compare(|| Ok((1, 2))), ComparisonResult::Different);
+    assert_eq!(survey::compare(|| Ok((2, 2))), ComparisonResult::Equal);
 }
 
 #[test]
@@ -348,12 +348,12 @@ fn a_host_that_is_no_valid_server_name_is_an_obstacle() {
         facts.members[2].listed.client_urls = vec![url.to_owned()];
         obstacles::obstacles(&facts, None, stage, goes_back)
     };
-    let found = obstacles("https://etcd.1:2380", Stage::NoShadow, false);
+    let found = obstacles("https://etcd.1:2380", MigrationStage::NoShadow, false);
     assert!(
         matches!(&found[..], [peer, client] if peer.contains("member update 2") && client.starts_with("m3"))
     );
     for url in ["http://etcd.1:2380", "https://etcd-1.:2380", "https://10.0.0.1:2380", "https://[::1]:2380"] {
-        assert_eq!(obstacles(url, Stage::NoShadow, false), [""; 0], "{url}");
+        assert_eq!(obstacles(url, MigrationStage::NoShadow, false), [""; 0], "{url}");
     }
-    assert_eq!(obstacles("https://etcd.1:2380", Stage::Mixed, true), [""; 0], "etcd accepts it");
+    assert_eq!(obstacles("https://etcd.1:2380", MigrationStage::Mixed, true), [""; 0], "etcd accepts it");
 }

@@ -16,9 +16,9 @@ mod tests;
 use std::thread;
 use std::time::Duration;
 
-use self::plan::{Blocked, Options, Step};
-use self::state::{Replacement, StateFile};
-use crate::migrate::facts::{Facts, Member};
+use self::plan::{ReplaceBlocker, ReplaceOptions, ReplaceStep};
+use self::state::{MemberReplacement, StateFile};
+use crate::migrate::facts::{ClusterSurvey, SurveyedMember};
 use crate::migrate::survey::survey;
 use etchd_consensus::cluster::urls;
 use etchd_platform::os::clock::Clock;
@@ -32,7 +32,7 @@ use etchd_stdx::text::visible;
 use etchd_stdx::time::Monotonic;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{complain, print, quoted};
-use etchd_tool::remote::{CallError, Servers, call};
+use etchd_tool::remote::{CallError, RemoteServers, call};
 
 /// How long a step is retried. Members reject changes until they have been connected for five seconds.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,14 +47,14 @@ const EXIT_PENDING: i32 = 3;
 /// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     let options = options(line)?;
-    let servers = Servers::of(line, Duration::from_secs(5))?;
+    let servers = RemoteServers::of(line, Duration::from_secs(5))?;
     Ok(replace(servers, &options).unwrap_or_else(|error| {
         complain(&format!("etchd member replace: {error}"));
         1
     }))
 }
 
-fn options(line: &CommandLine) -> Result<Options, String> {
+fn options(line: &CommandLine) -> Result<ReplaceOptions, String> {
     let name = match line.texts()?[..] {
         ["replace", name, ..] if !name.is_empty() => name.to_owned(),
         ["replace", ..] => return Err("replace needs the NAME of a member".to_owned()),
@@ -71,14 +71,14 @@ fn options(line: &CommandLine) -> Result<Options, String> {
         });
         checked.collect::<Result<_, _>>().map(plan::sorted)
     };
-    Ok(Options {
+    Ok(ReplaceOptions {
         name,
         id: line.text("id")?.map(id).transpose()?,
         peer_urls: line.text("peer-urls")?.map(peer_urls).transpose()?,
     })
 }
 
-fn replace(mut servers: Servers, options: &Options) -> Result<i32, String> {
+fn replace(mut servers: RemoteServers, options: &ReplaceOptions) -> Result<i32, String> {
     let mut facts = survey_cluster(&servers)?;
     let cluster_id = cluster_id(&facts).ok_or("no member reported its status")?;
     // The given endpoints may all lead to the member that is about to be removed.
@@ -93,8 +93,8 @@ fn replace(mut servers: Servers, options: &Options) -> Result<i32, String> {
     loop {
         let step = plan::next_step(&facts, replacer.state.replacement.as_ref(), options);
         // A member with --avoid-leading passes leadership on, so transfers could repeat forever.
-        let is_progress = !matches!(step, Ok(Step::TransferLeadership { .. }));
-        let is_promotion = matches!(step, Ok(Step::Promote(_)) | Err(Blocked::CatchingUp));
+        let is_progress = !matches!(step, Ok(ReplaceStep::TransferLeadership { .. }));
+        let is_promotion = matches!(step, Ok(ReplaceStep::Promote(_)) | Err(ReplaceBlocker::CatchingUp));
         let reason = match step.and_then(|step| replacer.execute(step, &facts)) {
             Ok(Some(exit_code)) => return Ok(exit_code),
             Ok(None) if is_progress => {
@@ -102,9 +102,9 @@ fn replace(mut servers: Servers, options: &Options) -> Result<i32, String> {
                 None
             }
             Ok(None) => None,
-            Err(Blocked::Fatal(error)) => return Err(error),
-            Err(Blocked::Transient(reason)) => Some(reason),
-            Err(Blocked::CatchingUp) => Some("the new member has not caught up".to_owned()),
+            Err(ReplaceBlocker::Fatal(error)) => return Err(error),
+            Err(ReplaceBlocker::Transient(reason)) => Some(reason),
+            Err(ReplaceBlocker::CatchingUp) => Some("the new member has not caught up".to_owned()),
         };
         if Clock.now() > deadline {
             let reason = reason.unwrap_or_else(|| "the member keeps becoming the leader".to_owned());
@@ -123,7 +123,7 @@ fn replace(mut servers: Servers, options: &Options) -> Result<i32, String> {
 }
 
 /// Surveys the cluster through a voter that has a leader, if there is one. Only that member list is current.
-fn survey_cluster(servers: &Servers) -> Result<Facts, String> {
+fn survey_cluster(servers: &RemoteServers) -> Result<ClusterSurvey, String> {
     let facts = survey(servers).map_err(|failures| {
         format!(
             "no voter returned a member list. The cluster needs a quorum, --endpoints must include a voter \
@@ -131,7 +131,7 @@ fn survey_cluster(servers: &Servers) -> Result<Facts, String> {
             failures.join("\n")
         )
     })?;
-    let has_leader = |voter: &&Member| voter.status().is_some_and(|status| status.leader != 0);
+    let has_leader = |voter: &&SurveyedMember| voter.status().is_some_and(|status| status.leader != 0);
     let connected = facts.voters().find(has_leader).and_then(|voter| endpoint(voter).ok());
     match connected.filter(|_| facts.leader == 0).cloned() {
         Some(endpoint) => {
@@ -143,7 +143,7 @@ fn survey_cluster(servers: &Servers) -> Result<Facts, String> {
     }
 }
 
-fn survey_again(servers: &Servers, expected_cluster: u64, deadline: Monotonic) -> Result<Facts, String> {
+fn survey_again(servers: &RemoteServers, expected_cluster: u64, deadline: Monotonic) -> Result<ClusterSurvey, String> {
     loop {
         match survey_cluster(servers) {
             Ok(facts) if cluster_id(&facts).is_some_and(|id| id != expected_cluster) => {
@@ -155,11 +155,11 @@ fn survey_again(servers: &Servers, expected_cluster: u64, deadline: Monotonic) -
     }
 }
 
-fn cluster_id(facts: &Facts) -> Option<u64> {
-    facts.members.iter().find_map(Member::status).map(|status| status.header.cluster_id)
+fn cluster_id(facts: &ClusterSurvey) -> Option<u64> {
+    facts.members.iter().find_map(SurveyedMember::status).map(|status| status.header.cluster_id)
 }
 
-fn endpoint(member: &Member) -> Result<&String, &String> {
+fn endpoint(member: &SurveyedMember) -> Result<&String, &String> {
     member.response.as_ref().map(|response| &response.endpoint)
 }
 
@@ -169,84 +169,84 @@ fn say(line: &str) -> i32 {
 
 /// Carries out the steps of a replacement.
 struct Replacer<'a> {
-    servers: Servers,
-    options: &'a Options,
+    servers: RemoteServers,
+    options: &'a ReplaceOptions,
     state: StateFile,
 }
 
 impl Replacer<'_> {
     /// Returns the exit code if this run has nothing more to do.
-    fn execute(&mut self, step: Step, facts: &Facts) -> Result<Option<i32>, Blocked> {
+    fn execute(&mut self, step: ReplaceStep, facts: &ClusterSurvey) -> Result<Option<i32>, ReplaceBlocker> {
         let name = visible(&self.options.name);
         match step {
-            Step::TransferLeadership { to } => {
+            ReplaceStep::TransferLeadership { to } => {
                 self.send(facts, Rpc::MoveLeader, &MoveLeaderRequest { target_id: to })?;
                 say(&format!("Transferred leadership from {name} to member {to:x}."));
             }
-            Step::Remove(replacement) => {
+            ReplaceStep::Remove(replacement) => {
                 let id = replacement.old_id;
                 self.save(replacement)?;
                 self.send(facts, Rpc::MemberRemove, &MemberRemoveRequest { id })?;
                 say(&format!("Removed {name} ({id:x})."));
             }
-            Step::AddLearner(replacement) => {
+            ReplaceStep::AddLearner(replacement) => {
                 let request = MemberAddRequest { peer_urls: replacement.peer_urls.clone(), is_learner: true };
                 self.save(replacement)?;
                 self.send(facts, Rpc::MemberAdd, &request)?;
                 say(&format!("Added a learner at {}.", visible(request.peer_urls.join(","))));
             }
-            Step::AwaitStart(id) => {
+            ReplaceStep::AwaitStart(id) => {
                 return Ok(Some(if print(&instructions(facts, id, self.options)) == 0 {
                     EXIT_PENDING
                 } else {
                     1
                 }));
             }
-            Step::Promote(id) => {
+            ReplaceStep::Promote(id) => {
                 self.send(facts, Rpc::MemberPromote, &MemberPromoteRequest { id })?;
                 say(&format!("Promoted {name} to a voter."));
             }
-            Step::Finish { replacement, new_id } => {
+            ReplaceStep::Finish { replacement, new_id } => {
                 let verb = if replacement.is_finished { "was already replaced" } else { "has been replaced" };
-                self.save(Replacement { is_finished: true, ..replacement })?;
+                self.save(MemberReplacement { is_finished: true, ..replacement })?;
                 return Ok(Some(say(&format!("{name} {verb}. The new member is {new_id:x}."))));
             }
-            Step::FinishOther(replacement) => self.save(Replacement { is_finished: true, ..replacement })?,
+            ReplaceStep::FinishOther(replacement) => self.save(MemberReplacement { is_finished: true, ..replacement })?,
         }
         Ok(None)
     }
 
-    fn save(&mut self, replacement: Replacement) -> Result<(), Blocked> {
-        self.state.save(replacement).map_err(Blocked::Fatal)
+    fn save(&mut self, replacement: MemberReplacement) -> Result<(), ReplaceBlocker> {
+        self.state.save(replacement).map_err(ReplaceBlocker::Fatal)
     }
 
     /// Sends a request to the leader, because a follower forwards a promotion without the client's certificate.
-    fn send(&self, facts: &Facts, rpc: Rpc, request: &impl Encode) -> Result<(), Blocked> {
+    fn send(&self, facts: &ClusterSurvey, rpc: Rpc, request: &impl Encode) -> Result<(), ReplaceBlocker> {
         let leader = facts.voters().find(|voter| facts.leads(voter)).and_then(|leader| endpoint(leader).ok());
-        let leader = leader.ok_or_else(|| Blocked::Transient("the leader does not respond".to_owned()))?;
-        let mut connection = self.servers.connect(leader).map_err(Blocked::Transient)?;
+        let leader = leader.ok_or_else(|| ReplaceBlocker::Transient("the leader does not respond".to_owned()))?;
+        let mut connection = self.servers.connect(leader).map_err(ReplaceBlocker::Transient)?;
         call::<()>(&mut connection, rpc, &encode(request)).map_err(|error| classify(&error))
     }
 }
 
 /// Decides whether a failed request is worth another survey.
-fn classify(error: &CallError) -> Blocked {
-    let CallError::Rejected(rejection) = error else { return Blocked::Transient(error.to_string()) };
+fn classify(error: &CallError) -> ReplaceBlocker {
+    let CallError::Rejected(rejection) = error else { return ReplaceBlocker::Transient(error.to_string()) };
     if rejection.text == status::LEARNER_NOT_READY.message {
-        Blocked::CatchingUp
+        ReplaceBlocker::CatchingUp
     } else if rejection.text == status::TOO_MANY_LEARNERS.message {
-        Blocked::Fatal(format!("{error}. Promote or remove another learner, then run this command again."))
+        ReplaceBlocker::Fatal(format!("{error}. Promote or remove another learner, then run this command again."))
     } else if [status::PERMISSION_DENIED, status::USER_EMPTY].iter().any(|it| rejection.text == it.message) {
-        Blocked::Fatal(format!("{error}. Use --user to authenticate as a user with the root role."))
+        ReplaceBlocker::Fatal(format!("{error}. Use --user to authenticate as a user with the root role."))
     } else if rejection.code == Code::InvalidArgument as u32 {
-        Blocked::Fatal(error.to_string())
+        ReplaceBlocker::Fatal(error.to_string())
     } else {
-        Blocked::Transient(error.to_string())
+        ReplaceBlocker::Transient(error.to_string())
     }
 }
 
 /// What the operator has to do to start the learner with this ID.
-fn instructions(facts: &Facts, learner: u64, options: &Options) -> String {
+fn instructions(facts: &ClusterSurvey, learner: u64, options: &ReplaceOptions) -> String {
     let (mut cluster, mut own_urls) = (Vec::new(), String::new());
     for member in &facts.members {
         let name = if member.listed.id == learner {

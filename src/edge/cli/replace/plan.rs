@@ -1,12 +1,12 @@
 //! Chooses the next step of a replacement from the state of the cluster. It does no I/O.
 
-use super::state::Replacement;
-use crate::migrate::facts::{Facts, Member};
+use super::state::MemberReplacement;
+use crate::migrate::facts::{ClusterSurvey, SurveyedMember};
 use etchd_stdx::text::visible;
 use etchd_tool::output::quoted;
 
 /// The command's arguments.
-pub(super) struct Options {
+pub(super) struct ReplaceOptions {
     pub name: String,
     /// The old member's ID. It confirms a removal, and unlike `--yes` it cannot apply to the new member too.
     pub id: Option<u64>,
@@ -16,25 +16,25 @@ pub(super) struct Options {
 
 /// What to do next. The numbers are member IDs.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum ReplaceStep {
     TransferLeadership {
         to: u64,
     },
-    Remove(Replacement),
-    AddLearner(Replacement),
+    Remove(MemberReplacement),
+    AddLearner(MemberReplacement),
     AwaitStart(u64),
     Promote(u64),
     Finish {
-        replacement: Replacement,
+        replacement: MemberReplacement,
         new_id: u64,
     },
     /// Records that another member's replacement was finished without this command.
-    FinishOther(Replacement),
+    FinishOther(MemberReplacement),
 }
 
 /// Why no step is possible now.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Blocked {
+pub(super) enum ReplaceBlocker {
     /// The operator has to act.
     Fatal(String),
     /// The condition usually clears within seconds.
@@ -49,22 +49,22 @@ pub(super) fn sorted(mut urls: Vec<String>) -> Vec<String> {
     urls
 }
 
-fn fatal<T>(text: String) -> Result<T, Blocked> {
-    Err(Blocked::Fatal(text))
+fn fatal<T>(text: String) -> Result<T, ReplaceBlocker> {
+    Err(ReplaceBlocker::Fatal(text))
 }
 
 /// `saved` is the latest replacement in the state file.
 pub(super) fn next_step(
-    facts: &Facts,
-    saved: Option<&Replacement>,
-    options: &Options,
-) -> Result<Step, Blocked> {
+    facts: &ClusterSurvey,
+    saved: Option<&MemberReplacement>,
+    options: &ReplaceOptions,
+) -> Result<ReplaceStep, ReplaceBlocker> {
     // Without a leader the member list may be stale, so nothing is concluded from it.
     if facts.leader == 0 {
         let (responding, voters) =
-            (facts.voters().filter_map(Member::status).count(), facts.voters().count());
+            (facts.voters().filter_map(SurveyedMember::status).count(), facts.voters().count());
         if responding > voters / 2 {
-            return Err(Blocked::Transient("the cluster has no leader".to_owned()));
+            return Err(ReplaceBlocker::Transient("the cluster has no leader".to_owned()));
         }
         return fatal(format!(
             "the cluster has no quorum: {responding} of {voters} voters respond. Restart the others, or see \
@@ -72,7 +72,7 @@ pub(super) fn next_step(
         ));
     }
     let has_begun =
-        |saved: &&Replacement| facts.members.iter().all(|member| member.listed.id != saved.old_id);
+        |saved: &&MemberReplacement| facts.members.iter().all(|member| member.listed.id != saved.old_id);
     let Some(saved) = saved.filter(has_begun) else { return begin(facts, options) };
     let new = facts.members.iter().find(|member| member.listed.name == saved.name).or_else(|| {
         facts.members.iter().find(|member| sorted(member.listed.peer_urls.clone()) == saved.peer_urls)
@@ -82,7 +82,7 @@ pub(super) fn next_step(
     match promoted {
         Some(new) if is_same => finish(saved, new, options),
         _ if saved.is_finished => begin(facts, options),
-        Some(_) => Ok(Step::FinishOther(saved.clone())),
+        Some(_) => Ok(ReplaceStep::FinishOther(saved.clone())),
         None if is_same => resume(facts, saved, new, options),
         None => fatal(format!(
             "the replacement of {} ({:x}) is unfinished. Finish it first with: etchd member replace {}",
@@ -94,7 +94,7 @@ pub(super) fn next_step(
 }
 
 /// Checks that the old member can be removed, and that the new one can be added afterwards.
-fn begin(facts: &Facts, options: &Options) -> Result<Step, Blocked> {
+fn begin(facts: &ClusterSurvey, options: &ReplaceOptions) -> Result<ReplaceStep, ReplaceBlocker> {
     let old = find_voter(facts, options)?;
     let (name, old_id) = (old.name(), old.listed.id);
     let others = || facts.members.iter().filter(|member| member.listed.id != old_id);
@@ -114,17 +114,17 @@ fn begin(facts: &Facts, options: &Options) -> Result<Step, Blocked> {
     }
     // A leader that removes itself forces an election, and can exit before the others know of the removal.
     if facts.leads(old) {
-        return Ok(Step::TransferLeadership { to: successor.listed.id });
+        return Ok(ReplaceStep::TransferLeadership { to: successor.listed.id });
     }
-    Ok(Step::Remove(Replacement { name: options.name.clone(), old_id, peer_urls, is_finished: false }))
+    Ok(ReplaceStep::Remove(MemberReplacement { name: options.name.clone(), old_id, peer_urls, is_finished: false }))
 }
 
-fn find_voter<'a>(facts: &'a Facts, options: &Options) -> Result<&'a Member, Blocked> {
+fn find_voter<'a>(facts: &'a ClusterSurvey, options: &ReplaceOptions) -> Result<&'a SurveyedMember, ReplaceBlocker> {
     let name = visible(&options.name);
     let named: Vec<_> = facts.members.iter().filter(|member| member.listed.name == options.name).collect();
     match named[..] {
         [] => {
-            let names: Vec<_> = facts.members.iter().map(Member::name).collect();
+            let names: Vec<_> = facts.members.iter().map(SurveyedMember::name).collect();
             fatal(format!(
                 "no member is named {name}; the members are {}. To resume a replacement, run this command as \
                  the same user on the machine where it began.",
@@ -147,7 +147,7 @@ fn find_voter<'a>(facts: &'a Facts, options: &Options) -> Result<&'a Member, Blo
 
 /// Every voter that stays must be healthy, so that the cluster has as much redundancy as is possible without
 /// the old member.
-fn check_other(member: &Member) -> Result<(), Blocked> {
+fn check_other(member: &SurveyedMember) -> Result<(), ReplaceBlocker> {
     let name = member.name();
     if !member.has_run() {
         return fatal(format!("member {name} was added but has not started. Start or remove it first."));
@@ -160,17 +160,17 @@ fn check_other(member: &Member) -> Result<(), Blocked> {
             visible(error)
         )),
         Ok(response) if response.status.leader == 0 => {
-            Err(Blocked::Transient(format!("{name} has no leader")))
+            Err(ReplaceBlocker::Transient(format!("{name} has no leader")))
         }
-        Ok(response) if response.is_behind => Err(Blocked::Transient(format!("{name} has not caught up"))),
+        Ok(response) if response.is_behind => Err(ReplaceBlocker::Transient(format!("{name} has not caught up"))),
         Ok(_) => Ok(()),
     }
 }
 
 fn check_urls_are_free<'a>(
-    mut members: impl Iterator<Item = &'a Member>,
+    mut members: impl Iterator<Item = &'a SurveyedMember>,
     urls: &[String],
-) -> Result<(), Blocked> {
+) -> Result<(), ReplaceBlocker> {
     match members.find(|member| member.listed.peer_urls.iter().any(|url| urls.contains(url))) {
         Some(owner) => {
             fatal(format!("{} already uses that peer URL. Choose another --peer-urls.", owner.name()))
@@ -179,7 +179,7 @@ fn check_urls_are_free<'a>(
     }
 }
 
-fn check_needs_no_confirmation(facts: &Facts, old: &Member) -> Result<(), Blocked> {
+fn check_needs_no_confirmation(facts: &ClusterSurvey, old: &SurveyedMember) -> Result<(), ReplaceBlocker> {
     let mut reasons = Vec::new();
     // It may be the result of a replacement that this machine has no record of.
     if old.response.is_ok() {
@@ -202,15 +202,15 @@ fn check_needs_no_confirmation(facts: &Facts, old: &Member) -> Result<(), Blocke
 
 /// Continues after the removal. Nothing here removes a member.
 fn resume(
-    facts: &Facts,
-    saved: &Replacement,
-    new: Option<&Member>,
-    options: &Options,
-) -> Result<Step, Blocked> {
+    facts: &ClusterSurvey,
+    saved: &MemberReplacement,
+    new: Option<&SurveyedMember>,
+    options: &ReplaceOptions,
+) -> Result<ReplaceStep, ReplaceBlocker> {
     let peer_urls = options.peer_urls.as_ref().unwrap_or(&saved.peer_urls);
     let Some(new) = new else {
         check_urls_are_free(facts.members.iter(), peer_urls)?;
-        return Ok(Step::AddLearner(Replacement { peer_urls: peer_urls.clone(), ..saved.clone() }));
+        return Ok(ReplaceStep::AddLearner(MemberReplacement { peer_urls: peer_urls.clone(), ..saved.clone() }));
     };
     if *peer_urls != saved.peer_urls {
         return fatal(format!(
@@ -220,23 +220,23 @@ fn resume(
         ));
     }
     match &new.response {
-        _ if !new.has_run() => Ok(Step::AwaitStart(new.listed.id)),
+        _ if !new.has_run() => Ok(ReplaceStep::AwaitStart(new.listed.id)),
         // The leader would also promote a learner that caught up and then died, which can cost the quorum.
         Err(error) => fatal(format!(
             "the new member does not respond ({}). Check that it is running, then run this command again.",
             visible(error)
         )),
-        Ok(response) if response.is_behind => Err(Blocked::CatchingUp),
-        Ok(_) => Ok(Step::Promote(new.listed.id)),
+        Ok(response) if response.is_behind => Err(ReplaceBlocker::CatchingUp),
+        Ok(_) => Ok(ReplaceStep::Promote(new.listed.id)),
     }
 }
 
 /// Handles a repeated command whose replacement is done. It fails if the new member is down or has other URLs,
 /// because replacing that one has to be requested explicitly.
-fn finish(saved: &Replacement, new: &Member, options: &Options) -> Result<Step, Blocked> {
+fn finish(saved: &MemberReplacement, new: &SurveyedMember, options: &ReplaceOptions) -> Result<ReplaceStep, ReplaceBlocker> {
     let has_other_urls = options.peer_urls.as_ref().is_some_and(|urls| *urls != saved.peer_urls);
     if new.response.is_ok() && !has_other_urls {
-        return Ok(Step::Finish { replacement: saved.clone(), new_id: new.listed.id });
+        return Ok(ReplaceStep::Finish { replacement: saved.clone(), new_id: new.listed.id });
     }
     let problem = if has_other_urls { "has other peer URLs" } else { "does not respond" };
     fatal(format!(

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 /// A replacement. It is saved before the removal, so it has begun only if the old member is gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Replacement {
+pub(super) struct MemberReplacement {
     pub name: String,
     pub old_id: u64,
     /// The new member's peer URLs, sorted.
@@ -21,11 +21,11 @@ pub(super) struct Replacement {
     pub is_finished: bool,
 }
 
-impl Replacement {
-    fn parse(bytes: &[u8]) -> Option<Replacement> {
+impl MemberReplacement {
+    fn parse(bytes: &[u8]) -> Option<MemberReplacement> {
         let value: Value = serde_json::from_slice(bytes).ok()?;
         let urls = value["peer_urls"].as_array()?.iter().map(|url| url.as_str().map(str::to_owned));
-        Some(Replacement {
+        Some(MemberReplacement {
             name: value["name"].as_str()?.to_owned(),
             old_id: u64::from_str_radix(value["old_id"].as_str()?, 16).ok()?,
             peer_urls: urls.collect::<Option<_>>()?,
@@ -38,7 +38,7 @@ impl Replacement {
 pub(super) struct StateFile {
     directory: PathBuf,
     path: PathBuf,
-    pub replacement: Option<Replacement>,
+    pub replacement: Option<MemberReplacement>,
 }
 
 impl StateFile {
@@ -49,7 +49,7 @@ impl StateFile {
             base.ok_or("set XDG_STATE_HOME to the absolute path of a writable directory")?.join("etchd");
         let path = directory.join(format!("replace-{cluster_id:x}.json"));
         let replacement = match fs::read(&path) {
-            Ok(bytes) => Some(Replacement::parse(&bytes).ok_or_else(|| {
+            Ok(bytes) => Some(MemberReplacement::parse(&bytes).ok_or_else(|| {
                 format!("the state file {} is corrupt: delete it, and check the member list", path.display())
             })?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -59,11 +59,11 @@ impl StateFile {
     }
 
     /// Replaces the file atomically and durably.
-    pub(super) fn save(&mut self, replacement: Replacement) -> Result<(), String> {
+    pub(super) fn save(&mut self, replacement: MemberReplacement) -> Result<(), String> {
         if self.replacement.as_ref() == Some(&replacement) {
             return Ok(());
         }
-        let Replacement { name, old_id, peer_urls, is_finished } = &replacement;
+        let MemberReplacement { name, old_id, peer_urls, is_finished } = &replacement;
         let old_id = format!("{old_id:x}");
         let value =
             json!({ "name": name, "old_id": old_id, "peer_urls": peer_urls, "is_finished": is_finished });

@@ -2,14 +2,14 @@
 //! `tests/compat/replace.py` runs whole replacements.
 
 use super::*;
-use crate::migrate::facts::{Agreement, MemberReport};
+use crate::migrate::facts::{ComparisonResult, MemberReport};
 use etchd_member::config::commands::line_of;
 use etchd_state::usage::messages::ListedMember;
 use etchd_tool::messages::StatusResponse;
 
 /// Member 1 leads. Each word describes the member `mN`, with a letter for each of: down, behind, without a
 /// leader, learner, not started, and a new member at the URL of `m3`.
-fn cluster(words: &str) -> Facts {
+fn cluster(words: &str) -> ClusterSurvey {
     let member = |(id, word): (u64, &str)| {
         let listed = ListedMember {
             id: if word.contains('n') { 9 } else { id },
@@ -26,23 +26,23 @@ fn cluster(words: &str) -> Facts {
             list: None,
             rejection: None,
         };
-        Member {
+        SurveyedMember {
             listed,
             response: if word.contains(['d', 'u']) { Err("down".to_owned()) } else { Ok(response) },
         }
     };
-    Facts {
+    ClusterSurvey {
         members: (1..).zip(words.split(' ')).map(member).collect(),
         leader: u64::from(!words.starts_with('w')),
         managers: Vec::new(),
-        leases: Agreement::Unknown,
-        users: Agreement::Unknown,
+        leases: ComparisonResult::Unknown,
+        users: ComparisonResult::Unknown,
         has_users: false,
         now: 0,
     }
 }
 
-fn check(saved: Option<&Replacement>, cases: &[(&str, &str, &str)]) {
+fn check(saved: Option<&MemberReplacement>, cases: &[(&str, &str, &str)]) {
     for (members, arguments, expected) in cases {
         let options = options(&line_of(&format!("member replace {arguments}")).unwrap()).unwrap();
         let step = format!("{:?}", plan::next_step(&cluster(members), saved, &options));
@@ -76,7 +76,7 @@ fn a_member_is_removed_only_if_the_others_are_healthy() {
 #[test]
 fn a_rerun_never_removes_another_member() {
     let peer_urls = vec!["http://m3:2380".to_owned()];
-    let saved = Replacement { name: "m3".to_owned(), old_id: 3, peer_urls, is_finished: false };
+    let saved = MemberReplacement { name: "m3".to_owned(), old_id: 3, peer_urls, is_finished: false };
     check(
         Some(&saved),
         &[
@@ -96,7 +96,7 @@ fn a_rerun_never_removes_another_member() {
         ],
     );
     check(
-        Some(&Replacement { is_finished: true, ..saved }),
+        Some(&MemberReplacement { is_finished: true, ..saved }),
         &[
             ("- - n", "m3 --id=3", "Finish {"),
             ("- - n", "m3 --peer-urls=http://a:1", "already replaced"),

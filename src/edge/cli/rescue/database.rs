@@ -4,24 +4,24 @@ use std::fs::File;
 use std::io::{self, Write as _};
 
 use etchd_member::recovery::OnProgress;
-use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
+use etchd_sequencer::etcd::snapshot::{SnapshotParts, SnapshotGenerator};
 use etchd_sequencer::node::View;
 use etchd_stdx::limits::response::SNAPSHOT_BLOB_BYTES;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 
 /// A database whose size has been measured. It can be written only once.
-pub(super) struct Database<'a> {
+pub(super) struct MeasuredDatabase<'a> {
     pub(super) bytes: u64,
     view: &'a View,
-    parts: Parts,
+    parts: SnapshotParts,
 }
 
-impl Database<'_> {
-    pub(super) fn measure(view: &View) -> Database<'_> {
-        let mut parts = Parts::new(Snapshot::new(view), SNAPSHOT_BLOB_BYTES);
+impl MeasuredDatabase<'_> {
+    pub(super) fn measure(view: &View) -> MeasuredDatabase<'_> {
+        let mut parts = SnapshotParts::new(SnapshotGenerator::new(view), SNAPSHOT_BLOB_BYTES);
         loop {
-            if let Some(bytes) = parts.measure(&view.kv, &mut Work::new(u32::MAX)) {
-                return Database { bytes, view, parts };
+            if let Some(bytes) = parts.measure(&view.kv, &mut WorkBudget::new(u32::MAX)) {
+                return MeasuredDatabase { bytes, view, parts };
             }
         }
     }
@@ -34,7 +34,7 @@ impl Database<'_> {
         on_progress: OnProgress<'_>,
     ) -> io::Result<()> {
         loop {
-            let step = self.parts.step(&self.view.kv, &mut Work::new(u32::MAX), |_, _| ());
+            let step = self.parts.step(&self.view.kv, &mut WorkBudget::new(u32::MAX), |_, _| ());
             let Some((part, remaining)) = step else { continue };
             on_part(&part);
             file.write_all(&part)?;

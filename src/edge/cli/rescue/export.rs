@@ -8,8 +8,8 @@ use std::path::Path;
 
 use aws_lc_rs::digest::{Context, SHA256};
 
-use super::database::Database;
-use super::{Contents, OfflineDataDir, Safeguards, read, with_progress};
+use super::database::MeasuredDatabase;
+use super::{OfflineState, OfflineDataDir, RecoverySafeguards, read, with_progress};
 use etchd_consensus::cluster::survivors::has_all_writes;
 use etchd_member::recovery::OnProgress;
 use etchd_platform::disk::sync_parent;
@@ -19,7 +19,7 @@ use etchd_sequencer::node::View;
 const LISTED_MAX: usize = 100;
 
 /// The result of an export.
-pub struct Exported {
+pub struct ExportResult {
     /// A description, with a line for each loss.
     pub report: String,
     /// True if no data was lost.
@@ -35,8 +35,8 @@ pub fn export(
     directory: &Path,
     log: Option<&Path>,
     file: &Path,
-    safeguards: &Safeguards,
-) -> Result<Exported, String> {
+    safeguards: &RecoverySafeguards,
+) -> Result<ExportResult, String> {
     // Fail before reading the data, which can be slow.
     if fs::symlink_metadata(file).is_ok() {
         return Err(exists(file));
@@ -79,7 +79,7 @@ pub fn export(
         view.auth.users().count()
     );
     let report = format!("{}{:<12} {saved}\n", describe(&contents, &notes), "saved");
-    Ok(Exported { report, is_whole: contents.lost.is_empty() })
+    Ok(ExportResult { report, is_whole: contents.lost.is_empty() })
 }
 
 fn exists(file: &Path) -> String {
@@ -87,7 +87,7 @@ fn exists(file: &Path) -> String {
 }
 
 /// One line for each repair, loss and note.
-fn describe(contents: &Contents, notes: &[String]) -> String {
+fn describe(contents: &OfflineState, notes: &[String]) -> String {
     let mut report = String::new();
     let mut list = |what: &str, texts: &[String]| {
         for text in texts.iter().take(LISTED_MAX) {
@@ -136,7 +136,7 @@ fn write(view: &View, path: &Path) -> io::Result<u64> {
 }
 
 fn fill(view: &View, file: &mut File, on_progress: OnProgress<'_>) -> io::Result<u64> {
-    let (mut database, mut sum) = (Database::measure(view), Context::new(&SHA256));
+    let (mut database, mut sum) = (MeasuredDatabase::measure(view), Context::new(&SHA256));
     database.write(file, |part| sum.update(part), on_progress)?;
     let sum = sum.finish();
     file.write_all(sum.as_ref())?;
@@ -147,11 +147,11 @@ fn fill(view: &View, file: &mut File, on_progress: OnProgress<'_>) -> io::Result
 mod tests {
     use super::*;
     use crate::rescue::salvage::empty;
-    use etchd_platform::disk::Scratch;
+    use etchd_platform::disk::ScratchDir;
 
     #[test]
     fn the_progress_ends_with_the_last_byte_before_the_checksum() {
-        let scratch = Scratch::new("export-progress");
+        let scratch = ScratchDir::new("export-progress");
         let mut file = File::create(scratch.0.join("saved.db")).expect("the folder is there");
         let (view, mut notes) = (View::at_rest(&mut empty(), Default::default()), Vec::new());
         let bytes =

@@ -16,17 +16,17 @@ mod salvage;
 use std::fs::File;
 use std::path::Path;
 
-pub use self::export::{Exported, export};
+pub use self::export::{ExportResult, export};
 pub use self::recover::run;
-pub use self::safeguards::Safeguards;
+pub use self::safeguards::RecoverySafeguards;
 use etchd_consensus::raft::EntryKind;
-use etchd_consensus::wal::{self, Identity, Outcome};
+use etchd_consensus::wal::{self, WalIdentity, RecoveryOutcome};
 use etchd_member::recovery::{self, OnProgress, RecoverError, recover_error};
 use etchd_platform::disk::{
     DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, is_rolling_back, own_directory, share_lock,
     two_states,
 };
-use etchd_platform::log::progress::{Progress, Unit};
+use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_platform::os::clock::Clock;
 use etchd_sequencer::node;
 use etchd_state::apply::Applier;
@@ -96,11 +96,11 @@ fn keep_servers_out(directory: &Path, shown: &Path) -> Result<Option<File>, Stri
 }
 
 /// The complete state of a stopped member.
-struct Contents {
+struct OfflineState {
     /// The state after applying the last WAL entry.
     state: Applier,
     /// The cluster and the member that the data belongs to, if that can be read.
-    identity: Option<Identity>,
+    identity: Option<WalIdentity>,
     /// Term and index of the last entry.
     last: (Term, LogIndex),
     /// The last entry that this member knows to be committed.
@@ -122,21 +122,21 @@ struct Contents {
 
 /// Runs `work`, and shows its progress in bytes on a terminal if it is slow.
 fn with_progress<T>(work: impl FnOnce(OnProgress<'_>) -> T) -> T {
-    let mut progress = Progress::on_terminal(Unit::Bytes);
+    let mut progress = ProgressDisplay::on_terminal(ProgressUnit::Bytes);
     let result = work(&mut |what, done, total| progress.note(what, done, total));
     progress.end();
     result
 }
 
 /// Reads the data as startup does, and falls back to salvaging it.
-fn read(data: &DataDirectory) -> Result<Contents, String> {
+fn read(data: &DataDirectory) -> Result<OfflineState, String> {
     let found = with_progress(|on_progress| {
-        recovery::read(wal::Config::standard(), data, Clock.entropy_u64(), on_progress)
+        recovery::read(wal::WalConfig::standard(), data, Clock.entropy_u64(), on_progress)
     });
     let salvage = || with_progress(|on_progress| salvage::salvage(data, on_progress));
     let (restored, log) = match found {
-        Ok((restored, Outcome::Log(log))) => (restored, log),
-        Ok((_, Outcome::NoLog(_))) => return salvage(),
+        Ok((restored, RecoveryOutcome::Log(log))) => (restored, log),
+        Ok((_, RecoveryOutcome::NoLog(_))) => return salvage(),
         Err(error) if error.is_other_version() => return Err(recover_error(error, data).to_string()),
         Err(RecoverError::UnderRepair) => {
             let error = recovery::under_repair(data);
@@ -144,14 +144,14 @@ fn read(data: &DataDirectory) -> Result<Contents, String> {
         }
         Err(_) => return salvage(),
     };
-    let mut contents = Contents {
+    let mut contents = OfflineState {
         committed_revision: Some(restored.store.revision()),
         state: Applier::new(restored.store, restored.replicated, lease_ttl_min()),
         identity: Some(log.identity),
         last: log.last,
         committed: log.hard_state.commit.max(restored.applied.1),
         has_uncommitted_change: false,
-        is_outdated_copy: log.verdict == wal::End::OutdatedCopy,
+        is_outdated_copy: log.verdict == wal::WalEnd::OutdatedCopy,
         is_auth_uncertain: false,
         lost: Vec::new(),
         repaired: Vec::new(),
@@ -171,5 +171,5 @@ fn read(data: &DataDirectory) -> Result<Contents, String> {
 
 /// The shortest TTL that a lease gets with the default election timeout, in seconds.
 fn lease_ttl_min() -> i64 {
-    node::Config::standard(0).ttl_seconds_min
+    node::NodeConfig::standard(0).ttl_seconds_min
 }

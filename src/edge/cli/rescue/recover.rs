@@ -5,26 +5,26 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::prompt::confirm;
-use super::safeguards::Plan;
-use super::{Contents, OfflineDataDir, Safeguards, lease_ttl_min, read, with_progress};
-use etchd_consensus::cluster::survivors::{InvalidSurvivors, Survivor, Verdict, evaluate};
+use super::safeguards::SafeguardPlan;
+use super::{OfflineState, OfflineDataDir, RecoverySafeguards, lease_ttl_min, read, with_progress};
+use etchd_consensus::cluster::survivors::{InvalidSurvivors, Survivor, SurvivorVerdict, evaluate};
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, MemberId};
 use etchd_consensus::wal;
-use etchd_member::recovery::{self, Found, recover_error, replace_state};
+use etchd_member::recovery::{self, DataDirContent, recover_error, replace_state};
 use etchd_platform::disk::{
-    DataDirectory, DiskOptions, MEMBER, OWN, Relocation, Syncs, is_inside, own_directory,
+    DataDirectory, DiskOptions, MEMBER, OWN, Relocation, SyncPolicy, is_inside, own_directory,
 };
 use etchd_platform::os::clock::Clock;
 use etchd_state::apply::Applier;
-use etchd_state::auth::Auth;
+use etchd_state::auth::AuthState;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::LogCursor;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{print, quoted};
 
 /// A data directory, and its WAL directory if that is separate.
-type Place = (PathBuf, Option<PathBuf>);
+type DataLocation = (PathBuf, Option<PathBuf>);
 
 /// Runs the command and returns the exit code: 0 if there is now a single-member cluster, and 1 if nothing was
 /// changed.
@@ -32,12 +32,12 @@ type Place = (PathBuf, Option<PathBuf>);
 /// # Errors
 /// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
-    let result = recover(&places(line)?, &Safeguards::parse(line)?, line.is_set("yes")?);
+    let result = recover(&places(line)?, &RecoverySafeguards::parse(line)?, line.is_set("yes")?);
     Ok(i32::from(result.inspect_err(|problem| eprintln!("etchd recover: {problem}")).is_err()))
 }
 
-fn places(line: &CommandLine) -> Result<Vec<Place>, String> {
-    let mut directories: Vec<Place> = Vec::new();
+fn places(line: &CommandLine) -> Result<Vec<DataLocation>, String> {
+    let mut directories: Vec<DataLocation> = Vec::new();
     for (flag, value) in &line.0 {
         match (*flag, directories.last_mut()) {
             (None, _) => directories.push((value.into(), None)),
@@ -54,7 +54,7 @@ fn places(line: &CommandLine) -> Result<Vec<Place>, String> {
     Ok(directories)
 }
 
-fn recover(directories: &[Place], safeguards: &Safeguards, is_agreed: bool) -> Result<(), String> {
+fn recover(directories: &[DataLocation], safeguards: &RecoverySafeguards, is_agreed: bool) -> Result<(), String> {
     let mut found = Vec::new();
     for (directory, log) in directories {
         // Lock all directories before reporting on any, because one running server invalidates the whole result.
@@ -65,7 +65,7 @@ fn recover(directories: &[Place], safeguards: &Safeguards, is_agreed: bool) -> R
     for (directory, offline) in found {
         print(&format!("{}\n", directory.display()));
         match look(&offline) {
-            Ok(Examined { survivor, change, auth, is_outdated_copy }) => {
+            Ok(MemberSummary { survivor, change, auth, is_outdated_copy }) => {
                 has_outdated_copy |= is_outdated_copy;
                 print(&describe(&survivor));
                 survivors.push(survivor);
@@ -121,7 +121,7 @@ fn recover(directories: &[Place], safeguards: &Safeguards, is_agreed: bool) -> R
     let (auth, may_lack_writes) = (&auths[verdict.newest], !verdict.is_complete || has_outdated_copy);
     let plan = safeguards.plan(revision, auth, may_lack_writes, may_lack_writes && auth.has_users());
     let is_alone = others.is_empty() && !own.is_learner;
-    if is_alone && plan.as_ref().is_ok_and(Plan::is_empty) && !read(&offline.data)?.has_uncommitted_change {
+    if is_alone && plan.as_ref().is_ok_and(SafeguardPlan::is_empty) && !read(&offline.data)?.has_uncommitted_change {
         print(&format!("\n{} has no other members: start it with its usual flags.\n", directory.display()));
         return Ok(());
     }
@@ -149,16 +149,16 @@ fn recover(directories: &[Place], safeguards: &Safeguards, is_agreed: bool) -> R
 }
 
 /// The summary of a member's data that is kept after the data is unloaded.
-struct Examined {
+struct MemberSummary {
     survivor: Survivor,
     /// The first record of its last committed revision.
     change: Option<Vec<u8>>,
-    auth: Auth,
+    auth: AuthState,
     is_outdated_copy: bool,
 }
 
 /// Reads the data of a member.
-fn look(offline: &OfflineDataDir) -> Result<Examined, String> {
+fn look(offline: &OfflineDataDir) -> Result<MemberSummary, String> {
     let mut contents = read(&offline.data)?;
     if let Some(corruption) = contents.lost.first().or(contents.repaired.first()) {
         return Err(format!("it is corrupt ({corruption})"));
@@ -179,11 +179,11 @@ fn look(offline: &OfflineDataDir) -> Result<Examined, String> {
         members,
     };
     let (change, auth) = (change_at(&mut contents, committed.1), contents.state.auth().clone());
-    Ok(Examined { survivor, change, auth, is_outdated_copy: contents.is_outdated_copy })
+    Ok(MemberSummary { survivor, change, auth, is_outdated_copy: contents.is_outdated_copy })
 }
 
 /// Returns the first record of a revision, unless a compaction may have removed some of them.
-fn change_at(contents: &mut Contents, revision: Revision) -> Option<Vec<u8>> {
+fn change_at(contents: &mut OfflineState, revision: Revision) -> Option<Vec<u8>> {
     let view = contents.state.store_mut().view();
     let record = view.next_record(&mut LogCursor::at(revision));
     let record = record.filter(|record| record.main() == revision && revision > view.compact_revision())?;
@@ -202,7 +202,7 @@ fn describe(survivor: &Survivor) -> String {
 }
 
 /// Describes which acknowledged writes the newest data may lack.
-fn losses(verdict: &Verdict, has_outdated_copy: bool) -> String {
+fn losses(verdict: &SurvivorVerdict, has_outdated_copy: bool) -> String {
     if has_outdated_copy && verdict.is_complete {
         return "A copy lacks the last writes of its original, which would be lost. If you still have the \
                 original, stop its member and copy it again.\n"
@@ -231,7 +231,7 @@ fn leave_others(
     log: &Path,
     own: &Member,
     others: &[&Member],
-    plan: &Plan,
+    plan: &SafeguardPlan,
 ) -> Result<(), String> {
     let wal_dir = Some(log.to_owned()).filter(|log| *log != own_directory(directory).join("log"));
     // A copy that dereferenced the symlink holds the data twice, and the two must not diverge.
@@ -240,12 +240,12 @@ fn leave_others(
             Relocation::begin(directory).and_then(|found| found.map(Relocation::carry_out).transpose());
         relocated.map_err(|error| error.to_string())?;
     }
-    let options = DiskOptions { data_dir: directory.to_owned(), wal_dir, syncs: Syncs::On };
+    let options = DiskOptions { data_dir: directory.to_owned(), wal_dir, syncs: SyncPolicy::On };
     let data = DataDirectory::open(&options).map_err(|error| error.to_string())?;
     let found = with_progress(|on_progress| {
-        recovery::recover(wal::Config::standard(), &data, Clock.entropy_u64(), on_progress)
+        recovery::recover(wal::WalConfig::standard(), &data, Clock.entropy_u64(), on_progress)
     });
-    let Found::Log(log) = found.map_err(|error| recover_error(error, &data).to_string())? else {
+    let DataDirContent::Log(log) = found.map_err(|error| recover_error(error, &data).to_string())? else {
         return Err(format!("{} no longer has a WAL", directory.display()));
     };
     let change = |kind, member: u64, context: Vec<u8>| ConfChange {

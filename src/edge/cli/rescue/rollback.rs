@@ -3,22 +3,22 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use super::database::Database;
+use super::database::MeasuredDatabase;
 use super::{OfflineDataDir, lease_ttl_min, with_progress};
 use etchd_consensus::cluster::releases;
 use etchd_consensus::raft;
-use etchd_consensus::wal::{self, Identity, Outcome};
+use etchd_consensus::wal::{self, WalIdentity, RecoveryOutcome};
 use etchd_member::config::arguments::from_arguments;
 use etchd_member::housekeeping::quota;
 use etchd_member::import::{StartFlags, etcd_cluster_version, rejection_in};
 use etchd_member::recovery::{self, data_error, raft_error, recover_error};
 use etchd_member::start::StartError;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, EtcdFiles, Layout, RollbackDirectory, has_data_of_etcd, has_former_layout,
+    DataDirectory, DiskError, EtcdFiles, DataDirLayout, RollbackDirectory, has_data_of_etcd, has_former_layout,
     has_note, is_in_use, is_mirrored, is_rolling_back, own_directory,
 };
 use etchd_platform::os::clock::Clock;
-use etchd_sequencer::etcd::rollback::{Rejection, Rollback, Version};
+use etchd_sequencer::etcd::rollback::{RollbackError, RollbackData, MinorVersion};
 use etchd_sequencer::etcd::snapshot::defragmented_bytes;
 use etchd_state::apply::Applier;
 use etchd_state::apply::alarms::kind;
@@ -31,8 +31,8 @@ const SETTLE: &str = "Start etchd, wait until it is healthy and /version is righ
     member, and stop it again.";
 
 /// The etcd release that will run on the converted data.
-struct Successor<'a> {
-    version: Version,
+struct TargetRelease<'a> {
+    version: MinorVersion,
     /// The version as it was given, perhaps with a patch number.
     release: &'a str,
     /// Its quota, if it overrides etchd's. `Some(None)` means unlimited.
@@ -53,13 +53,13 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     let quota = line
         .text("quota-backend-bytes")?
         .map(|bytes| from_arguments(&[format!("--quota-backend-bytes={bytes}")]));
-    let successor = Successor {
+    let successor = TargetRelease {
         version: parse_target(to)?,
         release: to.strip_prefix('v').unwrap_or(to),
         quota: quota.transpose()?.map(|config| config.sequencer.quota_bytes),
         allows_older_etcd: line.is_set("allow-older-etcd")?,
     };
-    Ok(match roll_back(&Layout::resolve(data_dir, path("wal-dir")), &successor) {
+    Ok(match roll_back(&DataDirLayout::resolve(data_dir, path("wal-dir")), &successor) {
         Ok(report) => print(&report),
         Err(problem) => {
             complain(&format!("etchd rollback: {problem}"));
@@ -73,14 +73,14 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     })
 }
 
-fn parse_target(text: &str) -> Result<Version, String> {
-    let (oldest, newest) = (Version::OLDEST, Version::own());
-    let target = Version::parse(text.strip_prefix('v').unwrap_or(text));
+fn parse_target(text: &str) -> Result<MinorVersion, String> {
+    let (oldest, newest) = (MinorVersion::OLDEST, MinorVersion::own());
+    let target = MinorVersion::parse(text.strip_prefix('v').unwrap_or(text));
     let target = target.filter(|target| (oldest..=newest).contains(target));
     target.ok_or_else(|| format!("--to: {text:?} is not an etcd version from {oldest} to {newest}"))
 }
 
-fn roll_back(layout: &Layout, successor: &Successor<'_>) -> Result<String, String> {
+fn roll_back(layout: &DataDirLayout, successor: &TargetRelease<'_>) -> Result<String, String> {
     let (data_dir, target) = (&*layout.data_dir, successor.version);
     let directory = RollbackDirectory::lock(layout).map_err(disk_problem)?;
     let shown = |path: &Path| visible(path.as_os_str().as_encoded_bytes());
@@ -110,8 +110,8 @@ fn roll_back(layout: &Layout, successor: &Successor<'_>) -> Result<String, Strin
 }
 
 /// Reads etcd's files back. An earlier run may have written them with other flags.
-fn verify(Layout { data_dir, etcd_wal_dir, .. }: &Layout, target: Version) -> Result<(), String> {
-    match etcd_cluster_version(data_dir, Some(etcd_wal_dir)).map(|version| Version::parse(&version?)) {
+fn verify(DataDirLayout { data_dir, etcd_wal_dir, .. }: &DataDirLayout, target: MinorVersion) -> Result<(), String> {
+    match etcd_cluster_version(data_dir, Some(etcd_wal_dir)).map(|version| MinorVersion::parse(&version?)) {
         Ok(Some(cluster)) if cluster > target => Err(format!(
             "the data is in etcd's format, but etcd {target} cannot start with its cluster version. Start etcd \
              {cluster}, and use etcd's own downgrade."
@@ -128,7 +128,7 @@ fn is_missing(path: &Path) -> bool {
 }
 
 /// Opens a data directory, which must contain only etchd's current layout.
-fn open(layout: &Layout) -> Result<OfflineDataDir, String> {
+fn open(layout: &DataDirLayout) -> Result<OfflineDataDir, String> {
     let data_dir = &layout.data_dir;
     let offline = OfflineDataDir::open(data_dir, layout.wal_dir.as_deref())?;
     if has_former_layout(data_dir) {
@@ -156,7 +156,7 @@ fn open(layout: &Layout) -> Result<OfflineDataDir, String> {
 }
 
 /// Reads the data as strictly as a server does. Salvaged data must not rejoin its cluster.
-fn read(data: &DataDirectory) -> Result<(Identity, Applier, raft::Start), String> {
+fn read(data: &DataDirectory) -> Result<(WalIdentity, Applier, raft::StartState), String> {
     data.reject_outdated_log()
         .map_err(data_error)
         .and_then(|()| recovery::check_memory(data))
@@ -166,9 +166,9 @@ fn read(data: &DataDirectory) -> Result<(Identity, Applier, raft::Start), String
         return Err(no_wal());
     }
     let found = with_progress(|on_progress| {
-        recovery::read_within_memory(wal::Config::standard(), data, Clock.entropy_u64(), on_progress)
+        recovery::read_within_memory(wal::WalConfig::standard(), data, Clock.entropy_u64(), on_progress)
     });
-    let (restored, Outcome::Log(mut log)) = found.map_err(|error| explain(recover_error(error, data)))?
+    let (restored, RecoveryOutcome::Log(mut log)) = found.map_err(|error| explain(recover_error(error, data)))?
     else {
         return Err(no_wal());
     };
@@ -187,16 +187,16 @@ fn read(data: &DataDirectory) -> Result<(Identity, Applier, raft::Start), String
 fn convert(
     directory: &RollbackDirectory,
     data: &DataDirectory,
-    successor: &Successor<'_>,
+    successor: &TargetRelease<'_>,
     quota: Option<u64>,
 ) -> Result<Vec<(&'static str, String)>, String> {
     let target = successor.version;
     let (identity, mut state, log) = read(data)?;
-    let rollback = Rollback::new(identity, &mut state, log).map_err(|error| error.to_string())?;
+    let rollback = RollbackData::new(identity, &mut state, log).map_err(|error| error.to_string())?;
     rollback.check(target).map_err(|rejection| explain_rejection(rejection, target))?;
     let view = &rollback.view;
     check_rules(&rollback, successor)?;
-    let mut database = Database::measure(view);
+    let mut database = MeasuredDatabase::measure(view);
     // Values can take twice their size in etcd's pages.
     let unapplied: u64 = rollback.tail.iter().map(|entry| 2 * entry.payload.len() as u64).sum();
     let needed = database.bytes.max(defragmented_bytes(view)) + unapplied;
@@ -233,7 +233,7 @@ fn convert(
 }
 
 /// Rejects an etcd release that would diverge from the other members.
-fn check_rules(Rollback { identity, view, .. }: &Rollback, successor: &Successor<'_>) -> Result<(), String> {
+fn check_rules(RollbackData { identity, view, .. }: &RollbackData, successor: &TargetRelease<'_>) -> Result<(), String> {
     let (has_users, release) = (view.auth.is_enabled(), successor.release);
     let has_others = view.members.iter().any(|member| member.id != identity.member_id);
     let matters =
@@ -257,25 +257,25 @@ fn explain(error: StartError) -> String {
     format!("{error}\nWhat to do: {}", error.advice())
 }
 
-fn explain_rejection(rejection: Rejection, target: Version) -> String {
+fn explain_rejection(rejection: RollbackError, target: MinorVersion) -> String {
     let (reason, next_step) = match rejection {
-        Rejection::Removed => (
+        RollbackError::Removed => (
             "this member was removed from its cluster".to_owned(),
             "Add it again with `etcdctl member add`, and start etcd with an empty data directory.".to_owned(),
         ),
-        Rejection::Unsettled => (
+        RollbackError::Unsettled => (
             "this member has not finished joining, or has not recorded the new cluster version".to_owned(),
             SETTLE.to_owned(),
         ),
-        Rejection::SecondLearner => (
+        RollbackError::SecondLearner => (
             "this member has not recorded whether --max-learners allowed a second learner".to_owned(),
             SETTLE.to_owned(),
         ),
-        Rejection::ClusterNewer(cluster @ Version(major, minor)) => {
+        RollbackError::ClusterNewer(cluster @ MinorVersion(major, minor)) => {
             let mut step = format!("Use --to {cluster}.");
             let mut lowest = cluster;
-            if cluster == Version::own() {
-                lowest = Version(major, minor - 1);
+            if cluster == MinorVersion::own() {
+                lowest = MinorVersion(major, minor - 1);
                 step += &format!(
                     " Or start etchd, run `etcdctl downgrade enable {lowest}`, wait until /version reports that \
                      cluster version, run `etcdctl defrag --cluster`, and use --to {lowest}."
@@ -287,13 +287,13 @@ fn explain_rejection(rejection: Rejection, target: Version) -> String {
             }
             (format!("the cluster version is {cluster}"), step)
         }
-        Rejection::ClusterOlder(cluster) => (
+        RollbackError::ClusterOlder(cluster) => (
             format!("the cluster version is {cluster}, and etcd does not support skipping a minor version"),
             format!(
                 "Use --to {cluster}, or first restart all members as etchd with --keep-cluster-version=false."
             ),
         ),
-        Rejection::OtherDowngrade(other) => (
+        RollbackError::OtherDowngrade(other) => (
             format!("a downgrade to {other} is in progress"),
             "Start etchd and run `etcdctl downgrade cancel`.".to_owned(),
         ),
@@ -321,7 +321,7 @@ mod tests {
     #[test]
     fn arguments_are_checked_before_any_file_is_read() {
         for text in ["3.6", "3.6.4", "v3.6.4", "3.6.4-0"] {
-            assert_eq!(parse_target(text), Ok(Version(3, 6)));
+            assert_eq!(parse_target(text), Ok(MinorVersion(3, 6)));
         }
         for (arguments, text) in [
             ("--to 3.6", "--data-dir is required"),

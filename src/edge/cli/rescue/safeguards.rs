@@ -4,7 +4,7 @@ use std::path::Path;
 
 use etchd_state::api::requests::Secret;
 use etchd_state::apply::Applier;
-use etchd_state::auth::{Auth, PasswordHash, ROOT, User};
+use etchd_state::auth::{AuthState, PasswordHash, ROOT, User};
 use etchd_state::credentials::password;
 use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
@@ -14,27 +14,27 @@ const REVISION_BUMP_DEFAULT: Revision = 1_000_000_000;
 
 /// The operator's choices for `etchd recover` and `etchd inspect --export`.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Safeguards {
+pub struct RecoverySafeguards {
     bump: Option<Revision>,
     root_password: Option<PasswordHash>,
     allows_stale_auth: bool,
 }
 
 /// The changes to make to a recovered state.
-pub(super) struct Plan {
+pub(super) struct SafeguardPlan {
     /// The revision after the bump.
     revision: Option<Revision>,
-    auth: Option<Auth>,
+    auth: Option<AuthState>,
     /// One sentence for each change.
     pub(super) notes: Vec<String>,
 }
 
-impl Safeguards {
+impl RecoverySafeguards {
     /// Reads the flags and the password file.
     ///
     /// # Errors
     /// A flag or the password is invalid.
-    pub fn parse(line: &CommandLine) -> Result<Safeguards, String> {
+    pub fn parse(line: &CommandLine) -> Result<RecoverySafeguards, String> {
         let bump = line.text("bump-revision")?.map(|text| {
             let number = text.parse().ok().filter(|number: &Revision| *number >= 0);
             number.ok_or_else(|| format!("--bump-revision {text:?} is not a non-negative integer"))
@@ -46,7 +46,7 @@ impl Safeguards {
         let root_password = file.map(|file| {
             hash_password_in(file.as_ref()).map_err(|error| format!("--root-password-file {file:?}: {error}"))
         });
-        Ok(Safeguards {
+        Ok(RecoverySafeguards {
             bump: bump.transpose()?,
             root_password: root_password.transpose()?,
             allows_stale_auth,
@@ -60,10 +60,10 @@ impl Safeguards {
     pub(super) fn plan(
         &self,
         revision: Revision,
-        auth: &Auth,
+        auth: &AuthState,
         may_lack_writes: bool,
         is_auth_uncertain: bool,
-    ) -> Result<Plan, String> {
+    ) -> Result<SafeguardPlan, String> {
         let mut notes = Vec::new();
         let bump = self.bump.unwrap_or(if may_lack_writes { REVISION_BUMP_DEFAULT } else { 0 });
         // Later writes need revisions, too.
@@ -93,13 +93,13 @@ impl Safeguards {
             let root = User { name: ROOT.into(), password, roles: vec![ROOT.into()], no_password: false };
             // JWTs carry the auth revision, which must not be reused either.
             let revision = auth.revision().saturating_add(REVISION_BUMP_DEFAULT.unsigned_abs());
-            Auth::restore(true, revision, vec![root], Vec::new())
+            AuthState::restore(true, revision, vec![root], Vec::new())
         });
-        Ok(Plan { revision: bumped, auth, notes })
+        Ok(SafeguardPlan { revision: bumped, auth, notes })
     }
 }
 
-impl Plan {
+impl SafeguardPlan {
     pub(super) fn is_empty(&self) -> bool {
         self.revision.is_none() && self.auth.is_none()
     }
@@ -130,10 +130,10 @@ fn hash_password_in(file: &Path) -> Result<PasswordHash, String> {
 mod tests {
     use super::*;
     use etchd_member::config::commands::line_of;
-    use etchd_platform::disk::Scratch;
+    use etchd_platform::disk::ScratchDir;
 
-    fn parse(flags: &str) -> Result<Safeguards, String> {
-        Safeguards::parse(&line_of(&format!("recover dir {flags}"))?)
+    fn parse(flags: &str) -> Result<RecoverySafeguards, String> {
+        RecoverySafeguards::parse(&line_of(&format!("recover dir {flags}"))?)
     }
 
     #[test]
@@ -145,14 +145,14 @@ mod tests {
             ("--bump-revision 5", false, Ok(Some(12))),
             ("--bump-revision 9223372036854775800", false, Err("the revision bump is too large".to_owned())),
         ] {
-            let plan = parse(flags).unwrap().plan(7, &Auth::default(), may_lack_writes, false);
+            let plan = parse(flags).unwrap().plan(7, &AuthState::default(), may_lack_writes, false);
             assert_eq!(plan.map(|plan| plan.revision), expected, "{flags}");
         }
     }
 
     #[test]
     fn invalid_flags_and_passwords_are_rejected() {
-        let scratch = Scratch::new("safeguards");
+        let scratch = ScratchDir::new("safeguards");
         let file = scratch.0.join("password");
         let flag = format!("--root-password-file {}", file.display());
         for (text, flags, error) in [

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::{Contents, lease_ttl_min};
+use super::{OfflineState, lease_ttl_min};
 use etchd_consensus::wal::{self, RecoveryStart, SalvagedLog, SegmentBlock};
 use etchd_member::recovery::OnProgress;
 use etchd_platform::disk::DataDirectory;
@@ -18,12 +18,12 @@ use etchd_state::apply::Applier;
 use etchd_state::apply::align::last_applied;
 use etchd_state::apply::replay::replay;
 use etchd_state::checkpoint::{
-    FormatError, LEASE_TTL_UNKNOWN, Manifest, Replicated, Restore, SegmentEntry, in_order, rebuild, repair,
+    FormatError, LEASE_TTL_UNKNOWN, Manifest, ReplicatedState, CheckpointReader, SegmentEntry, in_order, rebuild, repair,
 };
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::types::{LogIndex, Revision, Term};
 use etchd_store::files::FileName;
-use etchd_store::mvcc::{CheckedImage, LostRecords, Marks, SalvagedSegment, salvage_segment};
+use etchd_store::mvcc::{CheckedImage, LostRecords, StoreMetadata, SalvagedSegment, salvage_segment};
 use etchd_store::revfile::DeadRecords;
 
 /// The label in the progress display.
@@ -31,13 +31,13 @@ const SALVAGING: &str = "salvaging readable data";
 
 /// The losses and repairs found while reading the files.
 #[derive(Default)]
-struct Findings {
+struct SalvageFindings {
     lost: Vec<String>,
     repaired: Vec<String>,
 }
 
 /// The readable part of a checkpoint.
-struct Checkpoint {
+struct SalvagedCheckpoint {
     state: Applier,
     /// The last entry applied to the state, if known.
     applied: Option<(Term, LogIndex)>,
@@ -47,11 +47,11 @@ struct Checkpoint {
 }
 
 /// Salvages the checkpoint and replays the readable WAL entries on it.
-pub(super) fn salvage(data: &DataDirectory, on_progress: OnProgress<'_>) -> Result<Contents, String> {
-    let mut findings = Findings::default();
+pub(super) fn salvage(data: &DataDirectory, on_progress: OnProgress<'_>) -> Result<OfflineState, String> {
+    let mut findings = SalvageFindings::default();
     let names = data.files().names().map_err(|error| error.to_string())?;
     let segments = log_segments(data)?;
-    let manifest = match Restore::newest(&names) {
+    let manifest = match CheckpointReader::newest(&names) {
         None => None,
         Some(name) => findings.decode(data, name, Manifest::decode)?,
     };
@@ -64,7 +64,7 @@ pub(super) fn salvage(data: &DataDirectory, on_progress: OnProgress<'_>) -> Resu
             if has_checkpoint && !log.entries.contains_key(&LogIndex(1)) {
                 findings.files(data, &names, on_progress)?
             } else {
-                Checkpoint {
+                SalvagedCheckpoint {
                     state: empty(),
                     applied: Some(Default::default()),
                     start: RecoveryStart::WHOLE,
@@ -82,13 +82,13 @@ pub(super) fn salvage(data: &DataDirectory, on_progress: OnProgress<'_>) -> Resu
 
 /// The state before the first entry.
 pub(super) fn empty() -> Applier {
-    let marks = Marks { revision: 1, compact_revision: -1, cleaned_revision: 0, next_file: 1, keys: 0 };
+    let marks = StoreMetadata { revision: 1, compact_revision: -1, cleaned_revision: 0, next_file: 1, keys: 0 };
     let (store, replicated) =
-        rebuild(marks, Vec::new(), Some(Replicated::default()), Clock.entropy_u64(), system::PAGES);
+        rebuild(marks, Vec::new(), Some(ReplicatedState::default()), Clock.entropy_u64(), system::PAGES);
     Applier::new(store, replicated, lease_ttl_min())
 }
 
-impl Findings {
+impl SalvageFindings {
     /// Decodes a manifest or state file, repairing a flipped bit. Returns `None` if it is missing or beyond
     /// repair.
     fn decode<T>(
@@ -121,7 +121,7 @@ impl Findings {
         number: u64,
         manifest: Manifest,
         on_progress: OnProgress<'_>,
-    ) -> Result<Checkpoint, String> {
+    ) -> Result<SalvagedCheckpoint, String> {
         let Manifest { applied, marks, segments, log: start, .. } = manifest;
         let mut kept: Vec<(CheckedImage, DeadRecords)> = Vec::new();
         let total = segments.iter().fold(0, |sum: u64, segment| sum.saturating_add(segment.bytes));
@@ -148,7 +148,7 @@ impl Findings {
         let lacks_state = state.is_none();
         let (store, replicated) = rebuild(marks, kept, state, Clock.entropy_u64(), system::PAGES);
         let state = Applier::new(store, replicated, lease_ttl_min());
-        Ok(Checkpoint { state, applied: Some(applied), start, lacks_state })
+        Ok(SalvagedCheckpoint { state, applied: Some(applied), start, lacks_state })
     }
 
     /// Reads the files of a checkpoint without its manifest.
@@ -157,7 +157,7 @@ impl Findings {
         data: &DataDirectory,
         names: &[FileName],
         on_progress: OnProgress<'_>,
-    ) -> Result<Checkpoint, String> {
+    ) -> Result<SalvagedCheckpoint, String> {
         self.lost.push(format!(
             "the checkpoint manifest in {}: keys that were deleted before the last compaction may \
              reappear, and the history is gone",
@@ -188,18 +188,18 @@ impl Findings {
         let segments = in_order(found);
         let revision = segments.last().map_or(1, |(image, _)| image.span()[1].0);
         let next_file = names.iter().map(|name| name.number()).max().unwrap_or(0) + 1;
-        let marks = Marks { revision, compact_revision: revision, cleaned_revision: 0, next_file, keys: 0 };
+        let marks = StoreMetadata { revision, compact_revision: revision, cleaned_revision: 0, next_file, keys: 0 };
         let newest = names.iter().filter(|name| matches!(name, FileName::State(_))).max();
         let state = newest.map_or(Ok(None), |name| self.state(data, name.number()))?;
         let lacks_state = state.is_none();
         let (store, replicated) = rebuild(marks, segments, state, Clock.entropy_u64(), system::PAGES);
         let state = Applier::new(store, replicated, lease_ttl_min());
-        Ok(Checkpoint { state, applied: None, start: RecoveryStart::WHOLE, lacks_state })
+        Ok(SalvagedCheckpoint { state, applied: None, start: RecoveryStart::WHOLE, lacks_state })
     }
 
-    fn state(&mut self, data: &DataDirectory, number: u64) -> Result<Option<Replicated>, String> {
+    fn state(&mut self, data: &DataDirectory, number: u64) -> Result<Option<ReplicatedState>, String> {
         let name = FileName::State(number);
-        let state = self.decode(data, name, Replicated::decode)?.map(|(_, state)| state);
+        let state = self.decode(data, name, ReplicatedState::decode)?.map(|(_, state)| state);
         if state.is_none() {
             self.lost.push(format!(
                 "{}: all users and roles (so writes that they denied since the checkpoint may be applied) and \
@@ -236,8 +236,8 @@ impl Findings {
     }
 
     /// Replays the WAL on top of the checkpoint.
-    fn go_on(mut self, data: &DataDirectory, checkpoint: Checkpoint, log: &SalvagedLog) -> Contents {
-        let Checkpoint { mut state, applied, lacks_state, .. } = checkpoint;
+    fn go_on(mut self, data: &DataDirectory, checkpoint: SalvagedCheckpoint, log: &SalvagedLog) -> OfflineState {
+        let SalvagedCheckpoint { mut state, applied, lacks_state, .. } = checkpoint;
         let path = data.log().path().display().to_string();
         if log.repaired > 0 {
             self.repaired.push(flipped_bits(log.repaired, &path));
@@ -274,9 +274,9 @@ impl Findings {
                 state.store().revision()
             ));
         }
-        let Findings { lost, repaired } = self;
+        let SalvageFindings { lost, repaired } = self;
         let may_lack_entries = !has_manifest || lost.len() > lost_before;
-        Contents {
+        OfflineState {
             state,
             identity: log.identity,
             last,

@@ -4,18 +4,18 @@ use std::fmt;
 
 use prost::Message;
 
-use etchd_platform::grpc_client::Connection;
+use etchd_platform::grpc_client::AuthenticatedConnection;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::NOT_LOCAL;
-use etchd_state::usage::Window;
+use etchd_state::usage::ReportWindow;
 use etchd_state::usage::messages::{SizeRequest, SizeResponse, TopRequest, TopResponse};
 use etchd_stdx::text::visible;
 use etchd_tool::messages::{MemberListResponse, StatusResponse};
-use etchd_tool::remote::{CallError, Servers, call};
+use etchd_tool::remote::{CallError, RemoteServers, call};
 
 /// Why a server returned no statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(super) enum StatsFailure {
     /// The server does not implement the service.
     IsEtcd,
     /// Authentication is off, and the server is on another machine.
@@ -26,69 +26,69 @@ pub(super) enum Failure {
     Other(String),
 }
 
-impl Failure {
+impl StatsFailure {
     /// False if the server has no statistics to return.
     pub(super) fn is_error(&self) -> bool {
-        !matches!(self, Failure::IsEtcd | Failure::NotStarted)
+        !matches!(self, StatsFailure::IsEtcd | StatsFailure::NotStarted)
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for StatsFailure {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::IsEtcd => formatter.write_str("etcd, which has no load statistics"),
-            Failure::NotLocal => formatter.write_str(&NOT_LOCAL.message),
-            Failure::NotStarted => formatter.write_str("not started yet"),
-            Failure::Other(why) => formatter.write_str(&visible(why)),
+            StatsFailure::IsEtcd => formatter.write_str("etcd, which has no load statistics"),
+            StatsFailure::NotLocal => formatter.write_str(&NOT_LOCAL.message),
+            StatsFailure::NotStarted => formatter.write_str("not started yet"),
+            StatsFailure::Other(why) => formatter.write_str(&visible(why)),
         }
     }
 }
 
 /// A client for one server, which reuses its connection until a call fails.
 pub(super) struct UsageClient<'a> {
-    servers: &'a Servers,
+    servers: &'a RemoteServers,
     endpoint: &'a str,
-    connection: Option<Connection>,
+    connection: Option<AuthenticatedConnection>,
 }
 
 impl<'a> UsageClient<'a> {
-    pub(super) fn new(servers: &'a Servers, endpoint: &'a str) -> UsageClient<'a> {
+    pub(super) fn new(servers: &'a RemoteServers, endpoint: &'a str) -> UsageClient<'a> {
         UsageClient { servers, endpoint, connection: None }
     }
 
-    pub(super) fn top(&mut self, window: Window) -> Result<TopResponse, Failure> {
+    pub(super) fn top(&mut self, window: ReportWindow) -> Result<TopResponse, StatsFailure> {
         self.call(Rpc::UsageTop, &TopRequest { window: window as u32 })
     }
 
-    pub(super) fn size(&mut self, request: &SizeRequest) -> Result<SizeResponse, Failure> {
+    pub(super) fn size(&mut self, request: &SizeRequest) -> Result<SizeResponse, StatsFailure> {
         self.call(Rpc::UsageSize, request)
     }
 
-    pub(super) fn status(&mut self) -> Result<StatusResponse, Failure> {
+    pub(super) fn status(&mut self) -> Result<StatusResponse, StatsFailure> {
         self.call(Rpc::Status, &())
     }
 
     /// This server's local member list, which needs no quorum.
-    pub(super) fn members(&mut self) -> Result<MemberListResponse, Failure> {
+    pub(super) fn members(&mut self) -> Result<MemberListResponse, StatsFailure> {
         self.call(Rpc::MemberList, &())
     }
 
     /// True if a connection is open and uses TLS.
     pub(super) fn is_secure(&self) -> bool {
-        self.connection.as_ref().is_some_and(Connection::is_secure)
+        self.connection.as_ref().is_some_and(AuthenticatedConnection::is_secure)
     }
 
-    fn call<A: Message + Default>(&mut self, rpc: Rpc, request: &impl Message) -> Result<A, Failure> {
+    fn call<A: Message + Default>(&mut self, rpc: Rpc, request: &impl Message) -> Result<A, StatsFailure> {
         let connection = self.connection.take().map_or_else(|| self.servers.connect(self.endpoint), Ok);
-        let mut connection = connection.map_err(Failure::Other)?;
+        let mut connection = connection.map_err(StatsFailure::Other)?;
         let response = match call(&mut connection, rpc, &request.encode_to_vec()) {
             Ok(response) => Ok(response),
-            Err(CallError::Unimplemented) => Err(Failure::IsEtcd),
+            Err(CallError::Unimplemented) => Err(StatsFailure::IsEtcd),
             Err(CallError::Rejected(rejection)) if rejection.text == NOT_LOCAL.message => {
-                Err(Failure::NotLocal)
+                Err(StatsFailure::NotLocal)
             }
             // The token may have expired, so the next call logs in again.
-            Err(error) => return Err(Failure::Other(error.to_string())),
+            Err(error) => return Err(StatsFailure::Other(error.to_string())),
         };
         self.connection = Some(connection);
         response

@@ -12,15 +12,15 @@ use termion::raw::IntoRawMode as _;
 use termion::screen::IntoAlternateScreen as _;
 use termion::{clear, color, cursor, style};
 
-use super::client::{Failure, UsageClient};
-use super::members::{MemberSample, Probe, Target};
-use super::summary::{Choice, MEASURES, Summary};
+use super::client::{StatsFailure, UsageClient};
+use super::members::{MemberSample, MemberPoller, TargetMember};
+use super::summary::{DisplayOptions, MEASURES, TopSummary};
 use super::{screen, text};
 use etchd_platform::os::clock::Clock;
-use etchd_platform::os::signals::{self, Signals};
-use etchd_state::usage::Window;
+use etchd_platform::os::signals::{self, StopSignals};
+use etchd_state::usage::ReportWindow;
 use etchd_state::usage::messages::{SizeRequest, SizeResponse};
-use etchd_tool::remote::Servers;
+use etchd_tool::remote::RemoteServers;
 
 /// The interval between polls of a member.
 const REFRESH: Duration = Duration::from_secs(1);
@@ -38,17 +38,17 @@ enum ScreenEvent {
 }
 
 /// Shows the view until the user quits, and returns the exit code.
-pub(super) fn run(servers: Servers, targets: Vec<Target>, choice: Choice) -> i32 {
+pub(super) fn run(servers: RemoteServers, targets: Vec<TargetMember>, choice: DisplayOptions) -> i32 {
     let (servers, (sender, events)) = (Arc::new(servers), channel());
-    let begin = |(member, target): (usize, Target)| {
+    let begin = |(member, target): (usize, TargetMember)| {
         let (servers, sender, (request, requested)) = (Arc::clone(&servers), sender.clone(), channel());
         thread::spawn(move || {
-            poll(Probe::new(&servers, &target), member, choice.window, &requested, &sender)
+            poll(MemberPoller::new(&servers, &target), member, choice.window, &requested, &sender)
         });
         request
     };
-    let windows: Vec<Sender<Window>> = targets.iter().cloned().enumerate().map(begin).collect();
-    let waiting = |target: &Target| target.placeholder(Failure::Other("no response yet".to_owned()));
+    let windows: Vec<Sender<ReportWindow>> = targets.iter().cloned().enumerate().map(begin).collect();
+    let waiting = |target: &TargetMember| target.placeholder(StatsFailure::Other("no response yet".to_owned()));
     let responses = targets.iter().map(waiting).collect();
     let (for_sizes, sizes) = (Arc::clone(&servers), sender.clone());
     thread::spawn(move || poll_sizes(&for_sizes, &targets, &sizes));
@@ -58,7 +58,7 @@ pub(super) fn run(servers: Servers, targets: Vec<Target>, choice: Choice) -> i32
         keys.map(ScreenEvent::Key).try_for_each(|key| sender.send(key).ok())
     });
     // Treat a signal as the quit key, so that the terminal is restored.
-    let shown = Signals::install().and_then(|mut signals| {
+    let shown = StopSignals::install().and_then(|mut signals| {
         signals.on_signal(move || _ = for_signal.send(ScreenEvent::Key(Key::Char('q'))))?;
         show(responses, choice, &windows, &events)
     });
@@ -73,10 +73,10 @@ pub(super) fn run(servers: Servers, targets: Vec<Target>, choice: Choice) -> i32
 
 /// Polls a member periodically, and immediately when the user selects another time window.
 fn poll(
-    mut probe: Probe<'_>,
+    mut probe: MemberPoller<'_>,
     member: usize,
-    mut window: Window,
-    requested: &Receiver<Window>,
+    mut window: ReportWindow,
+    requested: &Receiver<ReportWindow>,
     events: &Sender<ScreenEvent>,
 ) {
     while events.send(ScreenEvent::Response(member, Box::new(probe.look(window)))).is_ok() {
@@ -88,7 +88,7 @@ fn poll(
     }
 }
 
-fn poll_sizes(servers: &Servers, targets: &[Target], events: &Sender<ScreenEvent>) {
+fn poll_sizes(servers: &RemoteServers, targets: &[TargetMember], events: &Sender<ScreenEvent>) {
     loop {
         let began = Clock.now();
         let request =
@@ -103,15 +103,15 @@ fn poll_sizes(servers: &Servers, targets: &[Target], events: &Sender<ScreenEvent
 
 fn show(
     mut responses: Vec<MemberSample>,
-    mut choice: Choice,
-    windows: &[Sender<Window>],
+    mut choice: DisplayOptions,
+    windows: &[Sender<ReportWindow>],
     events: &Receiver<ScreenEvent>,
 ) -> io::Result<()> {
     let mut terminal = cursor::HideCursor::from(io::stdout().into_raw_mode()?.into_alternate_screen()?);
     let mut sizes = None;
     loop {
         let size = terminal_size();
-        draw(&mut terminal, &Summary::new(&responses, sizes.as_ref(), choice), size)?;
+        draw(&mut terminal, &TopSummary::new(&responses, sizes.as_ref(), choice), size)?;
         let mut next = events.recv_timeout(RESIZE_CHECK);
         while matches!(next, Err(RecvTimeoutError::Timeout)) && terminal_size() == size {
             next = events.recv_timeout(RESIZE_CHECK);
@@ -124,7 +124,7 @@ fn show(
                 return Ok(());
             }
             Ok(ScreenEvent::Key(Key::Char('t'))) => {
-                choice.window = Window::ALL[(choice.window as usize + 1) % Window::ALL.len()].0;
+                choice.window = ReportWindow::ALL[(choice.window as usize + 1) % ReportWindow::ALL.len()].0;
                 windows.iter().for_each(|member| {
                     member.send(choice.window).expect("its thread runs until the view ends")
                 });
@@ -143,7 +143,7 @@ pub(super) fn terminal_size() -> (u16, u16) {
     termion::terminal_size().ok().filter(|(width, height)| *width > 0 && *height > 0).unwrap_or((80, 24))
 }
 
-fn draw(terminal: &mut impl Write, summary: &Summary<'_>, (width, height): (u16, u16)) -> io::Result<()> {
+fn draw(terminal: &mut impl Write, summary: &TopSummary<'_>, (width, height): (u16, u16)) -> io::Result<()> {
     let (width, mut frame) = (usize::from(width), Vec::new());
     let mut lines = screen::table(summary, (width, usize::from(height) - 1));
     lines.resize(usize::from(height) - 1, String::new());

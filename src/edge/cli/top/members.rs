@@ -1,34 +1,34 @@
 //! The members that `etchd top` shows, their endpoints, and their responses.
 
-use super::client::{Failure, UsageClient};
-use super::state::{Condition, state_of};
+use super::client::{StatsFailure, UsageClient};
+use super::state::{MemberCondition, state_of};
 use etchd_state::api::status::NOT_SUPPORTED_FOR_LEARNER;
-use etchd_state::usage::Window;
+use etchd_state::usage::ReportWindow;
 use etchd_state::usage::messages::{ListedMember, MemberState, TopResponse};
 use etchd_tool::messages::StatusResponse;
-use etchd_tool::remote::{Servers, usable_urls};
+use etchd_tool::remote::{RemoteServers, usable_urls};
 
 /// A member to show.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct TargetMember {
     /// Its addresses, in the order in which they are tried. A member that has never run has none.
     pub(super) endpoints: Vec<String>,
     /// Its ID and name, if it came from the member list.
     listed: Option<(u64, String)>,
 }
 
-impl Target {
+impl TargetMember {
     /// One target for each of `--endpoints`.
-    pub(super) fn given(servers: &Servers) -> Vec<Target> {
+    pub(super) fn given(servers: &RemoteServers) -> Vec<TargetMember> {
         servers
             .endpoints
             .iter()
-            .map(|endpoint| Target { endpoints: vec![endpoint.clone()], listed: None })
+            .map(|endpoint| TargetMember { endpoints: vec![endpoint.clone()], listed: None })
             .collect()
     }
 
     /// A placeholder sample for when it has not responded.
-    pub(super) fn placeholder(&self, failure: Failure) -> MemberSample {
+    pub(super) fn placeholder(&self, failure: StatsFailure) -> MemberSample {
         self.name(MemberSample::new(self.endpoints.first().map_or("", String::as_str), Err(failure), None))
     }
 
@@ -44,7 +44,7 @@ impl Target {
 ///
 /// # Errors
 /// One line per endpoint, saying why it returned no list.
-pub(super) fn list(servers: &Servers) -> Result<Vec<Target>, String> {
+pub(super) fn list(servers: &RemoteServers) -> Result<Vec<TargetMember>, String> {
     let mut failures = Vec::new();
     for endpoint in &servers.endpoints {
         let mut requester = UsageClient::new(servers, endpoint);
@@ -57,13 +57,13 @@ pub(super) fn list(servers: &Servers) -> Result<Vec<Target>, String> {
 }
 
 /// Returns the ID of the queried member, and the member list.
-fn request_member_list(requester: &mut UsageClient<'_>) -> Result<(u64, Vec<ListedMember>), Failure> {
-    let other = |why: &str| Failure::Other(why.to_owned());
+fn request_member_list(requester: &mut UsageClient<'_>) -> Result<(u64, Vec<ListedMember>), StatsFailure> {
+    let other = |why: &str| StatsFailure::Other(why.to_owned());
     match requester.members() {
         Ok(list) if !list.members.is_empty() => Ok((list.header.member_id, list.members)),
-        Ok(_) | Err(Failure::IsEtcd) => Err(other("this server lists no members")),
-        Err(Failure::Other(why)) if why == NOT_SUPPORTED_FOR_LEARNER.message => {
-            match requester.top(Window::Now) {
+        Ok(_) | Err(StatsFailure::IsEtcd) => Err(other("this server lists no members")),
+        Err(StatsFailure::Other(why)) if why == NOT_SUPPORTED_FOR_LEARNER.message => {
+            match requester.top(ReportWindow::Now) {
                 Ok(report) if !report.members.is_empty() => Ok((report.member_id, report.members)),
                 _ => Err(other("this learner lists no members: specify a voter in --endpoints")),
             }
@@ -73,7 +73,7 @@ fn request_member_list(requester: &mut UsageClient<'_>) -> Result<(u64, Vec<List
 }
 
 /// The members, sorted by name. Member `own` responded at `endpoint`, over TLS if `is_secure`.
-fn targets(mut members: Vec<ListedMember>, own: u64, endpoint: &str, is_secure: bool) -> Vec<Target> {
+fn targets(mut members: Vec<ListedMember>, own: u64, endpoint: &str, is_secure: bool) -> Vec<TargetMember> {
     members.sort_by(|a, b| (a.name.is_empty(), &a.name, a.id).cmp(&(b.name.is_empty(), &b.name, b.id)));
     let target = |ListedMember { id, name, client_urls, .. }| {
         let mut endpoints = usable_urls(&client_urls, is_secure);
@@ -81,7 +81,7 @@ fn targets(mut members: Vec<ListedMember>, own: u64, endpoint: &str, is_secure: 
         if id == own {
             endpoints.insert(0, endpoint.to_owned());
         }
-        Target { endpoints, listed: Some((id, name)) }
+        TargetMember { endpoints, listed: Some((id, name)) }
     };
     members.into_iter().map(target).collect()
 }
@@ -94,14 +94,14 @@ pub(super) struct MemberSample {
     pub(super) id: Option<u64>,
     pub(super) name: Option<String>,
     pub(super) state: Option<MemberState>,
-    pub(super) figures: Result<TopResponse, Failure>,
+    pub(super) figures: Result<TopResponse, StatsFailure>,
 }
 
 impl MemberSample {
     /// `status` is the fallback for whatever `figures` lacks.
     pub(super) fn new(
         endpoint: &str,
-        figures: Result<TopResponse, Failure>,
+        figures: Result<TopResponse, StatsFailure>,
         status: Option<StatusResponse>,
     ) -> MemberSample {
         let (report, status) = (figures.as_ref().ok(), status.as_ref());
@@ -121,33 +121,33 @@ impl MemberSample {
         }
     }
 
-    pub(super) fn conditions(&self) -> impl Iterator<Item = Condition> {
-        Condition::ALL.into_iter().filter(|condition| self.state.is_some_and(|state| condition.is_in(&state)))
+    pub(super) fn conditions(&self) -> impl Iterator<Item = MemberCondition> {
+        MemberCondition::ALL.into_iter().filter(|condition| self.state.is_some_and(|state| condition.is_in(&state)))
     }
 }
 
 /// Polls one member, and sticks to the endpoint that last responded.
-pub(super) struct Probe<'a> {
-    target: &'a Target,
+pub(super) struct MemberPoller<'a> {
+    target: &'a TargetMember,
     /// One client per endpoint, in the order in which they are tried.
     requesters: Vec<(&'a str, UsageClient<'a>)>,
 }
 
-impl<'a> Probe<'a> {
-    pub(super) fn new(servers: &'a Servers, target: &'a Target) -> Probe<'a> {
+impl<'a> MemberPoller<'a> {
+    pub(super) fn new(servers: &'a RemoteServers, target: &'a TargetMember) -> MemberPoller<'a> {
         let requesters =
             target.endpoints.iter().map(|endpoint| (endpoint.as_str(), UsageClient::new(servers, endpoint)));
-        Probe { target, requesters: requesters.collect() }
+        MemberPoller { target, requesters: requesters.collect() }
     }
 
     /// Fetches the member's statistics and state. If every endpoint fails, the sample has the first error.
-    pub(super) fn look(&mut self, window: Window) -> MemberSample {
+    pub(super) fn look(&mut self, window: ReportWindow) -> MemberSample {
         let mut failed = None;
         for _ in 0..self.requesters.len() {
             let (endpoint, requester) = &mut self.requesters[0];
             let figures = requester.top(window);
             // etcd and members on other machines still report their status.
-            let needs_status = matches!(figures, Err(Failure::IsEtcd | Failure::NotLocal));
+            let needs_status = matches!(figures, Err(StatsFailure::IsEtcd | StatsFailure::NotLocal));
             let status = needs_status.then(|| requester.status().ok()).flatten();
             let mut response = MemberSample::new(endpoint, figures, status);
             match (response.id, &self.target.listed) {
@@ -155,7 +155,7 @@ impl<'a> Probe<'a> {
                 // Members that keep the default of --advertise-client-urls all have the same address.
                 (Some(id), Some((listed, _))) if id != *listed => {
                     let why = "another member responds there; check --advertise-client-urls";
-                    response = MemberSample::new(endpoint, Err(Failure::Other(why.to_owned())), None);
+                    response = MemberSample::new(endpoint, Err(StatsFailure::Other(why.to_owned())), None);
                 }
                 (Some(_), _) if response.name.is_some() => return response,
                 (Some(_), _) => return self.target.name(response),
@@ -164,7 +164,7 @@ impl<'a> Probe<'a> {
             self.requesters.rotate_left(1);
         }
         failed.map_or_else(
-            || self.target.placeholder(Failure::NotStarted),
+            || self.target.placeholder(StatsFailure::NotStarted),
             |response| self.target.name(response),
         )
     }

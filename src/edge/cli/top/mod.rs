@@ -17,13 +17,13 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use self::client::UsageClient;
-use self::members::{Probe, Target};
-use self::summary::{Choice, MEASURES, Summary};
-use etchd_state::usage::Window;
+use self::members::{MemberPoller, TargetMember};
+use self::summary::{DisplayOptions, MEASURES, TopSummary};
+use etchd_state::usage::ReportWindow;
 use etchd_state::usage::messages::SizeRequest;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::print;
-use etchd_tool::remote::Servers;
+use etchd_tool::remote::RemoteServers;
 
 /// The values of `--write-out`, with true for JSON.
 const FORMATS: [(bool, &str); 2] = [(false, "table"), (true, "json")];
@@ -37,10 +37,10 @@ const PRINTED_SIZE: (usize, usize) = (120, 40);
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     line.limit_words(0)?;
     let choice =
-        Choice { measure: line.choice("sort", &MEASURES)?, window: line.choice("window", &Window::ALL)? };
+        DisplayOptions { measure: line.choice("sort", &MEASURES)?, window: line.choice("window", &ReportWindow::ALL)? };
     let (is_once, is_json) = (line.is_set("once")?, line.choice("write-out", &FORMATS)?);
-    let (is_cluster, servers) = (line.is_set("cluster")?, Servers::of(line, Duration::from_secs(5))?);
-    let targets = match if is_cluster { members::list(&servers) } else { Ok(Target::given(&servers)) } {
+    let (is_cluster, servers) = (line.is_set("cluster")?, RemoteServers::of(line, Duration::from_secs(5))?);
+    let targets = match if is_cluster { members::list(&servers) } else { Ok(TargetMember::given(&servers)) } {
         Ok(targets) => targets,
         Err(failures) => {
             eprintln!("{failures}");
@@ -51,9 +51,9 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(if is_live { live::run(servers, targets, choice) } else { once(&servers, &targets, choice, is_json) })
 }
 
-fn once(servers: &Servers, targets: &[Target], choice: Choice, is_json: bool) -> i32 {
+fn once(servers: &RemoteServers, targets: &[TargetMember], choice: DisplayOptions, is_json: bool) -> i32 {
     let responses: Vec<_> = std::thread::scope(|scope| {
-        let request = |target| scope.spawn(move || Probe::new(servers, target).look(choice.window));
+        let request = |target| scope.spawn(move || MemberPoller::new(servers, target).look(choice.window));
         let threads: Vec<_> = targets.iter().map(request).collect();
         threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
     });
@@ -62,8 +62,8 @@ fn once(servers: &Servers, targets: &[Target], choice: Choice, is_json: bool) ->
         UsageClient::new(servers, &response.endpoint).size(&SizeRequest::for_largest()).ok()
     });
     let has_failed =
-        responses.iter().any(|response| response.figures.as_ref().is_err_and(client::Failure::is_error));
-    let summary = Summary::new(&responses, sizes.as_ref(), choice);
+        responses.iter().any(|response| response.figures.as_ref().is_err_and(client::StatsFailure::is_error));
+    let summary = TopSummary::new(&responses, sizes.as_ref(), choice);
     let (mut width, height) = PRINTED_SIZE;
     if std::io::stdout().is_terminal() {
         width = live::terminal_size().0.into();

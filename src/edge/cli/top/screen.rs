@@ -1,19 +1,19 @@
 //! Renders a summary as lines of text.
 
-use super::client::Failure;
+use super::client::StatsFailure;
 use super::members::MemberSample;
-use super::state::Condition;
-use super::summary::{self, Row, Summary};
+use super::state::MemberCondition;
+use super::summary::{self, TopRow, TopSummary};
 use super::text::{self, columns, fit, pad, readable};
-use etchd_state::usage::Window;
-use etchd_state::usage::messages::{Latency, TopResponse};
+use etchd_state::usage::ReportWindow;
+use etchd_state::usage::messages::{LatencySummary, TopResponse};
 use etchd_tool::units;
 
 /// The keyboard shortcuts line of the live view.
 pub(super) const KEYS: &str =
     "sort: c cpu  r requests  b bytes  w watches  e events   t time window   q quit";
 
-/// The column headings, in the order of `Measure`.
+/// The column headings, in the order of `UsageMetric`.
 const MEASURE_HEADINGS: [&str; 5] = ["REQ/S", "BYTES/S", "CPU", "WATCH/S", "EVENT/S"];
 /// The width of the numbers in a client's row, and in a member's row on a narrow and a wide terminal.
 const ROW_COLUMNS: usize = 47;
@@ -36,11 +36,11 @@ pub(super) fn is_warning(line: &str) -> bool {
 }
 
 /// Renders a summary to fit `width` and `height`. The lines contain no control characters.
-pub(super) fn table(summary: &Summary<'_>, (width, height): (usize, usize)) -> Vec<String> {
+pub(super) fn table(summary: &TopSummary<'_>, (width, height): (usize, usize)) -> Vec<String> {
     let window = match summary.choice.window {
-        Window::Now => "the last few seconds",
-        Window::Minute => "the last minute",
-        Window::Hour => "the last hour",
+        ReportWindow::Now => "the last few seconds",
+        ReportWindow::Minute => "the last minute",
+        ReportWindow::Hour => "the last hour",
     };
     let mut lines = vec![format!("etchd top: {window}, sorted by {}", summary.choice.measure_name())];
     members(summary, width, &mut lines);
@@ -49,7 +49,7 @@ pub(super) fn table(summary: &Summary<'_>, (width, height): (usize, usize)) -> V
     let rows = height.saturating_sub(lines.len() + 4);
     let clients = summary.clients.len().min(rows.saturating_sub(summary.prefixes.len()).max(rows / 2));
     let names = width.saturating_sub(ROW_COLUMNS).clamp(10, 80);
-    let mut section = |heading: &str, rows: &[Row], shown: usize| {
+    let mut section = |heading: &str, rows: &[TopRow], shown: usize| {
         let is_client = heading == "CLIENT";
         let mut headings = MEASURE_HEADINGS.map(str::to_owned);
         headings[summary.choice.measure as usize].insert(0, '*');
@@ -98,12 +98,12 @@ fn label(response: &MemberSample) -> (String, String) {
     let is_learner = response.state.is_some_and(|state| state.is_learner);
     let roles = [response.is_leader().then_some("leader"), is_learner.then_some("learner")];
     let words: Vec<&str> =
-        roles.into_iter().flatten().chain(response.conditions().map(Condition::name)).collect();
+        roles.into_iter().flatten().chain(response.conditions().map(MemberCondition::name)).collect();
     (name, if words.is_empty() { String::new() } else { format!(" ({})", words.join(", ")) })
 }
 
 /// Adds a line for each member. A label wider than its column gets its own line, so that no condition is cut off.
-fn members(summary: &Summary<'_>, width: usize, lines: &mut Vec<String>) {
+fn members(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<String>) {
     let is_wide = width >= WIDE;
     let labels: Vec<_> = summary.members.iter().map(label).collect();
     let reports = summary.members.iter().flat_map(|response| &response.figures);
@@ -134,8 +134,8 @@ fn members(summary: &Summary<'_>, width: usize, lines: &mut Vec<String>) {
                 lines.push(line(&label, &size, &numbers(&core_loads(report, cores), member_numbers(report))));
                 continue;
             }
-            Err(Failure::NotLocal) => "its load is shown only on its machine".to_owned(),
-            Err(failure @ Failure::Other(_)) if response.name.is_some() => {
+            Err(StatsFailure::NotLocal) => "its load is shown only on its machine".to_owned(),
+            Err(failure @ StatsFailure::Other(_)) if response.name.is_some() => {
                 format!("{}: {failure}", readable(response.endpoint.as_bytes()))
             }
             Err(failure) => failure.to_string(),
@@ -146,21 +146,21 @@ fn members(summary: &Summary<'_>, width: usize, lines: &mut Vec<String>) {
 }
 
 /// Explains, once each, the conditions that any member has.
-fn notes(summary: &Summary<'_>, width: usize, lines: &mut Vec<String>) {
-    for condition in Condition::ALL {
+fn notes(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<String>) {
+    for condition in MemberCondition::ALL {
         if summary.members.iter().flat_map(MemberSample::conditions).any(|had| had == condition) {
             lines.push(format!("{WARNING}{}: {}", condition.name(), condition.meaning()));
         }
     }
-    if summary.members.iter().any(|response| response.figures == Err(Failure::NotLocal)) {
+    if summary.members.iter().any(|response| response.figures == Err(StatsFailure::NotLocal)) {
         let note = "Members on other machines show their load only while authentication is on.";
         lines.extend(text::wrap("", note, width));
     }
 }
 
 fn member_numbers(report: &TopResponse) -> [String; 7] {
-    let latency = |latency: Option<Latency>| match latency {
-        Some(Latency { p50_nanoseconds: p50, p99_nanoseconds: p99 }) => {
+    let latency = |latency: Option<LatencySummary>| match latency {
+        Some(LatencySummary { p50_nanoseconds: p50, p99_nanoseconds: p99 }) => {
             format!("{}/{}", units::milliseconds(p50), units::milliseconds(p99))
         }
         None => "-".to_owned(),
@@ -186,7 +186,7 @@ fn core_loads(report: &TopResponse, width: usize) -> String {
     fit(&loads().map(|load| char::from(b'0' + (10.0 * load).min(9.0) as u8)).collect::<String>(), width - 1)
 }
 
-fn largest(summary: &Summary<'_>, width: usize) -> String {
+fn largest(summary: &TopSummary<'_>, width: usize) -> String {
     let Some(largest) = &summary.largest else { return "largest: not known".to_owned() };
     let mut line = "largest:".to_owned();
     for (prefix, bytes) in largest {
@@ -202,11 +202,11 @@ fn largest(summary: &Summary<'_>, width: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::top::summary::Choice;
-    use etchd_state::usage::Measure;
+    use crate::top::summary::DisplayOptions;
+    use etchd_state::usage::UsageMetric;
     use etchd_state::usage::messages::{MemberState, UsageRow};
 
-    const CHOICE: Choice = Choice { measure: Measure::Requests, window: Window::Now };
+    const CHOICE: DisplayOptions = DisplayOptions { measure: UsageMetric::Requests, window: ReportWindow::Now };
 
     #[test]
     fn every_terminal_gets_printable_lines_that_fit() {
@@ -215,7 +215,7 @@ mod tests {
         responses[2].state = Some(MemberState { has_corrupt_alarm: true, ..MemberState::default() });
         let report = responses[2].figures.as_mut().expect("it has answered");
         report.prefixes.push(UsageRow::new(format!("/{}/", "é東".repeat(40)).as_bytes(), [1, 0, 0, 0, 0]));
-        let summary = Summary::new(&responses, None, CHOICE);
+        let summary = TopSummary::new(&responses, None, CHOICE);
         for (width, height) in [(0, 0), (1, 1), (30, 9), (80, 23), (110, 14), (300, 90)] {
             let lines = table(&summary, (width, height));
             assert!(lines.len() <= height);
@@ -253,7 +253,7 @@ mod tests {
             has_corrupt_alarm: true,
             ..well
         };
-        responses[1].figures = Err(Failure::NotLocal);
+        responses[1].figures = Err(StatsFailure::NotLocal);
         for (nth, (name, state)) in
             [("a", well), ("b", well), ("c", full), ("d", lost)].into_iter().enumerate()
         {
@@ -262,8 +262,8 @@ mod tests {
             response.id = Some(nth as u64 + 1);
             response.state = Some(state);
         }
-        responses[4].figures = Err(Failure::Other("word ".repeat(20)));
-        let lines = table(&Summary::new(&responses, None, CHOICE), (80, 24));
+        responses[4].figures = Err(StatsFailure::Other("word ".repeat(20)));
+        let lines = table(&TopSummary::new(&responses, None, CHOICE), (80, 24));
         let expected = "\
 MEMBER                  SIZE/QUOTA CORES    LOG  REQ/S ERR/S   READ MS  WRITE MS
  a (leader)             1.5M/2G    50% 50%   0%      0     6         -         -
@@ -277,7 +277,7 @@ MEMBER                  SIZE/QUOTA CORES    LOG  REQ/S ERR/S   READ MS  WRITE MS
         assert_eq!(lines[1..10].join("\n"), expected);
         assert_eq!(
             lines.iter().filter(|line| is_warning(line) && line.len() < 80).count(),
-            Condition::ALL.len()
+            MemberCondition::ALL.len()
         );
     }
 }

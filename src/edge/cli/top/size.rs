@@ -12,7 +12,7 @@ use etchd_state::usage::messages::{SizeRequest, SizeResponse, SizeRow};
 use etchd_state::usage::printable;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::print;
-use etchd_tool::remote::Servers;
+use etchd_tool::remote::RemoteServers;
 use etchd_tool::units;
 
 const DEPTHS: [(u32, &str); 4] = [(2, "2"), (1, "1"), (3, "3"), (4, "4")];
@@ -30,7 +30,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     };
     let request = SizeRequest { prefix, levels: line.choice("depth", &DEPTHS)?, counts_keys: true };
     let (is_json, servers) =
-        (line.choice("write-out", &FORMATS)?, Servers::of(line, Duration::from_secs(300))?);
+        (line.choice("write-out", &FORMATS)?, RemoteServers::of(line, Duration::from_secs(300))?);
     for endpoint in &servers.endpoints {
         match UsageClient::new(&servers, endpoint).size(&request) {
             Ok(sizes) if is_json => return Ok(print(&format!("{}\n", json(&request.prefix, &sizes)))),

@@ -5,7 +5,7 @@ use etchd_tool::messages::StatusResponse;
 
 /// Why a member rejects requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(super) enum MemberCondition {
     NoLeader,
     Corrupt,
     DiskFull,
@@ -13,44 +13,44 @@ pub(super) enum Condition {
     NoSpace,
 }
 
-impl Condition {
-    pub(super) const ALL: [Condition; 5] = [
-        Condition::NoLeader,
-        Condition::Corrupt,
-        Condition::DiskFull,
-        Condition::MemoryFull,
-        Condition::NoSpace,
+impl MemberCondition {
+    pub(super) const ALL: [MemberCondition; 5] = [
+        MemberCondition::NoLeader,
+        MemberCondition::Corrupt,
+        MemberCondition::DiskFull,
+        MemberCondition::MemoryFull,
+        MemberCondition::NoSpace,
     ];
 
     pub(super) fn is_in(self, state: &MemberState) -> bool {
         match self {
-            Condition::NoLeader => state.leader_id == 0,
-            Condition::Corrupt => state.has_corrupt_alarm,
-            Condition::DiskFull => state.is_disk_full,
-            Condition::MemoryFull => state.is_memory_full,
-            Condition::NoSpace => state.has_no_space_alarm,
+            MemberCondition::NoLeader => state.leader_id == 0,
+            MemberCondition::Corrupt => state.has_corrupt_alarm,
+            MemberCondition::DiskFull => state.is_disk_full,
+            MemberCondition::MemoryFull => state.is_memory_full,
+            MemberCondition::NoSpace => state.has_no_space_alarm,
         }
     }
 
     /// Its name in tables and in JSON.
     pub(super) fn name(self) -> &'static str {
         match self {
-            Condition::NoLeader => "NO LEADER",
-            Condition::Corrupt => "CORRUPT",
-            Condition::DiskFull => "DISK FULL",
-            Condition::MemoryFull => "MEMORY FULL",
-            Condition::NoSpace => "NOSPACE",
+            MemberCondition::NoLeader => "NO LEADER",
+            MemberCondition::Corrupt => "CORRUPT",
+            MemberCondition::DiskFull => "DISK FULL",
+            MemberCondition::MemoryFull => "MEMORY FULL",
+            MemberCondition::NoSpace => "NOSPACE",
         }
     }
 
     /// Its effect and remedy. Together with the name, this fits in 80 columns.
     pub(super) fn meaning(self) -> &'static str {
         match self {
-            Condition::NoLeader => "no writes until a quorum of members is up and connected",
-            Condition::Corrupt => "no writes; compare the members with etcdctl endpoint hashkv",
-            Condition::DiskFull => "the member rejects puts until disk space is freed",
-            Condition::MemoryFull => "the member rejects puts; delete and compact, or add memory",
-            Condition::NoSpace => "no puts; compact or raise the quota, then etcdctl alarm disarm",
+            MemberCondition::NoLeader => "no writes until a quorum of members is up and connected",
+            MemberCondition::Corrupt => "no writes; compare the members with etcdctl endpoint hashkv",
+            MemberCondition::DiskFull => "the member rejects puts until disk space is freed",
+            MemberCondition::MemoryFull => "the member rejects puts; delete and compact, or add memory",
+            MemberCondition::NoSpace => "no puts; compact or raise the quota, then etcdctl alarm disarm",
         }
     }
 }
@@ -83,16 +83,16 @@ mod tests {
             let state =
                 state_of(&StatusResponse { leader, errors, db_size_quota: -1, ..StatusResponse::default() });
             assert_eq!(state.quota_bytes, 0);
-            Condition::ALL.into_iter().filter(|condition| condition.is_in(&state)).collect::<Vec<_>>()
+            MemberCondition::ALL.into_iter().filter(|condition| condition.is_in(&state)).collect::<Vec<_>>()
         };
         let (alarm, disk) = ("memberID:1 alarm:NOSPACE ", "no space on the disk of the log: at least 40 MiB");
         assert_eq!(conditions(1, &[]), []);
-        assert_eq!(conditions(0, &["memberID:1 alarm:CORRUPT"]), [Condition::NoLeader, Condition::Corrupt]);
-        assert_eq!(conditions(1, &[alarm]), [Condition::NoSpace]);
-        assert_eq!(conditions(1, &[alarm, disk]), [Condition::DiskFull]);
+        assert_eq!(conditions(0, &["memberID:1 alarm:CORRUPT"]), [MemberCondition::NoLeader, MemberCondition::Corrupt]);
+        assert_eq!(conditions(1, &[alarm]), [MemberCondition::NoSpace]);
+        assert_eq!(conditions(1, &[alarm, disk]), [MemberCondition::DiskFull]);
         assert_eq!(
             conditions(1, &[alarm, alarm, "no space in memory: "]),
-            [Condition::MemoryFull, Condition::NoSpace]
+            [MemberCondition::MemoryFull, MemberCondition::NoSpace]
         );
     }
 }

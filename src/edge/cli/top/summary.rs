@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::client::Failure;
+use super::client::StatsFailure;
 use super::members::MemberSample;
-use super::state::Condition;
-use etchd_state::usage::messages::{Latency, SizeResponse, TopResponse, UsageRow};
-use etchd_state::usage::{Measure, Window, prefixes, printable};
+use super::state::MemberCondition;
+use etchd_state::usage::messages::{LatencySummary, SizeResponse, TopResponse, UsageRow};
+use etchd_state::usage::{UsageMetric, ReportWindow, prefixes, printable};
 
 /// The measures and their names, with the default first. A name's first letter is its shortcut in the live view.
-pub(super) const MEASURES: [(Measure, &str); 5] = [
-    (Measure::Time, "cpu"),
-    (Measure::Requests, "requests"),
-    (Measure::Bytes, "bytes"),
-    (Measure::Watches, "watches"),
-    (Measure::Events, "events"),
+pub(super) const MEASURES: [(UsageMetric, &str); 5] = [
+    (UsageMetric::Time, "cpu"),
+    (UsageMetric::Requests, "requests"),
+    (UsageMetric::Bytes, "bytes"),
+    (UsageMetric::Watches, "watches"),
+    (UsageMetric::Events, "events"),
 ];
 
 /// How many of the largest prefixes are shown.
@@ -24,12 +24,12 @@ const LARGEST: usize = 5;
 
 /// The sort order and time window that the user selected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Choice {
-    pub(super) measure: Measure,
-    pub(super) window: Window,
+pub(super) struct DisplayOptions {
+    pub(super) measure: UsageMetric,
+    pub(super) window: ReportWindow,
 }
 
-impl Choice {
+impl DisplayOptions {
     pub(super) fn measure_name(self) -> &'static str {
         MEASURES.iter().find(|(measure, _)| *measure == self.measure).map_or("", |(_, name)| name)
     }
@@ -37,7 +37,7 @@ impl Choice {
 
 /// A client or a prefix, summed over all members.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Row {
+pub(super) struct TopRow {
     pub(super) name: Vec<u8>,
     /// The per-second rate of each measure.
     pub(super) rates: [f64; 5],
@@ -45,21 +45,21 @@ pub(super) struct Row {
 }
 
 /// Everything that `etchd top` displays.
-pub(super) struct Summary<'a> {
-    pub(super) choice: Choice,
+pub(super) struct TopSummary<'a> {
+    pub(super) choice: DisplayOptions,
     pub(super) members: &'a [MemberSample],
-    pub(super) clients: Vec<Row>,
-    pub(super) prefixes: Vec<Row>,
+    pub(super) clients: Vec<TopRow>,
+    pub(super) prefixes: Vec<TopRow>,
     /// The largest prefixes and their bytes, if they are known.
     pub(super) largest: Option<Vec<(&'a [u8], u64)>>,
 }
 
-impl<'a> Summary<'a> {
+impl<'a> TopSummary<'a> {
     pub(super) fn new(
         responses: &'a [MemberSample],
         sizes: Option<&'a SizeResponse>,
-        choice: Choice,
-    ) -> Summary<'a> {
+        choice: DisplayOptions,
+    ) -> TopSummary<'a> {
         // Several endpoints may lead to the same member.
         let mut seen = BTreeSet::new();
         let reports: Vec<&TopResponse> = responses
@@ -67,15 +67,15 @@ impl<'a> Summary<'a> {
             .flat_map(|response| &response.figures)
             .filter(|report| seen.insert(report.member_id))
             .collect();
-        let open = |row: &Row| if choice.measure == Measure::Watches { row.open_watches as f64 } else { 0.0 };
-        let weight = |row: &Row| row.rates[choice.measure as usize] + open(row);
+        let open = |row: &TopRow| if choice.measure == UsageMetric::Watches { row.open_watches as f64 } else { 0.0 };
+        let weight = |row: &TopRow| row.rates[choice.measure as usize] + open(row);
         let mut clients = add_up(&reports, |report| &report.clients);
         clients.sort_by(|a, b| weight(b).total_cmp(&weight(a)));
         let prefixes = add_up(&reports, |report| &report.prefixes);
         let largest = |sizes: &'a SizeResponse| {
             sizes.largest().iter().take(LARGEST).map(|row| (&row.prefix[..], row.bytes)).collect()
         };
-        Summary {
+        TopSummary {
             choice,
             members: responses,
             clients,
@@ -89,7 +89,7 @@ impl<'a> Summary<'a> {
 
     /// The JSON output.
     pub(super) fn json(&self) -> Value {
-        let row = |label: &str, row: &Row| {
+        let row = |label: &str, row: &TopRow| {
             let mut object = rates_json(row.rates);
             object[label] = printable(&row.name).into();
             if label == "client" {
@@ -99,7 +99,7 @@ impl<'a> Summary<'a> {
         };
         let size = |(prefix, bytes): &(&[u8], u64)| json!({ "prefix": printable(prefix), "bytes": bytes });
         json!({
-            "window": Window::ALL[self.choice.window as usize].1,
+            "window": ReportWindow::ALL[self.choice.window as usize].1,
             "sort": self.choice.measure_name(),
             "members": self.members.iter().map(member_json).collect::<Value>(),
             "clients": self.clients.iter().map(|client| row("client", client)).collect::<Value>(),
@@ -109,12 +109,12 @@ impl<'a> Summary<'a> {
     }
 }
 
-fn add_up(reports: &[&TopResponse], rows: impl Fn(&TopResponse) -> &Vec<UsageRow>) -> Vec<Row> {
-    let mut sums: BTreeMap<&[u8], Row> = BTreeMap::new();
+fn add_up(reports: &[&TopResponse], rows: impl Fn(&TopResponse) -> &Vec<UsageRow>) -> Vec<TopRow> {
+    let mut sums: BTreeMap<&[u8], TopRow> = BTreeMap::new();
     for report in reports {
         for row in rows(report) {
             let sum =
-                sums.entry(&row.name).or_insert_with(|| Row { name: row.name.clone(), ..Row::default() });
+                sums.entry(&row.name).or_insert_with(|| TopRow { name: row.name.clone(), ..TopRow::default() });
             sum.rates.iter_mut().zip(row.per_second(report.nanoseconds)).for_each(|(sum, rate)| *sum += rate);
             sum.open_watches = sum.open_watches.saturating_add(row.open_watches);
         }
@@ -150,7 +150,7 @@ fn rates_json([requests, bytes, cores, watches, events]: [f64; 5]) -> Value {
 fn member_json(response: &MemberSample) -> Value {
     let mut object = match &response.figures {
         Ok(report) => figures_json(report),
-        Err(Failure::IsEtcd) => json!({ "server": "etcd" }),
+        Err(StatsFailure::IsEtcd) => json!({ "server": "etcd" }),
         Err(failure) => json!({ "error": failure.to_string() }),
     };
     object["endpoint"] = response.endpoint.as_str().into();
@@ -167,14 +167,14 @@ fn member_json(response: &MemberSample) -> Value {
         object["is_learner"] = state.is_learner.into();
         object["size_bytes"] = state.size_bytes.into();
         object["quota_bytes"] = (state.quota_bytes > 0).then_some(state.quota_bytes).into();
-        object["troubles"] = response.conditions().map(Condition::name).collect();
+        object["troubles"] = response.conditions().map(MemberCondition::name).collect();
     }
     object
 }
 
 fn figures_json(report: &TopResponse) -> Value {
     let seconds = |nanoseconds: u64| nanoseconds as f64 / 1e9;
-    let latency = |latency: Latency| json!({ "p50": seconds(latency.p50_nanoseconds), "p99": seconds(latency.p99_nanoseconds) });
+    let latency = |latency: LatencySummary| json!({ "p50": seconds(latency.p50_nanoseconds), "p99": seconds(latency.p99_nanoseconds) });
     json!({
         "server": "etchd",
         "window_seconds": seconds(report.nanoseconds),
@@ -225,8 +225,8 @@ pub(super) mod tests {
             Ok(member(1, 1, [30, 20])),
             Ok(member(1, 1, [30, 20])),
             Ok(member(2, 2, [0, 40])),
-            Err(Failure::IsEtcd),
-            Err(Failure::Other("no\r\u{9b}".into())),
+            Err(StatsFailure::IsEtcd),
+            Err(StatsFailure::Other("no\r\u{9b}".into())),
         ];
         responses
             .into_iter()
@@ -239,8 +239,8 @@ pub(super) mod tests {
     fn rates_are_added_over_the_members_and_sorted_by_the_chosen_measure() {
         let mut responses = cluster();
         responses[2].state.as_mut().expect("it has one").is_disk_full = true;
-        let json = |measure| Summary::new(&responses, None, Choice { measure, window: Window::Now }).json();
-        let by_requests = json(Measure::Requests);
+        let json = |measure| TopSummary::new(&responses, None, DisplayOptions { measure, window: ReportWindow::Now }).json();
+        let by_requests = json(UsageMetric::Requests);
         assert_eq!(by_requests["clients"][0]["client"], "user:hog\\n");
         assert_eq!(by_requests["clients"][0]["requests_per_second"], 40.0);
         assert_eq!(by_requests["prefixes"].as_array().map(Vec::len), Some(1));
@@ -250,7 +250,7 @@ pub(super) mod tests {
         assert_eq!(by_requests["members"][2]["quota_bytes"], 2_u64 << 30);
         assert_eq!(by_requests["members"][0]["is_leader"], true);
         assert_eq!(by_requests["members"][3], json!({ "endpoint": "10.0.0.3:2379", "server": "etcd" }));
-        assert_eq!(json(Measure::Bytes)["clients"][0]["client"], "modest");
-        assert_eq!(json(Measure::Watches)["clients"][0]["open_watches"], 2);
+        assert_eq!(json(UsageMetric::Bytes)["clients"][0]["client"], "modest");
+        assert_eq!(json(UsageMetric::Watches)["clients"][0]["open_watches"], 2);
     }
 }

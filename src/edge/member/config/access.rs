@@ -1,36 +1,36 @@
 //! The flags that limit allowed origins and hosts, and a client's concurrent streams.
 
-use super::options::{Notice, Options};
-use etchd_clients::front::{Access, Allowed};
+use super::options::{ConfigNotice, FlagOptions};
+use etchd_clients::front::{HttpAccessPolicy, Allowlist};
 use etchd_consensus::cluster::urls;
 use etchd_stdx::limits::http2::STREAMS_ADVERTISED_MAX;
 
 /// Reads `--cors` and `--host-whitelist`. As in etcd, an empty `--host-whitelist=` allows no host at all,
 /// while an empty value in a configuration file stands for the default.
-pub(super) fn access(options: &Options) -> Access {
+pub(super) fn access(options: &FlagOptions) -> HttpAccessPolicy {
     let (origins, hosts) = (options.text("cors"), options.text("host-whitelist"));
     let origins = match &*origins {
-        "" | "*" => Allowed::All,
+        "" | "*" => Allowlist::All,
         // The list was validated when the flag was parsed.
-        list => Allowed::These(
+        list => Allowlist::These(
             urls::parse_list(list).unwrap_or_default().iter().map(|url| url.as_str().to_owned()).collect(),
         ),
     };
     let is_default = hosts.is_empty() && options.is_from_file();
     let hosts = if is_default || hosts.split(',').any(|host| host == "*") {
-        Allowed::All
+        Allowlist::All
     } else {
-        Allowed::These(hosts.split(',').map(str::to_owned).collect())
+        Allowlist::These(hosts.split(',').map(str::to_owned).collect())
     };
-    Access { origins, hosts }
+    HttpAccessPolicy { origins, hosts }
 }
 
 /// Reads `--max-concurrent-streams`.
-pub(super) fn concurrent_streams_max(options: &Options, notices: &mut Vec<Notice>) -> u32 {
+pub(super) fn concurrent_streams_max(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> u32 {
     let wanted = u32::try_from(options.uint("max-concurrent-streams")).unwrap_or(u32::MAX);
     // The default means unlimited.
     if wanted != u32::MAX && wanted > STREAMS_ADVERTISED_MAX {
-        notices.push(Notice::Adjusted(format!(
+        notices.push(ConfigNotice::Adjusted(format!(
             "--max-concurrent-streams is {wanted}, but each connection is limited to \
              {STREAMS_ADVERTISED_MAX} concurrent streams; clients queue additional requests"
         )));
@@ -40,18 +40,18 @@ pub(super) fn concurrent_streams_max(options: &Options, notices: &mut Vec<Notice
 
 #[cfg(test)]
 mod tests {
-    use super::super::options::{Command, Files, parse};
+    use super::super::options::{RequestedCommand, ConfigFiles, parse};
     use super::*;
 
-    fn options(argument: &str, file: &str) -> Result<Box<Options>, String> {
-        let files = Files { read: &|_| Ok(file.as_bytes().to_vec()), exists: &|_| true };
+    fn options(argument: &str, file: &str) -> Result<Box<FlagOptions>, String> {
+        let files = ConfigFiles { read: &|_| Ok(file.as_bytes().to_vec()), exists: &|_| true };
         match parse(&[argument.to_owned()], &[], &files) {
-            Ok(Command::Serve(options, _)) => Ok(options),
+            Ok(RequestedCommand::Serve(options, _)) => Ok(options),
             other => Err(format!("{other:?}")),
         }
     }
 
-    fn read(argument: &str, file: &str) -> Result<Access, String> {
+    fn read(argument: &str, file: &str) -> Result<HttpAccessPolicy, String> {
         options(argument, file).map(|options| access(&options))
     }
 
@@ -67,10 +67,10 @@ mod tests {
 
     #[test]
     fn flags_and_files_are_read_as_etcd_reads_them() {
-        let these = |texts: &[&str]| Allowed::These(texts.iter().map(|text| (*text).to_owned()).collect());
+        let these = |texts: &[&str]| Allowlist::These(texts.iter().map(|text| (*text).to_owned()).collect());
         let origins = |argument| read(argument, "").map(|access| access.origins);
         let hosts = |argument| read(argument, "").map(|access| access.hosts);
-        assert_eq!(origins("--cors=*"), Ok(Allowed::All));
+        assert_eq!(origins("--cors=*"), Ok(Allowlist::All));
         assert_eq!(
             origins("--cors=https://b.example:443, http://a.example:80"),
             Ok(these(&["http://a.example:80", "https://b.example:443"]))
@@ -78,8 +78,8 @@ mod tests {
         assert!(origins("--cors=a.example").is_err_and(|text| text.contains("URL scheme must be")));
         assert_eq!(hosts("--host-whitelist="), Ok(these(&[""])), "nobody is let in");
         assert_eq!(hosts("--host-whitelist=a,b"), Ok(these(&["a", "b"])));
-        assert_eq!(hosts("--host-whitelist=a,*"), Ok(Allowed::All));
-        assert_eq!(read("--config-file=f", "host-whitelist: ''\ncors: ''"), Ok(Access::default()));
+        assert_eq!(hosts("--host-whitelist=a,*"), Ok(Allowlist::All));
+        assert_eq!(read("--config-file=f", "host-whitelist: ''\ncors: ''"), Ok(HttpAccessPolicy::default()));
         assert_eq!(
             read("--config-file=f", "host-whitelist: a").map(|access| access.hosts),
             Ok(these(&["a"]))

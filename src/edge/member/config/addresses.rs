@@ -3,12 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
-use super::error::Findings;
-use super::options::{Notice, Options};
-use super::security::{Security, spoken};
-use super::{ConfigError, Host};
-use etchd_clients::front::Serves;
-use etchd_consensus::cluster::urls::{self, Scheme, Url};
+use super::error::ConfigFindings;
+use super::options::{ConfigNotice, FlagOptions};
+use super::security::{SecurityConfig, spoken};
+use super::{ConfigError, HostFacts};
+use etchd_clients::front::ListenerRole;
+use etchd_consensus::cluster::urls::{self, UrlScheme, Url};
 use etchd_platform::tls;
 
 /// The default advertised peer URL.
@@ -17,10 +17,10 @@ const CLIENT_URL_DEFAULT: &str = "http://localhost:2379";
 
 /// Where the server listens, and where others reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Addresses {
+pub struct AddressConfig {
     /// The client listeners. Metrics-only listeners come first, because they are served first. At least one other
     /// listener follows them.
-    pub listen_client: Vec<Listen>,
+    pub listen_client: Vec<ListenerConfig>,
     /// The URLs advertised to clients (`--advertise-client-urls`), sorted.
     pub advertise_client_urls: Vec<String>,
     /// The URLs that accept peer connections (`--listen-peer-urls`), sorted.
@@ -35,15 +35,15 @@ pub struct Addresses {
 
 /// An address on which the server listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listen {
+pub struct ListenerConfig {
     /// The URL as it was given.
     pub url: String,
     /// The address or file to bind.
     pub target: ListenTarget,
     /// The kind of clients that are served there.
-    pub serves: Serves,
+    pub serves: ListenerRole,
     /// Whether TLS is used there.
-    pub spoken: tls::Security,
+    pub spoken: tls::ListenerSecurity,
 }
 
 /// The address or file that a listener binds.
@@ -58,14 +58,14 @@ pub enum ListenTarget {
     Unix(PathBuf),
 }
 
-impl Addresses {
+impl AddressConfig {
     /// Reads the flags. `security` is `None` if the TLS settings are invalid, which was already reported.
     pub(super) fn new(
-        options: &Options,
-        security: Option<&Security>,
-        host: &Host<'_>,
-        found: &mut Findings,
-    ) -> Addresses {
+        options: &FlagOptions,
+        security: Option<&SecurityConfig>,
+        host: &HostFacts<'_>,
+        found: &mut ConfigFindings,
+    ) -> AddressConfig {
         let listen_peer = options.urls("listen-peer-urls");
         let listen_client = options.urls("listen-client-urls");
         let listeners = listeners(options, &listen_peer, &listen_client, security, found);
@@ -80,9 +80,9 @@ impl Addresses {
         let peer_replaced = replace_host(&mut advertise_peer, PEER_URL_DEFAULT, &listen_peer, host);
         let client_replaced = replace_host(&mut advertise_client, CLIENT_URL_DEFAULT, &listen_client, host);
         if let (true, Some(address)) = (peer_replaced || client_replaced, host.default_address) {
-            found.notices.push(Notice::Adjusted(format!("detected default host for advertise: {address}")));
+            found.notices.push(ConfigNotice::Adjusted(format!("detected default host for advertise: {address}")));
         }
-        Addresses {
+        AddressConfig {
             listen_client: listeners,
             advertise_client_urls: texts(&advertise_client),
             listen_peer_urls: texts(&listen_peer),
@@ -98,12 +98,12 @@ impl Addresses {
     /// Returns an error if a URL has no bindable address, or needs TLS but there is no certificate.
     pub fn listen_peers(
         &self,
-        security: &Security,
-    ) -> Result<Vec<(ListenTarget, tls::Security)>, ConfigError> {
+        security: &SecurityConfig,
+    ) -> Result<Vec<(ListenTarget, tls::ListenerSecurity)>, ConfigError> {
         let targets = self.listen_peer_urls.iter().map(|url| {
             let url = urls::parse(url).map_err(|error| ConfigError(error.to_string()))?;
             let how = spoken(url.scheme);
-            if how == tls::Security::Tls && security.peers.is_none() {
+            if how == tls::ListenerSecurity::Tls && security.peers.is_none() {
                 return Err(ConfigError(format!(
                     "{} requires TLS: --peer-cert-file and --peer-key-file must both be present",
                     url.as_str()
@@ -127,20 +127,20 @@ impl Addresses {
     }
 }
 
-/// Validates all listeners, and returns the client listeners. [`Addresses::listen_peers`] returns the peer
+/// Validates all listeners, and returns the client listeners. [`AddressConfig::listen_peers`] returns the peer
 /// listeners.
 fn listeners(
-    options: &Options,
+    options: &FlagOptions,
     peer: &[Url],
     client: &[Url],
-    security: Option<&Security>,
-    found: &mut Findings,
-) -> Vec<Listen> {
+    security: Option<&SecurityConfig>,
+    found: &mut ConfigFindings,
+) -> Vec<ListenerConfig> {
     let peers_lack_certificate = security.is_some_and(|security| security.peers.is_none());
     for url in peer {
         if let Err(ConfigError(text)) = address_of(url) {
             found.reject(text);
-        } else if peers_lack_certificate && url.scheme == Scheme::Https {
+        } else if peers_lack_certificate && url.scheme == UrlScheme::Https {
             found.reject(format!(
                 "cannot listen on TLS for {}: KeyFile and CertFile are not presented (--peer-cert-file, --peer-key-file)",
                 url.socket_path()
@@ -168,11 +168,11 @@ fn listeners(
     if !has_certificate && metrics.iter().any(|url| url.scheme.is_secure()) {
         found.reject("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url");
     }
-    let clients = if http.is_empty() { Serves::Clients } else { Serves::Grpc };
+    let clients = if http.is_empty() { ListenerRole::Clients } else { ListenerRole::Grpc };
     let urls = client.iter().map(|url| (url, clients));
-    let urls = urls.chain(http.iter().map(|url| (url, Serves::Http)));
-    let mut listens: Vec<Listen> = Vec::new();
-    for (url, serves) in urls.chain(metrics.iter().map(|url| (url, Serves::Metrics))) {
+    let urls = urls.chain(http.iter().map(|url| (url, ListenerRole::Http)));
+    let mut listens: Vec<ListenerConfig> = Vec::new();
+    for (url, serves) in urls.chain(metrics.iter().map(|url| (url, ListenerRole::Metrics))) {
         let (target, spoken) = match address_of(url) {
             Ok(target) => (target, spoken(url.scheme)),
             Err(ConfigError(text)) => {
@@ -183,11 +183,11 @@ fn listeners(
         // One address can serve both TLS and plaintext clients, distinguished by their first byte.
         let same = listens.iter_mut().find(|listen| listen.target == target && listen.serves == serves);
         match same {
-            Some(same) if serves != Serves::Metrics => same.spoken = tls::Security::Both,
-            _ => listens.push(Listen { url: url.as_str().to_owned(), target, serves, spoken }),
+            Some(same) if serves != ListenerRole::Metrics => same.spoken = tls::ListenerSecurity::Both,
+            _ => listens.push(ListenerConfig { url: url.as_str().to_owned(), target, serves, spoken }),
         }
     }
-    listens.sort_by_key(|listen| listen.serves != Serves::Metrics);
+    listens.sort_by_key(|listen| listen.serves != ListenerRole::Metrics);
     listens
 }
 
@@ -217,7 +217,7 @@ fn address_of(url: &Url) -> Result<ListenTarget, ConfigError> {
     Ok(if any { ListenTarget::TcpAny(port) } else { ListenTarget::Tcp(SocketAddr::new(address, port)) })
 }
 
-fn check_hosts(peer: &[Url], client: &[Url], found: &mut Findings) {
+fn check_hosts(peer: &[Url], client: &[Url], found: &mut ConfigFindings) {
     let empty_host = |urls: &[Url]| {
         urls.iter()
             .find(|url| !url.scheme.is_unix() && url.host_port().is_none_or(|(host, _)| host.is_empty()))
@@ -238,7 +238,7 @@ fn check_hosts(peer: &[Url], client: &[Url], found: &mut Findings) {
 
 /// Replaces the host of the default advertised URL if the member listens on `0.0.0.0`. Other machines cannot use
 /// `localhost`, so they get the address on the default route.
-fn replace_host(advertised: &mut [Url], default: &str, listened: &[Url], host: &Host<'_>) -> bool {
+fn replace_host(advertised: &mut [Url], default: &str, listened: &[Url], host: &HostFacts<'_>) -> bool {
     let Some(address) = host.default_address else { return false };
     let [only] = advertised else { return false };
     let first = listened.first().and_then(Url::host_port);

@@ -1,23 +1,23 @@
 //! Builds a configuration for subcommands that accept some of the server's flags.
 
-use super::options::{self, Command, Files, OptionsError};
-use super::{Config, Host};
+use super::options::{self, RequestedCommand, ConfigFiles, OptionsError};
+use super::{ServerConfig, HostFacts};
 
 /// Returns the configuration that a server would build from these flags.
 ///
 /// # Errors
 /// Returns the reason why a server would not start with them.
-pub fn from_arguments(arguments: &[String]) -> Result<Config, String> {
-    let options = match options::parse(arguments, &[], &Files::none()) {
-        Ok(Command::Serve(options, _)) => options,
-        Ok(Command::Version | Command::Help | Command::Check(..)) => unreachable!("none was asked for"),
+pub fn from_arguments(arguments: &[String]) -> Result<ServerConfig, String> {
+    let options = match options::parse(arguments, &[], &ConfigFiles::none()) {
+        Ok(RequestedCommand::Serve(options, _)) => options,
+        Ok(RequestedCommand::Version | RequestedCommand::Help | RequestedCommand::Check(..)) => unreachable!("none was asked for"),
         Err(OptionsError::Usage(text) | OptionsError::Word { text, .. }) => return Err(text),
         Err(OptionsError::Rejected(texts, _)) => return Err(texts.join("; ")),
         Err(OptionsError::Conflict { variable, .. }) => unreachable!("{variable}: there are no variables"),
     };
     let host =
-        Host { default_address: None, cores: 1, memory_bytes: u64::MAX, resolve: &super::first_address };
-    let config = Config::new(&options, &host);
+        HostFacts { default_address: None, cores: 1, memory_bytes: u64::MAX, resolve: &super::first_address };
+    let config = ServerConfig::new(&options, &host);
     config
         .map(|(config, _)| config)
         .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))

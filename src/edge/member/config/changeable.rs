@@ -7,10 +7,10 @@ use etchd_sequencer::node::{LogLevel, SettingsChanged};
 use etchd_state::api::requests::SettingsMessage;
 use etchd_state::usage::printable;
 
-type Show = fn(&SettingsMessage) -> String;
+type SettingFormatter = fn(&SettingsMessage) -> String;
 
 /// The settings that can be changed, and how their values are shown.
-pub const SETTINGS: [(&str, Show); 12] = [
+pub const SETTINGS: [(&str, SettingFormatter); 12] = [
     ("log-level", |settings| settings.log_level.clone()),
     ("quota-backend-bytes", |settings| settings.quota_bytes.to_string()),
     ("warning-apply-duration", |settings| duration(settings.slow_apply)),

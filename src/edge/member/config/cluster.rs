@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::addresses::{Addresses, texts};
-use super::discovery::{Discovery, Source};
-use super::options::{Notice, Options};
-use super::{ConfigError, Host, Resolve};
+use super::addresses::{AddressConfig, texts};
+use super::discovery::{DiscoveryConfig, DiscoverySource};
+use super::options::{ConfigNotice, FlagOptions};
+use super::{ConfigError, HostFacts, HostResolver};
 use etchd_consensus::cluster::urls::{self, Url};
 use etchd_consensus::cluster::{Member, cluster_id, member_id};
-use etchd_consensus::peers::Timeouts;
+use etchd_consensus::peers::PeerTimeouts;
 use etchd_platform::tls;
 use etchd_protocol::wire::grpc::status::quote;
 
@@ -19,25 +19,25 @@ pub(super) const INITIAL_CLUSTER_DEFAULT: &str = "default=http://localhost:2380"
 
 /// This member and its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cluster {
+pub struct ClusterConfig {
     /// The name of this member (`--name`).
     pub name: String,
     /// The initial cluster of a member without data. As in etcd, a member with data takes its IDs from the data
     /// and must ignore this, even if it is an error.
-    pub bootstrap: Result<Bootstrap, ConfigError>,
+    pub bootstrap: Result<BootstrapConfig, ConfigError>,
     /// How to discover the initial members if no flag lists them. Until then, `bootstrap` is an error.
-    pub discovery: Option<Discovery>,
+    pub discovery: Option<DiscoveryConfig>,
     /// Whether the member restarts as a single-member cluster (`--force-new-cluster`).
     pub force_new_cluster: bool,
     /// Whether etchd may enter a cluster whose etcd members could diverge from it (`--allow-older-etcd`).
     pub allows_older_etcd: bool,
     /// When a connection to another member is considered dead.
-    pub timeouts: Timeouts,
+    pub timeouts: PeerTimeouts,
 }
 
 /// The identity of a new cluster, and of this member in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bootstrap {
+pub struct BootstrapConfig {
     /// The id of this member.
     pub member_id: u64,
     /// The id of the cluster.
@@ -50,19 +50,19 @@ pub struct Bootstrap {
     pub token: String,
 }
 
-impl Cluster {
-    /// Reads the flags. `source` is the result of [`Source::new`].
+impl ClusterConfig {
+    /// Reads the flags. `source` is the result of [`DiscoverySource::new`].
     pub(super) fn new(
-        options: &Options,
-        addresses: &Addresses,
-        source: Option<Source>,
-        host: &Host<'_>,
-        notices: &mut Vec<Notice>,
-    ) -> Cluster {
+        options: &FlagOptions,
+        addresses: &AddressConfig,
+        source: Option<DiscoverySource>,
+        host: &HostFacts<'_>,
+        notices: &mut Vec<ConfigNotice>,
+    ) -> ClusterConfig {
         let name = options.text("name");
         let (bootstrap, discovery) =
             first_members(options, &name, &addresses.advertise_peer_urls, source, host);
-        Cluster {
+        ClusterConfig {
             name,
             bootstrap,
             discovery,
@@ -75,54 +75,54 @@ impl Cluster {
     /// True if the members come from SRV records. Their peer URLs then come from the records too, not from the
     /// flags.
     pub fn is_named_by_records(&self) -> bool {
-        matches!(self.discovery, Some(Discovery { source: Source::Records { .. }, .. }))
+        matches!(self.discovery, Some(DiscoveryConfig { source: DiscoverySource::Records { .. }, .. }))
     }
 }
 
 /// Reads the peer timeouts. As in etcd, values below the default are raised to it.
-fn timeouts(options: &Options, notices: &mut Vec<Notice>) -> Timeouts {
+fn timeouts(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> PeerTimeouts {
     let mut read = |flag: &str, least: Duration| match options.positive(flag) {
         Some(timeout) if timeout >= least => timeout,
         _ => {
             notices
-                .push(Notice::Adjusted(format!("{flag} increased to minimum value: {}s", least.as_secs())));
+                .push(ConfigNotice::Adjusted(format!("{flag} increased to minimum value: {}s", least.as_secs())));
             least
         }
     };
-    let least = Timeouts::default();
-    Timeouts { read: read("raft-read-timeout", least.read), write: read("raft-write-timeout", least.write) }
+    let least = PeerTimeouts::default();
+    PeerTimeouts { read: read("raft-read-timeout", least.read), write: read("raft-write-timeout", least.write) }
 }
 
 /// The initial members, or the source to discover them from.
 fn first_members(
-    options: &Options,
+    options: &FlagOptions,
     name: &str,
     advertised: &[String],
-    source: Option<Source>,
-    host: &Host<'_>,
-) -> (Result<Bootstrap, ConfigError>, Option<Discovery>) {
+    source: Option<DiscoverySource>,
+    host: &HostFacts<'_>,
+) -> (Result<BootstrapConfig, ConfigError>, Option<DiscoveryConfig>) {
     let joins = options.text("initial-cluster-state") == "existing";
     let token = match &source {
         None => return (bootstrap(options, name, advertised, host), None),
-        Some(Source::Service(_)) if joins => {
+        Some(DiscoverySource::Service(_)) if joins => {
             let text = "discovery URL should not be set when joining existing initial cluster";
             return (Err(ConfigError(text.to_owned())), None);
         }
-        Some(Source::Service(service)) => service.token.clone(),
-        Some(Source::Records { .. }) => options.text("initial-cluster-token"),
+        Some(DiscoverySource::Service(service)) => service.token.clone(),
+        Some(DiscoverySource::Records { .. }) => options.text("initial-cluster-token"),
     };
-    let own = Bootstrap::alone(name, advertised, token, joins);
-    let discovery = source.map(|source| Discovery { source, own });
+    let own = BootstrapConfig::alone(name, advertised, token, joins);
+    let discovery = source.map(|source| DiscoveryConfig { source, own });
     (Err(ConfigError("the members have not been discovered yet".to_owned())), discovery)
 }
 
 /// The identity of a new cluster, by etcd's rules for `--initial-cluster`.
 fn bootstrap(
-    options: &Options,
+    options: &FlagOptions,
     name: &str,
     advertised: &[String],
-    host: &Host<'_>,
-) -> Result<Bootstrap, ConfigError> {
+    host: &HostFacts<'_>,
+) -> Result<BootstrapConfig, ConfigError> {
     let token = options.text("initial-cluster-token");
     let mut text = options.text("initial-cluster");
     let names_nobody = !options.is_set("initial-cluster") && !options.is_from_file();
@@ -135,16 +135,16 @@ fn bootstrap(
         text = advertised.iter().map(|url| format!("{shown}={url}")).collect::<Vec<_>>().join(",");
     }
     let joins = options.text("initial-cluster-state") == "existing";
-    Bootstrap::alone(name, advertised, token, joins).with_members(&text, host.resolve)
+    BootstrapConfig::alone(name, advertised, token, joins).with_members(&text, host.resolve)
 }
 
-impl Bootstrap {
+impl BootstrapConfig {
     /// A cluster that consists only of this member.
-    fn alone(name: &str, advertised: &[String], token: String, joins: bool) -> Bootstrap {
+    fn alone(name: &str, advertised: &[String], token: String, joins: bool) -> BootstrapConfig {
         let peer_urls = advertised.to_vec();
         let id = member_id(&peer_urls, &token);
         let own = Member { id, name: name.to_owned(), peer_urls, ..Member::default() };
-        Bootstrap { member_id: id, cluster_id: cluster_id(&[id]), members: vec![own], joins, token }
+        BootstrapConfig { member_id: id, cluster_id: cluster_id(&[id]), members: vec![own], joins, token }
     }
 
     /// The cluster of the members in `text`, which has the form of `--initial-cluster` and must contain this
@@ -152,7 +152,7 @@ impl Bootstrap {
     ///
     /// # Errors
     /// Returns an error if this member is missing, or if the text is invalid.
-    pub fn with_members(&self, text: &str, resolve: Resolve<'_>) -> Result<Bootstrap, ConfigError> {
+    pub fn with_members(&self, text: &str, resolve: HostResolver<'_>) -> Result<BootstrapConfig, ConfigError> {
         let Member { name, peer_urls, .. } = self.own();
         let advertised = peer_urls.iter().map(|url| urls::parse(url)).collect::<Result<Vec<Url>, _>>();
         let advertised = advertised.map_err(|error| ConfigError(error.to_string()))?;
@@ -177,7 +177,7 @@ impl Bootstrap {
             .collect();
         let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
         let token = self.token.clone();
-        Ok(Bootstrap { member_id: own, cluster_id: cluster_id(&ids), members, joins: self.joins, token })
+        Ok(BootstrapConfig { member_id: own, cluster_id: cluster_id(&ids), members, joins: self.joins, token })
     }
 
     /// The entry of this member.
@@ -216,7 +216,7 @@ fn advertised_match(
     name: &str,
     advertised: &[Url],
     listed: &[Url],
-    host_address: Resolve<'_>,
+    host_address: HostResolver<'_>,
 ) -> Result<(), ConfigError> {
     let reason = match difference(advertised, listed, host_address) {
         None => return Ok(()),
@@ -246,13 +246,13 @@ fn advertised_match(
 }
 
 /// True if two members have the same peer URLs, literally or after resolving host names.
-pub fn have_same_urls(left: &Member, right: &Member, host_address: Resolve<'_>) -> bool {
+pub fn have_same_urls(left: &Member, right: &Member, host_address: HostResolver<'_>) -> bool {
     let [left, right] = [left, right].map(|member| urls::parse_list(&member.peer_urls.join(",")));
     left.is_ok_and(|left| right.is_ok_and(|right| difference(&left, &right, host_address).is_none()))
 }
 
 /// The difference between two lists of URLs, if there is one.
-fn difference(advertised: &[Url], listed: &[Url], host_address: Resolve<'_>) -> Option<String> {
+fn difference(advertised: &[Url], listed: &[Url], host_address: HostResolver<'_>) -> Option<String> {
     let quoted = |urls: &[Url]| tls::quoted(&texts(urls));
     if advertised.len() != listed.len() {
         return Some(format!("len({}) != len({})", quoted(advertised), quoted(listed)));
@@ -279,7 +279,7 @@ fn has_address(url: &Url) -> bool {
 /// The URL with its host name replaced by an address, or unchanged if the name cannot be resolved. As in etcd
 /// (`netutil`), `localhost` is not replaced: otherwise a member at `localhost` could match one at 127.0.0.1, which
 /// has a different ID.
-fn resolve(url: &Url, host_address: Resolve<'_>) -> String {
+fn resolve(url: &Url, host_address: HostResolver<'_>) -> String {
     let is_name =
         |(name, _): &(&str, &str)| !url.scheme.is_unix() && !has_address(url) && *name != "localhost";
     let Some((name, port)) = url.host_port().filter(is_name) else {

@@ -5,50 +5,50 @@ use std::fmt::Write as _;
 
 use super::flags;
 use etchd_stdx::text::wrapped;
-use etchd_tool::command::Row::{Repeatable, Text, Word};
+use etchd_tool::command::HelpRow::{Repeatable, Text, Word};
 use etchd_tool::command::{
-    CACERT, CERT, Command, DIAL_TIMEOUT, INSECURE_TRANSPORT, KEY, PASSWORD, REMOTE, Row, SEE_ETCDCTL,
+    CACERT, CERT, Command, DIAL_TIMEOUT, INSECURE_TRANSPORT, KEY, PASSWORD, REMOTE, HelpRow, SEE_ETCDCTL,
     SKIP_VERIFY, TIMEOUT, USER, filled,
 };
 
-const WRITE_OUT: Row = Word("--write-out", "table|json", "Output format (also -w). JSON is printed once.");
+const WRITE_OUT: HelpRow = Word("--write-out", "table|json", "Output format (also -w). JSON is printed once.");
 
 // Rows shared by the subcommands that mirror etcdctl.
-const PREFIX: Row =
+const PREFIX: HelpRow =
     Word("--prefix", "", "Match all keys that start with KEY. An empty KEY (\"\") matches every key.");
-const ANY_ENDPOINT: Row = Repeatable(
+const ANY_ENDPOINT: HelpRow = Repeatable(
     "--endpoints",
     "HOST:PORT,...",
     "Servers to try until one responds. The default is 127.0.0.1:2379.",
 );
-const EACH_ENDPOINT: Row = Repeatable(
+const EACH_ENDPOINT: HelpRow = Repeatable(
     "--endpoints",
     "HOST:PORT,...",
     "Servers to contact, each individually. The default is 127.0.0.1:2379.",
 );
-const ANY_USER: Row = Word("--user", "NAME[:PASSWORD]", "User to log in as, if authentication is enabled.");
-const MONITORING_USER: Row = Word(
+const ANY_USER: HelpRow = Word("--user", "NAME[:PASSWORD]", "User to log in as, if authentication is enabled.");
+const MONITORING_USER: HelpRow = Word(
     "--user",
     "NAME[:PASSWORD]",
     "User who may read all keys or has the server's --monitoring-role, if authentication is enabled.",
 );
-const SIMPLE: Row = Word("--write-out", "simple", "Output format (also -w). Only simple is supported.");
+const SIMPLE: HelpRow = Word("--write-out", "simple", "Output format (also -w). Only simple is supported.");
 
 // The rows that `inspect --export` and `recover` share.
-const BUMP_REVISION: Row = Word(
+const BUMP_REVISION: HelpRow = Word(
     "--bump-revision",
     "NUMBER",
     "Increase the revision by this amount and compact the history, so that clients with a cached revision \
      list again. The default is 1000000000 if writes may be missing, and otherwise 0, which keeps the \
      revision and the history.",
 );
-const ROOT_PASSWORD_FILE: Row = Word(
+const ROOT_PASSWORD_FILE: HelpRow = Word(
     "--root-password-file",
     "FILE",
     "Delete all users and roles, and enable authentication with a new root user whose password is in FILE. \
      If changes to users or roles may be missing, this flag or --allow-stale-auth is required.",
 );
-const ALLOW_STALE_AUTH: Row = Word(
+const ALLOW_STALE_AUTH: HelpRow = Word(
     "--allow-stale-auth",
     "",
     "Keep users and roles as they were found. Deleted users, revoked permissions and old passwords may work \

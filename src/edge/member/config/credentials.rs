@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::ConfigError;
-use super::options::{Notice, Options};
+use super::options::{ConfigNotice, FlagOptions};
 use super::values::parse_duration;
 use etchd_state::credentials::password::{COST_DEFAULT, COST_MAX, COST_MIN};
 
 /// The settings for passwords and auth tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Credentials {
+pub struct CredentialConfig {
     /// The settings of `--auth-token=jwt,...`. `None` means simple tokens, which members keep in memory.
     pub signed: Option<SignedTokens>,
     /// How long a simple token stays valid after its last use (`--auth-token-ttl`).
@@ -37,21 +37,21 @@ const SIGNED_TTL_DEFAULT: i64 = 300;
 
 const INVALID: &str = "auth: invalid auth options";
 
-impl Credentials {
+impl CredentialConfig {
     /// Reads the flags.
     ///
     /// # Errors
     /// Returns the first error, with etcd's text.
-    pub fn new(options: &Options, notices: &mut Vec<Notice>) -> Result<Credentials, ConfigError> {
+    pub fn new(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> Result<CredentialConfig, ConfigError> {
         let given = options.uint("bcrypt-cost");
         let in_bounds = u32::try_from(given).ok().filter(|cost| (COST_MIN..=COST_MAX).contains(cost));
         if in_bounds.is_none() {
-            notices.push(Notice::Adjusted(format!(
+            notices.push(ConfigNotice::Adjusted(format!(
                 "use default bcrypt cost instead of the invalid given cost: --bcrypt-cost={given} is not within \
                  {COST_MIN} to {COST_MAX}, {COST_DEFAULT} is used"
             )));
         }
-        Ok(Credentials {
+        Ok(CredentialConfig {
             signed: signed_tokens(&options.text("auth-token"), notices)?,
             token_ttl: Duration::from_secs(options.uint("auth-token-ttl")),
             bcrypt_cost: in_bounds.unwrap_or(COST_DEFAULT),
@@ -60,7 +60,7 @@ impl Credentials {
 }
 
 /// Reads `jwt,name=value,...`. Returns `None` for `simple`, whose options have no effect.
-fn signed_tokens(text: &str, notices: &mut Vec<Notice>) -> Result<Option<SignedTokens>, ConfigError> {
+fn signed_tokens(text: &str, notices: &mut Vec<ConfigNotice>) -> Result<Option<SignedTokens>, ConfigError> {
     let invalid = |why: String| ConfigError(format!("{INVALID}: --auth-token={text}: {why}"));
     let mut parts = text.split(',');
     let kind = parts.next().unwrap_or_default();
@@ -103,7 +103,7 @@ fn signed_tokens(text: &str, notices: &mut Vec<Notice>) -> Result<Option<SignedT
         }
     }
     if !unknown.is_empty() {
-        notices.push(Notice::Adjusted(format!("unknown JWT options: {}", unknown.join(", "))));
+        notices.push(ConfigNotice::Adjusted(format!("unknown JWT options: {}", unknown.join(", "))));
     }
     Ok(Some(tokens))
 }
@@ -141,6 +141,6 @@ mod tests {
     fn other_options_are_reported() {
         let mut notices = Vec::new();
         signed_tokens("jwt,sign-method=HS256,a=b,c=", &mut notices).expect("is valid");
-        assert_eq!(notices, [Notice::Adjusted("unknown JWT options: a, c".to_owned())]);
+        assert_eq!(notices, [ConfigNotice::Adjusted("unknown JWT options: a, c".to_owned())]);
     }
 }

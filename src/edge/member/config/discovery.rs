@@ -4,23 +4,23 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::cluster::INITIAL_CLUSTER_DEFAULT;
-use super::options::Options;
-use super::{Bootstrap, ConfigError};
-use etchd_platform::grpc_client::{Access, Login};
+use super::options::FlagOptions;
+use super::{BootstrapConfig, ConfigError};
+use etchd_platform::grpc_client::{ClientOptions, LoginCredentials};
 use etchd_platform::tls::ClientSettings;
 
 /// Where to discover the initial members, and how this member describes itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Discovery {
+pub struct DiscoveryConfig {
     /// The discovery service or DNS records that list the members.
-    pub source: Source,
+    pub source: DiscoverySource,
     /// A cluster that consists only of this member.
-    pub own: Bootstrap,
+    pub own: BootstrapConfig,
 }
 
 /// The source of the initial member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum DiscoverySource {
     /// DNS SRV records.
     Records {
         /// The domain (`--discovery-srv`).
@@ -29,12 +29,12 @@ pub enum Source {
         suffix: String,
     },
     /// A discovery service.
-    Service(Service),
+    Service(DiscoveryService),
 }
 
 /// The settings of a discovery service, from the flags that begin with `--discovery-`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Service {
+pub struct DiscoveryService {
     /// The name of the new cluster at the service (`token`).
     pub token: String,
     /// The addresses of the service (`endpoints`), any of which can be used.
@@ -42,15 +42,15 @@ pub struct Service {
     /// How the service is reached: `dial-timeout`, `request-timeout`, `user`, `password`, `cert`, `key`,
     /// `cacert` and `insecure-skip-tls-verify`. TLS is used for endpoints without a scheme if one of the
     /// settings for TLS is given, or with `insecure-transport=false`.
-    pub access: Access,
+    pub access: ClientOptions,
 }
 
-impl Source {
+impl DiscoverySource {
     /// Reads the flags. Returns `None` if discovery is not used.
     ///
     /// # Errors
     /// Returns an error with etcd's text if the flags contradict each other.
-    pub fn new(options: &Options) -> Result<Option<Source>, ConfigError> {
+    pub fn new(options: &FlagOptions) -> Result<Option<DiscoverySource>, ConfigError> {
         let domain = options.text("discovery-srv");
         let token = options.text("discovery-token");
         let mut endpoints: Vec<String> = Vec::new();
@@ -79,15 +79,15 @@ impl Source {
             return Err(ConfigError("--discovery-endpoints must not contain empty endpoints".to_owned()));
         }
         Ok(match (domain.is_empty(), endpoints.is_empty()) {
-            (false, _) => Some(Source::Records { domain, suffix: options.text("discovery-srv-name") }),
-            (true, false) => Some(Source::Service(Service::new(options, token, endpoints))),
+            (false, _) => Some(DiscoverySource::Records { domain, suffix: options.text("discovery-srv-name") }),
+            (true, false) => Some(DiscoverySource::Service(DiscoveryService::new(options, token, endpoints))),
             (true, true) => None,
         })
     }
 }
 
-impl Service {
-    fn new(options: &Options, token: String, endpoints: Vec<String>) -> Service {
+impl DiscoveryService {
+    fn new(options: &FlagOptions, token: String, endpoints: Vec<String>) -> DiscoveryService {
         let path = |name: &str| PathBuf::from(options.text(name));
         let security = ClientSettings {
             identity: [path("discovery-cert"), path("discovery-key")],
@@ -103,15 +103,15 @@ impl Service {
             None => (user, password),
         };
         let has_both = !user.is_empty() && !password.is_empty();
-        Service {
+        DiscoveryService {
             token,
             endpoints,
-            access: Access {
+            access: ClientOptions {
                 dial_timeout: options.positive("discovery-dial-timeout").unwrap_or(Duration::from_secs(2)),
                 request_timeout: options
                     .positive("discovery-request-timeout")
                     .unwrap_or(Duration::from_secs(5)),
-                login: has_both.then_some(Login { user, password }),
+                login: has_both.then_some(LoginCredentials { user, password }),
                 security,
                 is_secure,
             },

@@ -1,6 +1,6 @@
 //! Configuration errors.
 
-use super::options::Notice;
+use super::options::ConfigNotice;
 
 /// A reason why the options cannot be used, as text for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,14 +22,14 @@ impl From<String> for ConfigError {
 
 /// The errors and notices collected while the sections read their flags.
 #[derive(Default)]
-pub(super) struct Findings {
+pub(super) struct ConfigFindings {
     /// Why the server cannot start.
     pub errors: Vec<ConfigError>,
     /// Messages for the log.
-    pub notices: Vec<Notice>,
+    pub notices: Vec<ConfigNotice>,
 }
 
-impl Findings {
+impl ConfigFindings {
     /// Adds an error.
     pub(crate) fn reject(&mut self, text: impl Into<String>) {
         self.errors.push(ConfigError(text.into()));

@@ -1,21 +1,21 @@
 //! The configuration file (`--config-file`): YAML whose keys are flag names, some of them in nested maps. As in
 //! etcd, flags and environment variables have no effect alongside it, except for those listed in `options`.
 
-use super::flags::{self, Class, Flag, Group, Kind};
-use super::yaml::{self, Map, NO, YES, Yaml};
+use super::flags::{self, FlagSupport, Flag, HelpGroup, FlagKind};
+use super::yaml::{self, YamlMap, NO, YES, Yaml};
 
 /// A flag, and its value in command-line syntax.
-pub(crate) type Setting = (&'static Flag, String);
+pub(crate) type FileSetting = (&'static Flag, String);
 
 /// The contents of a configuration file.
 #[derive(Debug, Default)]
-pub(crate) struct Contents {
+pub(crate) struct ConfigFile {
     /// The settings. Each flag occurs once. Most empty strings are omitted, like empty environment variables.
-    pub settings: Vec<Setting>,
+    pub settings: Vec<FileSetting>,
     /// Warnings about parts of the file that have no effect.
     pub warnings: Vec<String>,
     /// Ignored keys that resemble a setting, each with its path and the setting that it probably meant.
-    pub misplaced: Vec<(String, Setting)>,
+    pub misplaced: Vec<(String, FileSetting)>,
 }
 
 /// The nested maps that etcd reads: each map's dotted path, and its keys with their flags. etcd reads a CRL only
@@ -98,8 +98,8 @@ const TOP_LEVEL_SECURITY: &[&str] = &[
 fn top_level(name: &str) -> Option<&'static Flag> {
     let flag = flags::find(name)?;
     let is_known = match flag.group {
-        Group::Security => TOP_LEVEL_SECURITY.contains(&name),
-        Group::Deprecated => matches!(flag.class, Class::Alias(_)) || name == "v2-deprecation",
+        HelpGroup::Security => TOP_LEVEL_SECURITY.contains(&name),
+        HelpGroup::Deprecated => matches!(flag.class, FlagSupport::Alias(_)) || name == "v2-deprecation",
         _ if name.starts_with("discovery-") => name.starts_with("discovery-srv"),
         // Socket options belong in a nested map.
         _ if name.starts_with("socket-reuse-") => false,
@@ -129,10 +129,10 @@ pub(crate) fn key_of(flag: &Flag) -> String {
 ///
 /// # Errors
 /// Returns a message for the operator, with etcd's wording where possible.
-pub(crate) fn read(bytes: &[u8]) -> Result<Contents, String> {
+pub(crate) fn read(bytes: &[u8]) -> Result<ConfigFile, String> {
     let document =
         yaml::parse(bytes).map_err(|error| format!("error converting YAML to JSON: yaml: {error}"))?;
-    let mut contents = Contents::default();
+    let mut contents = ConfigFile::default();
     let mut unknown = Vec::new();
     match document.root {
         Yaml::Null => {}
@@ -202,7 +202,7 @@ fn meant_flags(place: &str, name: &str) -> Vec<&'static Flag> {
 }
 
 /// Reads one map of the file. `place` is its path, and is empty for the top level.
-fn section(place: &str, map: &Map, contents: &mut Contents, unknown: &mut Vec<String>) -> Result<(), String> {
+fn section(place: &str, map: &YamlMap, contents: &mut ConfigFile, unknown: &mut Vec<String>) -> Result<(), String> {
     // The keys are sorted. As in Go, the last one wins if several map to the same field.
     for (written, value) in map {
         let name = fold(written);
@@ -251,7 +251,7 @@ fn section(place: &str, map: &Map, contents: &mut Contents, unknown: &mut Vec<St
             if let (Yaml::Map(map), Some((meant, _))) =
                 (value, NESTED.iter().find(|(known, _)| is_near(known)))
             {
-                let mut inner = Contents::default();
+                let mut inner = ConfigFile::default();
                 // etcd ignores the map, so a wrong type in it is no error.
                 drop(section(meant, map, &mut inner, &mut Vec::new()));
                 contents.misplaced.extend(inner.settings.into_iter().map(|setting| (path(), setting)));
@@ -266,31 +266,31 @@ fn section(place: &str, map: &Map, contents: &mut Contents, unknown: &mut Vec<St
 fn setting(name: &str, flag: &'static Flag, value: &Yaml) -> Result<Option<String>, String> {
     let text = match (flag.kind, value) {
         (_, Yaml::Null) => return Ok(None),
-        (Kind::Bool, Yaml::String(word)) if YES.contains(&word.as_str()) => "true".to_owned(),
-        (Kind::Bool, Yaml::String(word)) if NO.contains(&word.as_str()) => "false".to_owned(),
-        (Kind::Bool, Yaml::Boolean(value)) => value.to_string(),
+        (FlagKind::Bool, Yaml::String(word)) if YES.contains(&word.as_str()) => "true".to_owned(),
+        (FlagKind::Bool, Yaml::String(word)) if NO.contains(&word.as_str()) => "false".to_owned(),
+        (FlagKind::Bool, Yaml::Boolean(value)) => value.to_string(),
         // In a file, durations are numbers of nanoseconds.
-        (Kind::Duration, Yaml::Number { json: number, .. }) if number.parse::<i64>().is_ok() => {
+        (FlagKind::Duration, Yaml::Number { json: number, .. }) if number.parse::<i64>().is_ok() => {
             format!("{number}ns")
         }
-        (Kind::Int | Kind::SignedSize, Yaml::Number { json: number, .. })
+        (FlagKind::Int | FlagKind::SignedSize, Yaml::Number { json: number, .. })
             if number.parse::<i64>().is_ok() =>
         {
             number.clone()
         }
-        (Kind::Uint | Kind::Size, Yaml::Number { json: number, .. }) if number.parse::<u64>().is_ok() => {
+        (FlagKind::Uint | FlagKind::Size, Yaml::Number { json: number, .. }) if number.parse::<u64>().is_ok() => {
             number.clone()
         }
-        (Kind::Uint32, Yaml::Number { json: number, .. }) if number.parse::<u32>().is_ok() => number.clone(),
-        (Kind::Size | Kind::SignedSize, Yaml::String(size)) if !size.is_empty() => size.clone(),
+        (FlagKind::Uint32, Yaml::Number { json: number, .. }) if number.parse::<u32>().is_ok() => number.clone(),
+        (FlagKind::Size | FlagKind::SignedSize, Yaml::String(size)) if !size.is_empty() => size.clone(),
         (
-            Kind::Bool
-            | Kind::Duration
-            | Kind::Int
-            | Kind::Uint
-            | Kind::Uint32
-            | Kind::Size
-            | Kind::SignedSize,
+            FlagKind::Bool
+            | FlagKind::Duration
+            | FlagKind::Int
+            | FlagKind::Uint
+            | FlagKind::Uint32
+            | FlagKind::Size
+            | FlagKind::SignedSize,
             _,
         ) => {
             return Err(mismatch(value, name, type_of(flag), &expected(flag.kind)));
@@ -314,13 +314,13 @@ fn setting(name: &str, flag: &'static Flag, value: &Yaml) -> Result<Option<Strin
 /// The Go type of etcd's field for a flag.
 fn type_of(flag: &Flag) -> &'static str {
     match flag.kind {
-        Kind::Bool => "bool",
-        Kind::Duration => "time.Duration",
-        Kind::SignedSize => "int64",
-        Kind::Int => "int",
-        Kind::Uint if ["snapshot-count", "snapshot-catchup-entries"].contains(&flag.name) => "uint64",
-        Kind::Uint | Kind::Size => "uint",
-        Kind::Uint32 => "uint32",
+        FlagKind::Bool => "bool",
+        FlagKind::Duration => "time.Duration",
+        FlagKind::SignedSize => "int64",
+        FlagKind::Int => "int",
+        FlagKind::Uint if ["snapshot-count", "snapshot-catchup-entries"].contains(&flag.name) => "uint64",
+        FlagKind::Uint | FlagKind::Size => "uint",
+        FlagKind::Uint32 => "uint32",
         _ => "string",
     }
 }
@@ -328,11 +328,11 @@ fn type_of(flag: &Flag) -> &'static str {
 const UNMARSHAL: &str = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal";
 
 /// Describes the syntax that a file must use for this kind of value.
-fn expected(kind: Kind) -> String {
+fn expected(kind: FlagKind) -> String {
     match kind {
-        Kind::Duration => "a number of nanoseconds, such as 5000000000 for 5s".to_owned(),
-        Kind::Bool | Kind::Int | Kind::Uint | Kind::Uint32 => format!("{}, not in quotes", kind.expected()),
-        Kind::Text | Kind::Path => format!("{} in quotes", kind.expected()),
+        FlagKind::Duration => "a number of nanoseconds, such as 5000000000 for 5s".to_owned(),
+        FlagKind::Bool | FlagKind::Int | FlagKind::Uint | FlagKind::Uint32 => format!("{}, not in quotes", kind.expected()),
+        FlagKind::Text | FlagKind::Path => format!("{} in quotes", kind.expected()),
         _ => kind.expected(),
     }
 }
@@ -363,7 +363,7 @@ fn found(value: &Yaml, wanted: &str) -> String {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Contents, String> {
+    fn read(text: &str) -> Result<ConfigFile, String> {
         super::read(text.as_bytes())
     }
 

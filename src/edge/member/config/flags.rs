@@ -6,7 +6,7 @@ use etchd_sequencer::node::AccessLogSettings;
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum FlagKind {
     /// An arbitrary string.
     Text,
     /// The path of a file or directory.
@@ -37,31 +37,31 @@ pub enum Kind {
     Gates,
 }
 
-impl Kind {
+impl FlagKind {
     /// Describes the valid values, for the error message about an invalid one.
     pub fn expected(self) -> String {
         let size = "a size such as 1048576, 512MiB or 8G";
         match self {
-            Kind::Text => "a string".to_owned(),
-            Kind::Path => "a path".to_owned(),
-            Kind::Bool => "true or false".to_owned(),
-            Kind::Int => "an integer of up to 63 bits, without a unit".to_owned(),
-            Kind::Uint => "a non-negative integer of up to 64 bits, without a unit".to_owned(),
-            Kind::Uint32 => format!("an integer from 0 to {}", u32::MAX),
-            Kind::Size => size.to_owned(),
-            Kind::SignedSize => format!("{size}, or -1 for no limit"),
-            Kind::Duration => {
+            FlagKind::Text => "a string".to_owned(),
+            FlagKind::Path => "a path".to_owned(),
+            FlagKind::Bool => "true or false".to_owned(),
+            FlagKind::Int => "an integer of up to 63 bits, without a unit".to_owned(),
+            FlagKind::Uint => "a non-negative integer of up to 64 bits, without a unit".to_owned(),
+            FlagKind::Uint32 => format!("an integer from 0 to {}", u32::MAX),
+            FlagKind::Size => size.to_owned(),
+            FlagKind::SignedSize => format!("{size}, or -1 for no limit"),
+            FlagKind::Duration => {
                 "a duration with a unit (ns, us, ms, s, m or h), such as 500ms or 1h30m".to_owned()
             }
-            Kind::Urls => {
+            FlagKind::Urls => {
                 "comma-separated URLs with a port and no path, such as http://10.0.0.1:2379".to_owned()
             }
-            Kind::Origins => {
+            FlagKind::Origins => {
                 "*, or comma-separated origins with a port, such as https://example.com:443".to_owned()
             }
-            Kind::OneOf(words) => format!("one of {}", words.join(", ")),
-            Kind::SomeOf(words) => format!("one or more of {}", words.join(", ")),
-            Kind::Gates => {
+            FlagKind::OneOf(words) => format!("one of {}", words.join(", ")),
+            FlagKind::SomeOf(words) => format!("one or more of {}", words.join(", ")),
+            FlagKind::Gates => {
                 let names: Vec<&str> = GATES.iter().map(|gate| gate.name).chain(STAGES).collect();
                 format!(
                     "comma-separated NAME=true or NAME=false pairs, where NAME is one of {}",
@@ -74,7 +74,7 @@ impl Kind {
 
 /// How etchd handles a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
+pub enum FlagSupport {
     /// The flag is implemented.
     Works,
     /// Any valid value is accepted, but has no effect. There is a warning if the value is not the default.
@@ -91,7 +91,7 @@ pub enum Class {
 /// The headings of the help page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the headings are their own words")]
-pub enum Group {
+pub enum HelpGroup {
     Member,
     Clustering,
     Security,
@@ -104,34 +104,34 @@ pub enum Group {
     Deprecated,
 }
 
-impl Group {
+impl HelpGroup {
     /// All headings in the order of the help page.
-    pub const ALL: [Group; 10] = [
-        Group::Member,
-        Group::Clustering,
-        Group::Security,
-        Group::Auth,
-        Group::Monitoring,
-        Group::Logging,
-        Group::Features,
-        Group::Unsafe,
-        Group::Etchd,
-        Group::Deprecated,
+    pub const ALL: [HelpGroup; 10] = [
+        HelpGroup::Member,
+        HelpGroup::Clustering,
+        HelpGroup::Security,
+        HelpGroup::Auth,
+        HelpGroup::Monitoring,
+        HelpGroup::Logging,
+        HelpGroup::Features,
+        HelpGroup::Unsafe,
+        HelpGroup::Etchd,
+        HelpGroup::Deprecated,
     ];
 
     /// The text of the heading.
     pub fn title(self) -> &'static str {
         match self {
-            Group::Member => "Member",
-            Group::Clustering => "Clustering",
-            Group::Security => "Security",
-            Group::Auth => "Auth",
-            Group::Monitoring => "Profiling and Monitoring",
-            Group::Logging => "Logging",
-            Group::Features => "Features",
-            Group::Unsafe => "Unsafe feature",
-            Group::Etchd => "Only in etchd",
-            Group::Deprecated => "Deprecated",
+            HelpGroup::Member => "Member",
+            HelpGroup::Clustering => "Clustering",
+            HelpGroup::Security => "Security",
+            HelpGroup::Auth => "Auth",
+            HelpGroup::Monitoring => "Profiling and Monitoring",
+            HelpGroup::Logging => "Logging",
+            HelpGroup::Features => "Features",
+            HelpGroup::Unsafe => "Unsafe feature",
+            HelpGroup::Etchd => "Only in etchd",
+            HelpGroup::Deprecated => "Deprecated",
         }
     }
 }
@@ -142,13 +142,13 @@ pub struct Flag {
     /// The name without dashes.
     pub name: &'static str,
     /// The type of the value.
-    pub kind: Kind,
+    pub kind: FlagKind,
     /// etcd's default, in command-line syntax.
     pub default: &'static str,
     /// How etchd handles the flag.
-    pub class: Class,
+    pub class: FlagSupport,
     /// The heading of the flag on the help page.
-    pub group: Group,
+    pub group: HelpGroup,
     /// A description in one line, for the help page.
     pub help: &'static str,
 }
@@ -167,15 +167,15 @@ pub fn find(name: &str) -> Option<&'static Flag> {
 
 /// A feature gate of etcd 3.7.
 #[derive(Clone, Copy, Debug)]
-pub struct Gate {
+pub struct FeatureGate {
     /// The name of the gate.
     pub name: &'static str,
     /// True if the gate is on by default.
     pub default: bool,
     /// The gate that switches all gates of the same stage.
     pub stage: &'static str,
-    /// Either [`Class::Works`] or [`Class::Ignored`].
-    pub class: Class,
+    /// Either [`FlagSupport::Works`] or [`FlagSupport::Ignored`].
+    pub class: FlagSupport,
 }
 
 /// The gates that switch all gates of a stage.
@@ -183,11 +183,11 @@ pub const STAGES: [&str; 2] = [ALPHA, BETA];
 const ALPHA: &str = "AllAlpha";
 const BETA: &str = "AllBeta";
 
-const fn gate(name: &'static str, default: bool, stage: &'static str, class: Class) -> Gate {
-    Gate { name, default, stage, class }
+const fn gate(name: &'static str, default: bool, stage: &'static str, class: FlagSupport) -> FeatureGate {
+    FeatureGate { name, default, stage, class }
 }
 
-impl Gate {
+impl FeatureGate {
     /// The name of the stage, as metrics show it.
     pub fn stage_name(&self) -> &'static str {
         if self.stage == ALPHA { "ALPHA" } else { "BETA" }
@@ -195,25 +195,25 @@ impl Gate {
 }
 
 /// All feature gates of etcd 3.7.
-pub const GATES: &[Gate] = &[
-    gate("CompactHashCheck", false, ALPHA, Class::Works),
-    gate("FastLeaseKeepAlive", true, BETA, Class::Ignored),
-    gate("InitialCorruptCheck", false, ALPHA, Class::Works),
-    gate("LeaseCheckpoint", false, ALPHA, Class::Works),
-    gate("LeaseCheckpointPersist", false, ALPHA, Class::Works),
-    gate("PriorityRequest", false, ALPHA, Class::Works),
-    gate("SetMemberLocalAddr", false, ALPHA, Class::Works),
-    gate("StopGRPCServiceOnDefrag", false, ALPHA, Class::Ignored),
-    gate("TxnModeWriteWithSharedBuffer", true, BETA, Class::Ignored),
+pub const GATES: &[FeatureGate] = &[
+    gate("CompactHashCheck", false, ALPHA, FlagSupport::Works),
+    gate("FastLeaseKeepAlive", true, BETA, FlagSupport::Ignored),
+    gate("InitialCorruptCheck", false, ALPHA, FlagSupport::Works),
+    gate("LeaseCheckpoint", false, ALPHA, FlagSupport::Works),
+    gate("LeaseCheckpointPersist", false, ALPHA, FlagSupport::Works),
+    gate("PriorityRequest", false, ALPHA, FlagSupport::Works),
+    gate("SetMemberLocalAddr", false, ALPHA, FlagSupport::Works),
+    gate("StopGRPCServiceOnDefrag", false, ALPHA, FlagSupport::Ignored),
+    gate("TxnModeWriteWithSharedBuffer", true, BETA, FlagSupport::Ignored),
 ];
 
 const NONE: &[&str] = &[];
 
 const fn row(
-    group: Group,
-    class: Class,
+    group: HelpGroup,
+    class: FlagSupport,
     name: &'static str,
-    kind: Kind,
+    kind: FlagKind,
     default: &'static str,
     help: &'static str,
 ) -> Flag {
@@ -221,42 +221,42 @@ const fn row(
 }
 
 const fn works(
-    group: Group,
+    group: HelpGroup,
     name: &'static str,
-    kind: Kind,
+    kind: FlagKind,
     default: &'static str,
     help: &'static str,
 ) -> Flag {
-    row(group, Class::Works, name, kind, default, help)
+    row(group, FlagSupport::Works, name, kind, default, help)
 }
 
 const fn ignored(
-    group: Group,
+    group: HelpGroup,
     name: &'static str,
-    kind: Kind,
+    kind: FlagKind,
     default: &'static str,
     help: &'static str,
 ) -> Flag {
-    row(group, Class::Ignored, name, kind, default, help)
+    row(group, FlagSupport::Ignored, name, kind, default, help)
 }
 
 /// A macro, because a `const fn` cannot build the help text from the replacement's name.
 macro_rules! alias {
     ($name:literal, $of:literal, $kind:expr, $default:literal $(,)?) => {
-        row(Group::Deprecated, Class::Alias($of), $name, $kind, $default, concat!("Replaced by --", $of, "."))
+        row(HelpGroup::Deprecated, FlagSupport::Alias($of), $name, $kind, $default, concat!("Replaced by --", $of, "."))
     };
 }
 
 const fn legacy(name: &'static str) -> Flag {
-    row(Group::Deprecated, Class::Legacy, name, Kind::Bool, "false", "Obsolete and ignored.")
+    row(HelpGroup::Deprecated, FlagSupport::Legacy, name, FlagKind::Bool, "false", "Obsolete and ignored.")
 }
 
-const fn gone(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
-    row(Group::Deprecated, Class::Gone(NONE), name, kind, default, help)
+const fn gone(name: &'static str, kind: FlagKind, default: &'static str, help: &'static str) -> Flag {
+    row(HelpGroup::Deprecated, FlagSupport::Gone(NONE), name, kind, default, help)
 }
 
-use Group::{Auth, Clustering, Deprecated, Etchd, Features, Logging, Member, Monitoring, Security, Unsafe};
-use Kind::{Bool, Duration, Gates, Int, OneOf, Path, SignedSize, Size, SomeOf, Text, Uint, Uint32, Urls};
+use HelpGroup::{Auth, Clustering, Deprecated, Etchd, Features, Logging, Member, Monitoring, Security, Unsafe};
+use FlagKind::{Bool, Duration, Gates, Int, OneOf, Path, SignedSize, Size, SomeOf, Text, Uint, Uint32, Urls};
 
 /// All flags, in the order of the help page.
 pub const FLAGS: &[Flag] = &[
@@ -727,7 +727,7 @@ pub const FLAGS: &[Flag] = &[
     works(
         Security,
         "cors",
-        Kind::Origins,
+        FlagKind::Origins,
         "*",
         "Comma-separated origins allowed to send cross-origin (CORS) requests, such as \
          https://a.example:443.",
@@ -1175,7 +1175,7 @@ pub const FLAGS: &[Flag] = &[
     ignored(Deprecated, "proxy-read-timeout", Uint, "0", "Read timeout of the v2 proxy, in milliseconds."),
     row(
         Deprecated,
-        Class::Gone(&["true"]),
+        FlagSupport::Gone(&["true"]),
         "debug",
         Bool,
         "false",
@@ -1300,7 +1300,7 @@ mod tests {
     fn names_are_unique_and_aliases_lead_somewhere() {
         for (position, flag) in FLAGS.iter().enumerate() {
             assert!(!FLAGS[..position].iter().any(|other| other.name == flag.name), "{} twice", flag.name);
-            if let Class::Alias(of) = flag.class {
+            if let FlagSupport::Alias(of) = flag.class {
                 let target =
                     find(of).unwrap_or_else(|| panic!("{} leads to {of}, which is no flag", flag.name));
                 assert_eq!((target.kind, target.default), (flag.kind, flag.default), "{}", flag.name);
@@ -1358,7 +1358,7 @@ mod tests {
         }
         // The behaviour that these flags request is always on.
         let requests_nothing = ["experimental-enable-lease-checkpoint-persist", "socket-reuse-address"];
-        for flag in FLAGS.iter().filter(|flag| flag.class == Class::Works) {
+        for flag in FLAGS.iter().filter(|flag| flag.class == FlagSupport::Works) {
             // Peer flags are read by the same code as client flags, with a prefix.
             let is_read = |name: &str| source.contains(&format!("\"{name}\""));
             assert!(

@@ -1,8 +1,8 @@
 //! "Did you mean" hints for unknown arguments and environment variables.
 
 use super::commands::{self, COMMANDS};
-use super::flags::{self, Class, FLAGS, Flag, Group, Kind};
-use etchd_tool::command::Row;
+use super::flags::{self, FlagSupport, FLAGS, Flag, HelpGroup, FlagKind};
+use etchd_tool::command::HelpRow;
 use etchd_tool::command_line::nearest;
 
 /// The commands of etcdctl and of etcdutl that `etchd` does not have.
@@ -27,12 +27,12 @@ const OF_ETCDCTL: [&str; 16] = [
 
 /// The server flags that are worth suggesting.
 fn current_flags() -> impl Iterator<Item = &'static Flag> {
-    FLAGS.iter().filter(|flag| flag.class == Class::Works && flag.group != Group::Deprecated)
+    FLAGS.iter().filter(|flag| flag.class == FlagSupport::Works && flag.group != HelpGroup::Deprecated)
 }
 
 /// A hint for an unknown server flag. `name` has no leading dashes.
 pub fn for_flag(name: &str) -> Option<String> {
-    let has_it = |row: &Row| row.flag().is_some_and(|(flag, _)| flag == name);
+    let has_it = |row: &HelpRow| row.flag().is_some_and(|(flag, _)| flag == name);
     if let Some(command) = COMMANDS.iter().find(|command| command.rows.iter().any(has_it)) {
         let command = command.name;
         return Some(format!(
@@ -56,7 +56,7 @@ pub fn for_variable(variable: &str) -> Option<String> {
 pub fn for_word(word: &str, before: Option<&str>) -> String {
     let switch = before.and_then(|flag| flags::find(flag.trim_start_matches('-')));
     if let Some(Flag { name, .. }) =
-        switch.filter(|flag| flag.kind == Kind::Bool && flag.class != Class::Legacy)
+        switch.filter(|flag| flag.kind == FlagKind::Bool && flag.class != FlagSupport::Legacy)
     {
         return format!("--{name} takes a value only after an equals sign: --{name}=true or --{name}=false");
     }

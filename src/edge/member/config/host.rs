@@ -5,7 +5,7 @@ use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 use etchd_platform::os::memory;
 
 /// The host's address, CPUs, memory and resolver.
-pub struct Host<'a> {
+pub struct HostFacts<'a> {
     /// The machine's address on the default route, if there is one.
     pub default_address: Option<IpAddr>,
     /// The number of cores that the cgroup and the CPU affinity of the process allow.
@@ -13,17 +13,17 @@ pub struct Host<'a> {
     /// The memory limit of the machine and the cgroup, in bytes.
     pub memory_bytes: u64,
     /// Finds the first address of a host name.
-    pub resolve: Resolve<'a>,
+    pub resolve: HostResolver<'a>,
 }
 
 /// A function that returns the first address of a host name.
-pub type Resolve<'a> = &'a dyn Fn(&str) -> Option<IpAddr>;
+pub type HostResolver<'a> = &'a dyn Fn(&str) -> Option<IpAddr>;
 
-impl Host<'static> {
+impl HostFacts<'static> {
     /// Detects the properties of this machine.
-    pub fn of_this_machine() -> Host<'static> {
+    pub fn of_this_machine() -> HostFacts<'static> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        Host {
+        HostFacts {
             default_address: default_address(),
             cores,
             memory_bytes: memory::system_limit(),

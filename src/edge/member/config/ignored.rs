@@ -3,12 +3,12 @@
 //! etcd ignores such a setting, and so admits clients that the operator meant to keep out. A setting is harmless
 //! if it only repeats the file, or would have no effect in the right place either.
 
-use super::options::Options;
+use super::options::FlagOptions;
 use super::security::list;
 
 /// True if the value of this flag in `ignored` would protect the member better than `effective` does.
-pub(super) fn is_stricter(name: &str, ignored: &Options, effective: &Options) -> bool {
-    let has_tls = |options: &Options, flag: &str| options.urls(flag).iter().any(|url| url.scheme.is_secure());
+pub(super) fn is_stricter(name: &str, ignored: &FlagOptions, effective: &FlagOptions) -> bool {
+    let has_tls = |options: &FlagOptions, flag: &str| options.urls(flag).iter().any(|url| url.scheme.is_secure());
     let client_flags = ["listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"];
     let (client_tls, peer_tls) =
         (client_flags.iter().any(|flag| has_tls(effective, flag)), has_tls(effective, "listen-peer-urls"));
@@ -33,7 +33,7 @@ pub(super) fn is_stricter(name: &str, ignored: &Options, effective: &Options) ->
         "cert-file" => side_has_tls && is_missing() && effective.bool(&of_side("auto-tls")),
         // Any other CRL may revoke more.
         "client-crl-file" | "crl-file" => {
-            let file = |options: &Options| {
+            let file = |options: &FlagOptions| {
                 std::fs::canonicalize(options.text(name)).unwrap_or_else(|_| options.text(name).into())
             };
             side_has_tls && !ignored.text(name).is_empty() && file(ignored) != file(effective)

@@ -1,14 +1,14 @@
 //! The logging settings.
 
 use super::ConfigError;
-use super::error::Findings;
+use super::error::ConfigFindings;
 use super::flags::FLAGS;
-use super::options::Options;
-use etchd_platform::log::{LogConfig, LogFormat, LogLevel, LogOutput, Rotation};
+use super::options::FlagOptions;
+use etchd_platform::log::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
 
 /// True if the operator gave any logging setting. `options` may be incomplete if parsing failed early, so the raw
 /// arguments and environment are searched too.
-pub fn has_setting(options: &Options, arguments: &[String], environment: &[(String, String)]) -> bool {
+pub fn has_setting(options: &FlagOptions, arguments: &[String], environment: &[(String, String)]) -> bool {
     let is_about_log = |name: &str| name.split('-').any(|word| ["log", "logger", "debug"].contains(&word));
     FLAGS.iter().filter(|flag| is_about_log(flag.name)).any(|flag| {
         let is_given = |argument: &String| {
@@ -21,7 +21,7 @@ pub fn has_setting(options: &Options, arguments: &[String], environment: &[(Stri
 }
 
 /// Reads `--log-level`, `--log-format`, `--log-outputs` and the flags for rotation.
-pub(super) fn read(options: &Options, found: &mut Findings) -> LogConfig {
+pub(super) fn read(options: &FlagOptions, found: &mut ConfigFindings) -> LogConfig {
     match options.text("logger").as_str() {
         "zap" => {}
         "capnslog" => found.reject("--logger=capnslog is removed in v3.5 (expected zap)"),
@@ -63,10 +63,10 @@ pub(super) fn read(options: &Options, found: &mut Findings) -> LogConfig {
     LogConfig { level, format, outputs, rotation }
 }
 
-fn rotation(options: &Options, outputs: &[LogOutput]) -> Result<Rotation, ConfigError> {
+fn rotation(options: &FlagOptions, outputs: &[LogOutput]) -> Result<LogRotation, ConfigError> {
     if outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count() != 1 {
         let text = "--log-outputs requires a single file path when --log-rotate-config-json is defined";
         return Err(ConfigError(text.to_owned()));
     }
-    Ok(Rotation::parse(&options.text("log-rotation-config-json"))?)
+    Ok(LogRotation::parse(&options.text("log-rotation-config-json"))?)
 }

@@ -1,9 +1,9 @@
-//! Converts flags, environment variables and the configuration file to a validated [`Config`].
+//! Converts flags, environment variables and the configuration file to a validated [`ServerConfig`].
 //!
 //! Owns: the tables of flags and subcommand arguments, and the rules for combining options. Each component of the
 //! server has a section, a file here that reads its flags and builds its configuration.
 //! Always true: an option that cannot be honoured prevents startup, with an error that names it. No option is
-//! dropped silently. Properties of the machine are passed in as [`Host`].
+//! dropped silently. Properties of the machine are passed in as [`HostFacts`].
 //! Not here: the files that options refer to, sockets, and log output.
 
 mod access;
@@ -32,56 +32,56 @@ pub mod traces;
 pub mod values;
 mod yaml;
 
-use self::addresses::Addresses;
-pub use self::addresses::{Listen, ListenTarget, PEER_URL_DEFAULT};
-use self::cluster::Cluster;
-pub use self::cluster::{Bootstrap, have_same_urls};
-use self::credentials::Credentials;
-use self::discovery::Source;
+use self::addresses::AddressConfig;
+pub use self::addresses::{ListenerConfig, ListenTarget, PEER_URL_DEFAULT};
+use self::cluster::ClusterConfig;
+pub use self::cluster::{BootstrapConfig, have_same_urls};
+use self::credentials::CredentialConfig;
+use self::discovery::DiscoverySource;
 pub use self::error::ConfigError;
-use self::error::Findings;
-pub use self::host::{Host, Resolve, first_address};
-use self::options::{Notice, Options};
-use self::requests::Requests;
-use self::security::Security;
-use self::sequencer::Sequencer;
-use self::storage::Storage;
-use self::threads::Threads;
-use self::traces::Traces;
+use self::error::ConfigFindings;
+pub use self::host::{HostFacts, HostResolver, first_address};
+use self::options::{ConfigNotice, FlagOptions};
+use self::requests::RequestConfig;
+use self::security::SecurityConfig;
+use self::sequencer::SequencerSettings;
+use self::storage::StorageConfig;
+use self::threads::ThreadConfig;
+use self::traces::TraceConfig;
 use etchd_platform::log::LogConfig;
-use etchd_sequencer::node::Settings;
+use etchd_sequencer::node::RuntimeSettings;
 
 /// The validated settings of the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
+pub struct ServerConfig {
     /// Where the server listens, and where others reach it.
-    pub addresses: Addresses,
+    pub addresses: AddressConfig,
     /// This member and its cluster.
-    pub cluster: Cluster,
+    pub cluster: ClusterConfig,
     /// The settings for passwords and tokens.
-    pub credentials: Credentials,
+    pub credentials: CredentialConfig,
     /// The state of each feature gate (`--feature-gates`), in the order of [`GATES`](flags::GATES).
     pub gates: Vec<bool>,
     /// The logging settings.
     pub log: LogConfig,
     /// The settings of connections and requests.
-    pub requests: Requests,
+    pub requests: RequestConfig,
     /// The settings for TLS.
-    pub security: Security,
+    pub security: SecurityConfig,
     /// The settings for elections, membership changes and the replicated data.
-    pub sequencer: Sequencer,
+    pub sequencer: SequencerSettings,
     /// Where the data is, and how it is written.
-    pub storage: Storage,
+    pub storage: StorageConfig,
     /// The threads and their I/O backend.
-    pub threads: Threads,
+    pub threads: ThreadConfig,
     /// Where to export traces, if tracing is enabled (`--enable-distributed-tracing`).
-    pub traces: Option<Traces>,
+    pub traces: Option<TraceConfig>,
 }
 
-impl Config {
+impl ServerConfig {
     /// The settings that can be changed while the server runs.
-    pub fn settings(&self) -> Settings {
-        Settings {
+    pub fn settings(&self) -> RuntimeSettings {
+        RuntimeSettings {
             log_level: self.log.level,
             quota_bytes: self.sequencer.quota_bytes,
             slow_apply: self.sequencer.slow_apply,
@@ -98,29 +98,29 @@ impl Config {
     /// # Errors
     ///
     /// Returns all errors.
-    pub fn new(options: &Options, host: &Host<'_>) -> Result<(Config, Vec<Notice>), Vec<ConfigError>> {
-        let mut found = Findings::default();
+    pub fn new(options: &FlagOptions, host: &HostFacts<'_>) -> Result<(ServerConfig, Vec<ConfigNotice>), Vec<ConfigError>> {
+        let mut found = ConfigFindings::default();
         let log = log::read(options, &mut found);
-        let storage = Storage::new(options, &mut found.notices);
-        let security = Security::new(options, &storage.layout.data_dir, &mut found.notices);
+        let storage = StorageConfig::new(options, &mut found.notices);
+        let security = SecurityConfig::new(options, &storage.layout.data_dir, &mut found.notices);
         let security = found.accept(security);
-        let credentials = Credentials::new(options, &mut found.notices);
+        let credentials = CredentialConfig::new(options, &mut found.notices);
         let credentials = found.accept(credentials);
-        let addresses = Addresses::new(options, security.as_ref(), host, &mut found);
-        let source = found.accept(Source::new(options));
-        let sequencer = Sequencer::new(options, &mut found);
-        let requests = Requests::new(options, &mut found);
-        let threads = Threads::new(options, host, &mut found);
-        let traces = found.accept(Traces::new(options));
+        let addresses = AddressConfig::new(options, security.as_ref(), host, &mut found);
+        let source = found.accept(DiscoverySource::new(options));
+        let sequencer = SequencerSettings::new(options, &mut found);
+        let requests = RequestConfig::new(options, &mut found);
+        let threads = ThreadConfig::new(options, host, &mut found);
+        let traces = found.accept(TraceConfig::new(options));
         let (Some(security), Some(credentials), Some(source), Some(traces), []) =
             (security, credentials, source, traces, &found.errors[..])
         else {
             return Err(found.errors);
         };
         // This comes last, because it may need DNS lookups.
-        let cluster = Cluster::new(options, &addresses, source, host, &mut found.notices);
+        let cluster = ClusterConfig::new(options, &addresses, source, host, &mut found.notices);
         let gates = options.gates();
-        let config = Config {
+        let config = ServerConfig {
             addresses,
             cluster,
             credentials,

@@ -1,4 +1,4 @@
-//! Converts arguments and the environment to [`Options`], by the rules of Go's `flag` package and of etcd.
+//! Converts arguments and the environment to [`FlagOptions`], by the rules of Go's `flag` package and of etcd.
 //!
 //! This does not use clap, whose grammar differs from Go's: long names can have one dash, boolean flags never
 //! consume the next argument, `--x=false` is valid, numbers and durations use Go's notation, and the error
@@ -9,7 +9,7 @@ use std::io;
 use std::time::Duration;
 
 use super::file;
-use super::flags::{self, Class, FLAGS, Flag, GATES, Gate, Group, Kind, STAGES};
+use super::flags::{self, FlagSupport, FLAGS, Flag, GATES, FeatureGate, HelpGroup, FlagKind, STAGES};
 use super::values::{
     ValueError, parse_bool, parse_duration, parse_int, parse_signed_size, parse_size, parse_uint,
     parse_uint32,
@@ -24,7 +24,7 @@ use etchd_tool::command_line::is_key_itself;
 
 /// A parsed flag value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Value {
+enum FlagValue {
     Text(String),
     Bool(bool),
     Int(i64),
@@ -38,19 +38,19 @@ enum Value {
 
 /// The values of all flags, whether set or default. Their combination has not been validated.
 #[derive(Clone, Debug, Default)]
-pub struct Options {
-    set: BTreeMap<&'static str, Value>,
+pub struct FlagOptions {
+    set: BTreeMap<&'static str, FlagValue>,
     /// True if the values come from a configuration file.
     from_file: bool,
 }
 
 /// The action that the command line requests.
 #[derive(Debug)]
-pub enum Command {
+pub enum RequestedCommand {
     /// Starts the server.
-    Serve(Box<Options>, Vec<Notice>),
+    Serve(Box<FlagOptions>, Vec<ConfigNotice>),
     /// Reports what startup would do with these options.
-    Check(Box<Options>, Vec<Notice>, Form),
+    Check(Box<FlagOptions>, Vec<ConfigNotice>, CheckFormat),
     /// Prints the version.
     Version,
     /// Prints the usage and all flags.
@@ -59,7 +59,7 @@ pub enum Command {
 
 /// The output format of `--check` (`--write-out`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum CheckFormat {
     /// Human-readable lines.
     Text,
     /// One JSON object.
@@ -67,22 +67,22 @@ pub enum Form {
 }
 
 /// The file system access that parsing needs.
-pub struct Files<'a> {
+pub struct ConfigFiles<'a> {
     /// Reads a whole file.
     pub read: &'a dyn Fn(&str) -> io::Result<Vec<u8>>,
     /// Whether a file or directory exists at this path.
     pub exists: &'a dyn Fn(&str) -> bool,
 }
 
-impl Files<'static> {
+impl ConfigFiles<'static> {
     /// The real file system.
-    pub fn of_this_machine() -> Files<'static> {
-        Files { read: &|path| std::fs::read(path), exists: &|path| std::path::Path::new(path).exists() }
+    pub fn of_this_machine() -> ConfigFiles<'static> {
+        ConfigFiles { read: &|path| std::fs::read(path), exists: &|path| std::path::Path::new(path).exists() }
     }
 
     /// An empty file system.
-    pub fn none() -> Files<'static> {
-        Files { read: &|_| Err(io::ErrorKind::NotFound.into()), exists: &|_| false }
+    pub fn none() -> ConfigFiles<'static> {
+        ConfigFiles { read: &|_| Err(io::ErrorKind::NotFound.into()), exists: &|_| false }
     }
 }
 
@@ -93,7 +93,7 @@ pub enum OptionsError {
     /// is etcd's.
     Usage(String),
     /// etcd would log these errors and exit with code 1.
-    Rejected(Vec<String>, Vec<Notice>),
+    Rejected(Vec<String>, Vec<ConfigNotice>),
     /// An argument is not a flag. etcd would log this and exit with code 1.
     Word {
         /// etcd's error, which names the argument.
@@ -106,13 +106,13 @@ pub enum OptionsError {
         /// The name of the variable.
         variable: String,
         /// The other messages to log.
-        notices: Vec<Notice>,
+        notices: Vec<ConfigNotice>,
     },
 }
 
 /// A message to log once logging is set up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Notice {
+pub enum ConfigNotice {
     /// The variable `ETCD_VERSION` is set.
     SpecialVariable(String),
     /// The name of a variable without a flag. Its value may be a secret, such as `ETCD_ROOT_PASSWORD`.
@@ -136,18 +136,18 @@ pub enum Notice {
     Adjusted(String),
 }
 
-impl Notice {
+impl ConfigNotice {
     /// Writes the message to the log.
     pub fn log(&self) {
         match self {
-            Notice::SpecialVariable(value) => {
+            ConfigNotice::SpecialVariable(value) => {
                 tracing::warn!(key = "ETCD_VERSION", %value, "cannot set special environment variable");
             }
-            Notice::UnknownVariable(variable) => {
+            ConfigNotice::UnknownVariable(variable) => {
                 let what_to_do = log::is_for_people().then(|| hints::for_variable(variable)).flatten();
                 tracing::warn!(environment_variable = %variable, what_to_do, "unrecognized environment variable");
             }
-            Notice::UsedVariable { variable, value } => {
+            ConfigNotice::UsedVariable { variable, value } => {
                 tracing::info!(
                     target: ROUTINE,
                     variable_name = %variable,
@@ -155,28 +155,28 @@ impl Notice {
                     "recognized and used environment variable"
                 );
             }
-            Notice::Ignored(flags) => {
+            ConfigNotice::Ignored(flags) => {
                 tracing::warn!(?flags, "these flags have no effect in etchd and are ignored");
             }
-            Notice::Shadowed(loser, winner) => {
+            ConfigNotice::Shadowed(loser, winner) => {
                 tracing::warn!(ignored = %loser, used = %winner, "both a flag and its deprecated alias are \
                                                                   set");
             }
-            Notice::NothingToDefragment => tracing::info!(
+            ConfigNotice::NothingToDefragment => tracing::info!(
                 reason = "unused space is reclaimed while the server runs",
                 "Skipping defragmentation"
             ),
-            Notice::File(path) => tracing::info!(
+            ConfigNotice::File(path) => tracing::info!(
                 %path,
                 "loaded server configuration, other configuration command line flags and environment variables will \
                  be ignored if provided"
             ),
-            Notice::Adjusted(text) => tracing::warn!("{text}"),
+            ConfigNotice::Adjusted(text) => tracing::warn!("{text}"),
         }
     }
 }
 
-impl Options {
+impl FlagOptions {
     /// True if the flag was set by an argument, a variable or the configuration file.
     pub fn is_set(&self, name: &str) -> bool {
         self.set.contains_key(name)
@@ -190,7 +190,7 @@ impl Options {
     /// The value of a string flag.
     pub fn text(&self, name: &str) -> String {
         match self.value(name) {
-            Value::Text(text) => text,
+            FlagValue::Text(text) => text,
             other => unreachable!("--{name} is no text: {other:?}"),
         }
     }
@@ -198,14 +198,14 @@ impl Options {
     /// The value of a boolean flag.
     pub fn bool(&self, name: &str) -> bool {
         match self.value(name) {
-            Value::Bool(value) => value,
+            FlagValue::Bool(value) => value,
             other => unreachable!("--{name} is no switch: {other:?}"),
         }
     }
 
     /// The state of a feature gate.
     pub fn gate(&self, name: &str) -> bool {
-        let Value::Gates(gates) = self.value("feature-gates") else { unreachable!("its flag has them all") };
+        let FlagValue::Gates(gates) = self.value("feature-gates") else { unreachable!("its flag has them all") };
         GATES.iter().zip(gates).any(|(gate, is_on)| gate.name == name && is_on)
     }
 
@@ -216,14 +216,14 @@ impl Options {
 
     /// The state of each feature gate, in the order of [`GATES`].
     pub fn gates(&self) -> Vec<bool> {
-        let Value::Gates(gates) = self.value("feature-gates") else { unreachable!("its flag has them all") };
+        let FlagValue::Gates(gates) = self.value("feature-gates") else { unreachable!("its flag has them all") };
         gates
     }
 
     /// The value of an unsigned integer flag.
     pub fn uint(&self, name: &str) -> u64 {
         match self.value(name) {
-            Value::Uint(value) => value,
+            FlagValue::Uint(value) => value,
             other => unreachable!("--{name} is no unsigned number: {other:?}"),
         }
     }
@@ -231,7 +231,7 @@ impl Options {
     /// The value of a duration flag in nanoseconds, which may be negative.
     pub fn nanoseconds(&self, name: &str) -> i64 {
         match self.value(name) {
-            Value::Duration(value) => value,
+            FlagValue::Duration(value) => value,
             other => unreachable!("--{name} is no duration: {other:?}"),
         }
     }
@@ -245,7 +245,7 @@ impl Options {
     /// The value of a signed integer flag.
     pub fn int(&self, name: &str) -> i64 {
         match self.value(name) {
-            Value::Int(value) => value,
+            FlagValue::Int(value) => value,
             other => unreachable!("--{name} is no signed number: {other:?}"),
         }
     }
@@ -253,7 +253,7 @@ impl Options {
     /// The value of a URL list flag.
     pub fn urls(&self, name: &str) -> Vec<Url> {
         match self.value(name) {
-            Value::Urls(urls) => urls,
+            FlagValue::Urls(urls) => urls,
             other => unreachable!("--{name} is no list of URLs: {other:?}"),
         }
     }
@@ -261,22 +261,22 @@ impl Options {
     /// The value of any flag, without a password. Durations are numbers of nanoseconds, and lists are joined with commas.
     pub fn shown(&self, name: &str) -> serde_json::Value {
         match self.value(name) {
-            Value::Text(text) if is_password(name, &text) => {
+            FlagValue::Text(text) if is_password(name, &text) => {
                 text.split_once(':').filter(|_| name == "discovery-user").map_or("", |(user, _)| user).into()
             }
-            Value::Text(text) => text.into(),
-            Value::Bool(value) => value.into(),
-            Value::Int(number) | Value::Duration(number) => number.into(),
-            Value::Uint(number) => number.into(),
-            Value::Urls(urls) => urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",").into(),
-            Value::Gates(gates) => {
-                let gate = |(gate, is_on): (&Gate, &bool)| format!("{}={is_on}", gate.name);
+            FlagValue::Text(text) => text.into(),
+            FlagValue::Bool(value) => value.into(),
+            FlagValue::Int(number) | FlagValue::Duration(number) => number.into(),
+            FlagValue::Uint(number) => number.into(),
+            FlagValue::Urls(urls) => urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",").into(),
+            FlagValue::Gates(gates) => {
+                let gate = |(gate, is_on): (&FeatureGate, &bool)| format!("{}={is_on}", gate.name);
                 GATES.iter().zip(&gates).map(gate).collect::<Vec<_>>().join(",").into()
             }
         }
     }
 
-    fn value(&self, name: &str) -> Value {
+    fn value(&self, name: &str) -> FlagValue {
         self.set.get(name).cloned().unwrap_or_else(|| {
             let flag = flags::find(name).unwrap_or_else(|| unreachable!("--{name} is not in the table"));
             read(flag, flag.default).unwrap_or_else(|error| unreachable!("default of --{name}: {error}"))
@@ -293,9 +293,9 @@ impl Options {
 pub fn parse(
     arguments: &[String],
     environment: &[(String, String)],
-    files: &Files<'_>,
-) -> Result<Command, OptionsError> {
-    parse_into(&mut Options::default(), arguments, environment, files)
+    files: &ConfigFiles<'_>,
+) -> Result<RequestedCommand, OptionsError> {
+    parse_into(&mut FlagOptions::default(), arguments, environment, files)
 }
 
 /// Like [`parse`], but leaves the parsed values in `options`, even after an error.
@@ -304,14 +304,14 @@ pub fn parse(
 ///
 /// Those of [`parse`].
 pub fn parse_into(
-    options: &mut Options,
+    options: &mut FlagOptions,
     arguments: &[String],
     environment: &[(String, String)],
-    files: &Files<'_>,
-) -> Result<Command, OptionsError> {
+    files: &ConfigFiles<'_>,
+) -> Result<RequestedCommand, OptionsError> {
     let rest = match parse_arguments(arguments, options)? {
-        Parsed::Help => return Ok(Command::Help),
-        Parsed::Rest(rest) => rest,
+        ParsedArguments::Help => return Ok(RequestedCommand::Help),
+        ParsedArguments::Rest(rest) => rest,
     };
     let rejected = |text: String| Err(OptionsError::Rejected(vec![text], Vec::new()));
     if let Some(program @ ("gateway" | "grpc-proxy")) = arguments.first().map(String::as_str) {
@@ -326,15 +326,15 @@ pub fn parse_into(
         return Err(OptionsError::Word { text, hint: hints::for_word(positional, before) });
     }
     if options.bool("version") {
-        return Ok(Command::Version);
+        return Ok(RequestedCommand::Version);
     }
     let form = options.bool("check").then(|| match options.text("write-out").as_str() {
-        "json" => Form::Json,
-        _ => Form::Text,
+        "json" => CheckFormat::Json,
+        _ => CheckFormat::Text,
     });
-    let command = |options: Options, notices| match form {
-        None => Command::Serve(Box::new(options), notices),
-        Some(form) => Command::Check(Box::new(options), notices, form),
+    let command = |options: FlagOptions, notices| match form {
+        None => RequestedCommand::Serve(Box::new(options), notices),
+        Some(form) => RequestedCommand::Check(Box::new(options), notices, form),
     };
     let variable =
         |name: &str| environment.iter().rev().find(|(key, _)| key == name).map(|(_, v)| v.as_str());
@@ -353,9 +353,9 @@ pub fn parse_into(
             Ok(bytes) => bytes,
             Err(error) => return rejected(format!("open {named}: {}", reason(&error))),
         };
-        notices.push(Notice::File(named));
+        notices.push(ConfigNotice::File(named));
         let contents = file::read(&bytes).map_err(|text| OptionsError::Rejected(vec![text], Vec::new()))?;
-        notices.extend(contents.warnings.into_iter().map(Notice::Adjusted));
+        notices.extend(contents.warnings.into_iter().map(ConfigNotice::Adjusted));
         let (mut settings, mut errors) = read_settings(contents.settings);
         errors.extend(take_beside_file(&mut settings, options, &variable, &mut notices));
         let is_needed =
@@ -368,7 +368,7 @@ pub fn parse_into(
         errors
     };
     for (name, value) in &mut options.set {
-        if let (Some(Kind::Path), Value::Text(path)) = (flags::find(name).map(|flag| flag.kind), value) {
+        if let (Some(FlagKind::Path), FlagValue::Text(path)) = (flags::find(name).map(|flag| flag.kind), value) {
             *path = without_quotes(name, std::mem::take(path), files, &mut notices);
         }
     }
@@ -392,10 +392,10 @@ const BESIDE_FILE: [&str; 6] = [
 /// ignores everything alongside a file, so only etchd's own remaining flags get a warning. Returns errors for
 /// invalid values, and for ignored ones that are stricter than the file.
 fn take_beside_file<'a>(
-    settings: &mut Options,
-    arguments: &Options,
+    settings: &mut FlagOptions,
+    arguments: &FlagOptions,
     variable: &dyn Fn(&str) -> Option<&'a str>,
-    notices: &mut Vec<Notice>,
+    notices: &mut Vec<ConfigNotice>,
 ) -> Vec<String> {
     let mut errors = Vec::new();
     for flag in FLAGS.iter().filter(|flag| !OF_THE_COMMAND.contains(&flag.name)) {
@@ -416,7 +416,7 @@ fn take_beside_file<'a>(
             Ok(value) if is_stricter(flag, value.clone(), settings) => {
                 errors.push(too_weak(&no_effect(&source), flag))
             }
-            _ if flag.group == Group::Etchd => notices.push(Notice::Adjusted(format!(
+            _ if flag.group == HelpGroup::Etchd => notices.push(ConfigNotice::Adjusted(format!(
                 "{}: set it in that file",
                 no_effect(&format!("--{}", flag.name))
             ))),
@@ -426,8 +426,8 @@ fn take_beside_file<'a>(
     errors
 }
 
-fn is_stricter(flag: &Flag, value: Value, effective: &Options) -> bool {
-    let alone = Options { set: BTreeMap::from([(flag.name, value)]), from_file: false };
+fn is_stricter(flag: &Flag, value: FlagValue, effective: &FlagOptions) -> bool {
+    let alone = FlagOptions { set: BTreeMap::from([(flag.name, value)]), from_file: false };
     ignored::is_stricter(flag.name, &alone, effective)
 }
 
@@ -442,19 +442,19 @@ fn too_weak(no_effect: &str, flag: &Flag) -> String {
 /// Strips quotes around a whole path, which `docker --env-file` and some supervisors pass on as part of the value.
 /// Other values keep their quotes, because etcd derives IDs from them. A path that exists with its quotes is kept
 /// too, such as the data directory of an earlier run.
-fn without_quotes(flag: &str, path: String, files: &Files<'_>, notices: &mut Vec<Notice>) -> String {
+fn without_quotes(flag: &str, path: String, files: &ConfigFiles<'_>, notices: &mut Vec<ConfigNotice>) -> String {
     let inner = ['"', '\''].iter().find_map(|quote| path.strip_prefix(*quote)?.strip_suffix(*quote));
     let Some(inner) = inner else { return path };
     if (files.exists)(&path) {
         return path;
     }
-    notices.push(Notice::Adjusted(format!("--{flag}: {path} is in quotes; using {inner} instead")));
+    notices.push(ConfigNotice::Adjusted(format!("--{flag}: {path} is in quotes; using {inner} instead")));
     inner.to_owned()
 }
 
 /// Parses the settings of a configuration file. Also returns errors for invalid values.
-fn read_settings(settings: Vec<file::Setting>) -> (Options, Vec<String>) {
-    let mut options = Options { from_file: true, ..Options::default() };
+fn read_settings(settings: Vec<file::FileSetting>) -> (FlagOptions, Vec<String>) {
+    let mut options = FlagOptions { from_file: true, ..FlagOptions::default() };
     let mut errors = Vec::new();
     for (flag, text) in settings {
         match read(flag, &text) {
@@ -464,7 +464,7 @@ fn read_settings(settings: Vec<file::Setting>) -> (Options, Vec<String>) {
             Err(_) if flag.name == "initial-cluster-state" => {
                 errors.push(format!("unexpected clusterState {text:?} (expected {})", flag.kind.expected()));
             }
-            Err(error) if flag.kind == Kind::Urls => {
+            Err(error) if flag.kind == FlagKind::Urls => {
                 errors.push(format!("unexpected error setting up {}: {error}", flag.name));
             }
             Err(error) => errors.push(format!("invalid value {text:?} for {}: {error}", flag.name)),
@@ -474,13 +474,13 @@ fn read_settings(settings: Vec<file::Setting>) -> (Options, Vec<String>) {
     (options, errors)
 }
 
-enum Parsed<'a> {
+enum ParsedArguments<'a> {
     Help,
     Rest(&'a [String]),
 }
 
 /// Works like Go's `FlagSet.Parse`: it stops at the first argument that is not a flag, or after `--`.
-fn parse_arguments<'a>(mut rest: &'a [String], options: &mut Options) -> Result<Parsed<'a>, OptionsError> {
+fn parse_arguments<'a>(mut rest: &'a [String], options: &mut FlagOptions) -> Result<ParsedArguments<'a>, OptionsError> {
     let usage = |text: String| Err(OptionsError::Usage(text));
     while let Some((argument, after)) = rest.split_first() {
         if argument.len() < 2 || !argument.starts_with('-') {
@@ -500,14 +500,14 @@ fn parse_arguments<'a>(mut rest: &'a [String], options: &mut Options) -> Result<
         };
         let Some(flag) = flags::find(name) else {
             if matches!(name, "h" | "help") {
-                return Ok(Parsed::Help);
+                return Ok(ParsedArguments::Help);
             }
             let hint = hints::for_flag(name).map(|hint| format!("\n{hint}")).unwrap_or_default();
             // The rest may be a password meant for a subcommand, as in `-uroot:PASSWORD`.
             let name = name.split([':', ' ']).next().unwrap_or_default();
             return usage(format!("flag provided but not defined: -{}{hint}", visible(name.as_bytes())));
         };
-        if flag.kind == Kind::Bool {
+        if flag.kind == FlagKind::Bool {
             let text = inline.unwrap_or("true");
             match read(flag, text) {
                 Ok(value) => options.set.insert(flag.name, value),
@@ -528,14 +528,14 @@ fn parse_arguments<'a>(mut rest: &'a [String], options: &mut Options) -> Result<
             Err(error) => return usage(format!("invalid value {text:?} for flag -{name}: {error}")),
         };
     }
-    Ok(Parsed::Rest(rest))
+    Ok(ParsedArguments::Rest(rest))
 }
 
 /// Reads environment variables for the flags that no argument has set. Returns errors for invalid values.
 fn read_environment(
     environment: &[(String, String)],
-    options: &mut Options,
-    notices: &mut Vec<Notice>,
+    options: &mut FlagOptions,
+    notices: &mut Vec<ConfigNotice>,
 ) -> Result<Vec<String>, OptionsError> {
     let mut errors = Vec::new();
     let mut used = Vec::new();
@@ -544,12 +544,12 @@ fn read_environment(
     sorted.sort_by_key(|flag| flag.name);
     let lookup = |name: &str| environment.iter().rev().find(|(key, _)| key == name).map(|(_, v)| v.as_str());
     if let Some(value) = lookup("ETCD_VERSION").filter(|value| !value.is_empty()) {
-        notices.push(Notice::SpecialVariable(value.to_owned()));
+        notices.push(ConfigNotice::SpecialVariable(value.to_owned()));
     }
     for flag in sorted {
         let variable = flag.variable();
         if ["check", "version", "write-out"].contains(&flag.name)
-            || matches!(flag.class, Class::Gone(_))
+            || matches!(flag.class, FlagSupport::Gone(_))
             || already.contains(&variable)
         {
             continue;
@@ -559,10 +559,10 @@ fn read_environment(
             Ok(read) => {
                 options.set.insert(flag.name, read);
                 let value = if is_password(flag.name, value) { "(hidden)" } else { without_key(flag, value) };
-                notices.push(Notice::UsedVariable { variable: variable.clone(), value: value.to_owned() });
+                notices.push(ConfigNotice::UsedVariable { variable: variable.clone(), value: value.to_owned() });
             }
             // etcd 3.7 ignores these variables, because it has no flags for them.
-            Err(_) if matches!(flag.class, Class::Alias(_)) => continue,
+            Err(_) if matches!(flag.class, FlagSupport::Alias(_)) => continue,
             Err(error) => errors.push(format!("invalid value {value:?} for {variable}: {error}")),
         }
         used.push(variable);
@@ -578,7 +578,7 @@ fn read_environment(
             });
         }
         if variable.starts_with("ETCD_") {
-            notices.push(Notice::UnknownVariable(variable.clone()));
+            notices.push(ConfigNotice::UnknownVariable(variable.clone()));
         }
     }
     Ok(errors)
@@ -589,12 +589,12 @@ fn read_environment(
 const KNOWN_VARIABLES: &[&str] = &["ETCD_VERSION", "ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY"];
 
 /// Moves the values of deprecated aliases to the current flags.
-fn resolve_aliases(options: &mut Options, notices: &mut Vec<Notice>) {
+fn resolve_aliases(options: &mut FlagOptions, notices: &mut Vec<ConfigNotice>) {
     for flag in FLAGS {
-        let Class::Alias(of) = flag.class else { continue };
+        let FlagSupport::Alias(of) = flag.class else { continue };
         let Some(value) = options.set.remove(flag.name) else { continue };
         if options.is_set(of) {
-            notices.push(Notice::Shadowed(flag.name, of));
+            notices.push(ConfigNotice::Shadowed(flag.name, of));
         } else {
             options.set.insert(of, value);
         }
@@ -603,30 +603,30 @@ fn resolve_aliases(options: &mut Options, notices: &mut Vec<Notice>) {
 
 /// Checks the values that were set against the classes of their flags.
 fn check_all(
-    options: &Options,
-    mut notices: Vec<Notice>,
+    options: &FlagOptions,
+    mut notices: Vec<ConfigNotice>,
     mut errors: Vec<String>,
-) -> Result<Vec<Notice>, OptionsError> {
+) -> Result<Vec<ConfigNotice>, OptionsError> {
     let mut ignored = Vec::new();
     for (name, value) in &options.set {
         let flag = flags::find(name).unwrap_or_else(|| unreachable!("only flags of the table are set"));
         if let Some((_, warning)) = DEPRECATED.iter().find(|(name, _)| *name == flag.name) {
-            notices.push(Notice::Adjusted((*warning).to_owned()));
+            notices.push(ConfigNotice::Adjusted((*warning).to_owned()));
         }
         match (flag.class, value) {
-            (Class::Works | Class::Alias(_), Value::Gates(gates)) => {
+            (FlagSupport::Works | FlagSupport::Alias(_), FlagValue::Gates(gates)) => {
                 check_gates(gates, &mut ignored, &mut errors);
             }
-            (Class::Works | Class::Alias(_), _) => {}
-            (Class::Ignored | Class::Legacy, _) => match error_for_ignored(flag, value) {
+            (FlagSupport::Works | FlagSupport::Alias(_), _) => {}
+            (FlagSupport::Ignored | FlagSupport::Legacy, _) => match error_for_ignored(flag, value) {
                 Some(fault) => errors.push(fault),
-                None if flag.class != Class::Legacy && is_any(flag, value, &[flag.default]) => {}
+                None if flag.class != FlagSupport::Legacy && is_any(flag, value, &[flag.default]) => {}
                 None if flag.name == "bootstrap-defrag-threshold-megabytes" => {
-                    notices.push(Notice::NothingToDefragment);
+                    notices.push(ConfigNotice::NothingToDefragment);
                 }
                 None => ignored.push(flag.name),
             },
-            (Class::Gone(harmless), _) => {
+            (FlagSupport::Gone(harmless), _) => {
                 if !is_any(flag, value, &[flag.default]) && !is_any(flag, value, harmless) {
                     errors.push(rejection(flag));
                 }
@@ -634,7 +634,7 @@ fn check_all(
         }
     }
     if !ignored.is_empty() {
-        notices.push(Notice::Ignored(ignored));
+        notices.push(ConfigNotice::Ignored(ignored));
     }
     if errors.is_empty() { Ok(notices) } else { Err(OptionsError::Rejected(errors, notices)) }
 }
@@ -646,7 +646,7 @@ const DEPRECATED: [(&str, &str); 2] = [
 ];
 
 /// True if the value equals one of these texts.
-fn is_any(flag: &Flag, value: &Value, texts: &[&str]) -> bool {
+fn is_any(flag: &Flag, value: &FlagValue, texts: &[&str]) -> bool {
     texts.iter().any(|text| read(flag, text).is_ok_and(|other| other == *value))
 }
 
@@ -661,16 +661,16 @@ fn check_gates(gates: &[bool], ignored: &mut Vec<&'static str>, errors: &mut Vec
     }
     for (gate, _) in GATES.iter().zip(gates).filter(|(gate, on)| gate.default != **on) {
         match gate.class {
-            Class::Works => {}
+            FlagSupport::Works => {}
             _ => ignored.push(gate.name),
         }
     }
 }
 
 /// The error that etcd gives for this value of a flag that etchd ignores, if any.
-fn error_for_ignored(flag: &Flag, value: &Value) -> Option<String> {
+fn error_for_ignored(flag: &Flag, value: &FlagValue) -> Option<String> {
     match (flag.name, value) {
-        ("discovery-fallback", Value::Text(word)) if word == "proxy" => Some(
+        ("discovery-fallback", FlagValue::Text(word)) if word == "proxy" => Some(
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"".to_owned(),
         ),
         _ => None,
@@ -684,7 +684,7 @@ fn rejection(flag: &Flag) -> String {
 }
 
 /// Parses a value according to the flag's type. An error has etcd's text, followed by the expected syntax.
-fn read(flag: &Flag, text: &str) -> Result<Value, ValueError> {
+fn read(flag: &Flag, text: &str) -> Result<FlagValue, ValueError> {
     read_as_kind(flag, text)
         .map_err(|error| ValueError(format!("{error} (expected {})", flag.kind.expected())))
 }
@@ -701,33 +701,33 @@ fn without_key<'a>(flag: &Flag, text: &'a str) -> &'a str {
     if names_key && is_key_itself(text.as_ref()) { "(key contents instead of a file name)" } else { text }
 }
 
-fn read_as_kind(flag: &Flag, text: &str) -> Result<Value, ValueError> {
+fn read_as_kind(flag: &Flag, text: &str) -> Result<FlagValue, ValueError> {
     // These old switches accepted any value.
-    if flag.class == Class::Legacy {
-        return Ok(Value::Bool(true));
+    if flag.class == FlagSupport::Legacy {
+        return Ok(FlagValue::Bool(true));
     }
     Ok(match flag.kind {
-        Kind::Text | Kind::Path => Value::Text(without_key(flag, text).to_owned()),
-        Kind::Bool => Value::Bool(parse_bool(text)?),
-        Kind::Int => Value::Int(parse_int(text)?),
-        Kind::Uint => Value::Uint(parse_uint(text)?),
-        Kind::Uint32 => Value::Uint(u64::from(parse_uint32(text)?)),
-        Kind::Size => Value::Uint(parse_size(text)?),
-        Kind::SignedSize => Value::Int(parse_signed_size(text)?),
-        Kind::Duration => Value::Duration(parse_duration(text)?),
+        FlagKind::Text | FlagKind::Path => FlagValue::Text(without_key(flag, text).to_owned()),
+        FlagKind::Bool => FlagValue::Bool(parse_bool(text)?),
+        FlagKind::Int => FlagValue::Int(parse_int(text)?),
+        FlagKind::Uint => FlagValue::Uint(parse_uint(text)?),
+        FlagKind::Uint32 => FlagValue::Uint(u64::from(parse_uint32(text)?)),
+        FlagKind::Size => FlagValue::Uint(parse_size(text)?),
+        FlagKind::SignedSize => FlagValue::Int(parse_signed_size(text)?),
+        FlagKind::Duration => FlagValue::Duration(parse_duration(text)?),
         // An empty list means the default, but the flag counts as set.
-        Kind::Urls if text.is_empty() && flag.default.is_empty() => Value::Urls(Vec::new()),
-        Kind::Urls if text.is_empty() => Value::Urls(urls::parse_list(flag.default)?),
-        Kind::Urls => Value::Urls(urls::parse_list(text)?),
-        Kind::Origins if text.is_empty() || text == "*" => Value::Text(text.to_owned()),
-        Kind::Origins => urls::parse_list(text).map(|_| Value::Text(text.to_owned()))?,
-        Kind::OneOf(words) if words.contains(&text) => Value::Text(text.to_owned()),
-        Kind::OneOf(_) => return Err(ValueError("invalid value".to_owned())),
-        Kind::SomeOf(words) => match text.split(',').find(|word| !words.contains(word)) {
-            None => Value::Text(text.to_owned()),
+        FlagKind::Urls if text.is_empty() && flag.default.is_empty() => FlagValue::Urls(Vec::new()),
+        FlagKind::Urls if text.is_empty() => FlagValue::Urls(urls::parse_list(flag.default)?),
+        FlagKind::Urls => FlagValue::Urls(urls::parse_list(text)?),
+        FlagKind::Origins if text.is_empty() || text == "*" => FlagValue::Text(text.to_owned()),
+        FlagKind::Origins => urls::parse_list(text).map(|_| FlagValue::Text(text.to_owned()))?,
+        FlagKind::OneOf(words) if words.contains(&text) => FlagValue::Text(text.to_owned()),
+        FlagKind::OneOf(_) => return Err(ValueError("invalid value".to_owned())),
+        FlagKind::SomeOf(words) => match text.split(',').find(|word| !words.contains(word)) {
+            None => FlagValue::Text(text.to_owned()),
             Some(word) => return Err(ValueError(format!("invalid value {word:?}"))),
         },
-        Kind::Gates => Value::Gates(read_gates(text)?),
+        FlagKind::Gates => FlagValue::Gates(read_gates(text)?),
     })
 }
 
@@ -748,7 +748,7 @@ fn read_gates(text: &str) -> Result<Vec<bool>, ValueError> {
         })?;
         gates.insert(name, on);
     }
-    let state = |gate: &Gate| gates.get(gate.name).or(gates.get(gate.stage)).copied().unwrap_or(gate.default);
+    let state = |gate: &FeatureGate| gates.get(gate.name).or(gates.get(gate.stage)).copied().unwrap_or(gate.default);
     Ok(GATES.iter().map(state).collect())
 }
 
@@ -763,14 +763,14 @@ pub const EXAMPLES: &[&str] = &[
 /// All flags with their defaults, ordered by heading, and the examples, as `--help` prints them.
 pub fn help() -> String {
     let mut page = String::new();
-    for group in Group::ALL {
+    for group in HelpGroup::ALL {
         page.push_str(&format!("\n{}:\n", group.title()));
-        for flag in FLAGS.iter().filter(|flag| flag.group == group && flag.class != Class::Legacy) {
+        for flag in FLAGS.iter().filter(|flag| flag.group == group && flag.class != FlagSupport::Legacy) {
             page.push_str(&format!("  --{} '{}'\n    {}", flag.name, flag.default, flag.help));
             page.push_str(match flag.class {
-                Class::Works | Class::Legacy | Class::Alias(_) => "\n",
-                Class::Ignored => " (ignored)\n",
-                Class::Gone(_) => " (removed from etcd)\n",
+                FlagSupport::Works | FlagSupport::Legacy | FlagSupport::Alias(_) => "\n",
+                FlagSupport::Ignored => " (ignored)\n",
+                FlagSupport::Gone(_) => " (removed from etcd)\n",
             });
         }
     }
@@ -782,7 +782,7 @@ mod tests {
     use super::*;
 
     /// The files that exist in these tests.
-    const FILES: Files<'static> = Files {
+    const FILES: ConfigFiles<'static> = ConfigFiles {
         read: &|path| match path {
             "x.yml" => Ok(b"name: y\nlisten-client-urls: http://127.0.0.1:1\nmax-snapshots: 3".to_vec()),
             "bad.yml" => Ok(b"initial-cluster-state: foo\nlisten-metrics-urls: foo".to_vec()),
@@ -791,7 +791,7 @@ mod tests {
         exists: &|path| path == "'old'",
     };
 
-    fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<Command, OptionsError> {
+    fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<RequestedCommand, OptionsError> {
         super::parse(arguments, environment, &FILES)
     }
 
@@ -804,7 +804,7 @@ mod tests {
             assert!(
                 notices
                     .iter()
-                    .any(|notice| matches!(notice, Notice::Adjusted(text) if text.contains("quotes")))
+                    .any(|notice| matches!(notice, ConfigNotice::Adjusted(text) if text.contains("quotes")))
             );
         }
         for kept in ["'old'", "\"/d", "/d'", "\"/d'", "\""] {
@@ -816,11 +816,11 @@ mod tests {
     #[test]
     fn a_check_is_requested() {
         for (words, expected) in [
-            (&["--check", "--name=z"][..], Form::Text),
-            (&["--check", "--write-out", "json", "--config-file=x.yml"], Form::Json),
+            (&["--check", "--name=z"][..], CheckFormat::Text),
+            (&["--check", "--write-out", "json", "--config-file=x.yml"], CheckFormat::Json),
         ] {
             match parse(&strings(words), &[]) {
-                Ok(Command::Check(options, _, form)) => {
+                Ok(RequestedCommand::Check(options, _, form)) => {
                     assert_eq!(form, expected);
                     assert_ne!(options.text("name"), "default");
                 }
@@ -828,13 +828,13 @@ mod tests {
             }
         }
         let variable = [("ETCD_CHECK", "true")];
-        assert_eq!(serve(&[], &variable).1, [Notice::UnknownVariable("ETCD_CHECK".to_owned())]);
+        assert_eq!(serve(&[], &variable).1, [ConfigNotice::UnknownVariable("ETCD_CHECK".to_owned())]);
     }
 
     /// Flags and variables have no effect alongside a file.
     #[test]
     fn a_file_of_options() {
-        let file = Notice::File("x.yml".to_owned());
+        let file = ConfigNotice::File("x.yml".to_owned());
         for (words, variables) in [
             (
                 &["--config-file=x.yml", "--name=z"][..],
@@ -855,7 +855,7 @@ mod tests {
                 "unexpected clusterState \"foo\" (expected one of new, existing); \
                  unexpected error setting up listen-metrics-urls: URL scheme must be \
              http, https, unix, or unixs: foo (expected {})",
-                Kind::Urls.expected()
+                FlagKind::Urls.expected()
             )
         );
     }
@@ -868,15 +868,15 @@ mod tests {
         );
         assert!(options.bool("keep-cluster-version") && options.bool("shadow"));
         assert!(!options.is_set("pin") && !options.is_set("shards"));
-        let is_warned = |notices: &[Notice], flag: &str| {
-            notices.iter().any(|it| matches!(it, Notice::Adjusted(text) if text.starts_with(&format!("--{flag} has no effect"))))
+        let is_warned = |notices: &[ConfigNotice], flag: &str| {
+            notices.iter().any(|it| matches!(it, ConfigNotice::Adjusted(text) if text.starts_with(&format!("--{flag} has no effect"))))
         };
         let warned = ["pin", "shards", "shadow", "config-file"].map(|flag| is_warned(&notices, flag));
         assert_eq!(warned, [true, true, false, false]);
 
-        let files = Files { read: &|_| Ok(b"shadow: false".to_vec()), exists: &|_| true };
+        let files = ConfigFiles { read: &|_| Ok(b"shadow: false".to_vec()), exists: &|_| true };
         let parsed = super::parse(&strings(&["--config-file=x.yml", "--shadow"]), &[], &files);
-        let Ok(Command::Serve(options, notices)) = parsed else { panic!("{parsed:?}") };
+        let Ok(RequestedCommand::Serve(options, notices)) = parsed else { panic!("{parsed:?}") };
         assert!(!options.bool("shadow") && is_warned(&notices, "shadow"), "the file decides");
     }
 
@@ -888,9 +888,9 @@ mod tests {
         pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
     }
 
-    fn serve(words: &[&str], pairs: &[(&str, &str)]) -> (Options, Vec<Notice>) {
+    fn serve(words: &[&str], pairs: &[(&str, &str)]) -> (FlagOptions, Vec<ConfigNotice>) {
         match parse(&strings(words), &variables(pairs)) {
-            Ok(Command::Serve(options, notices)) => (*options, notices),
+            Ok(RequestedCommand::Serve(options, notices)) => (*options, notices),
             other => panic!("{words:?} {pairs:?} gave {other:?}"),
         }
     }
@@ -907,7 +907,7 @@ mod tests {
     fn defaults_can_be_read() {
         for flag in FLAGS {
             assert!(read(flag, flag.default).is_ok(), "default of {}", flag.name);
-            if let Class::Gone(harmless) = flag.class {
+            if let FlagSupport::Gone(harmless) = flag.class {
                 for text in harmless {
                     assert!(read(flag, text).is_ok(), "{text:?} of {}", flag.name);
                 }
@@ -1003,16 +1003,16 @@ mod tests {
     #[test]
     fn help_and_version() {
         for words in [&["-h"][..], &["--help"], &["--help=false", "--bogus"], &["--name", "x", "-help"]] {
-            assert!(matches!(parse(&strings(words), &[]), Ok(Command::Help)), "{words:?}");
+            assert!(matches!(parse(&strings(words), &[]), Ok(RequestedCommand::Help)), "{words:?}");
         }
-        assert!(matches!(parse(&strings(&["--version"]), &[]), Ok(Command::Version)));
+        assert!(matches!(parse(&strings(&["--version"]), &[]), Ok(RequestedCommand::Version)));
         // Invalid variables do not prevent this, and `ETCD_VERSION` does not request the version.
         assert!(matches!(
             parse(&strings(&["--version"]), &variables(&[("ETCD_HEARTBEAT_INTERVAL", "x")])),
-            Ok(Command::Version)
+            Ok(RequestedCommand::Version)
         ));
         let (_, notices) = serve(&[], &[("ETCD_VERSION", "1")]);
-        assert_eq!(notices, [Notice::SpecialVariable("1".to_owned())]);
+        assert_eq!(notices, [ConfigNotice::SpecialVariable("1".to_owned())]);
         let page = help();
         assert!(page.contains("  --listen-client-urls 'http://localhost:2379'\n"));
         assert!(!page.contains("--vv"));
@@ -1023,10 +1023,10 @@ mod tests {
         let (options, notices) = serve(&[], &[("ETCD_NAME", "x"), ("HOME", "/"), ("ETCD_WAL_DIR", "")]);
         assert_eq!(options.text("name"), "x");
         assert!(!options.is_set("wal-dir"), "an empty variable is not set");
-        let used = Notice::UsedVariable { variable: "ETCD_NAME".to_owned(), value: "x".to_owned() };
-        assert_eq!(notices, [used, Notice::UnknownVariable("ETCD_WAL_DIR".to_owned())]);
+        let used = ConfigNotice::UsedVariable { variable: "ETCD_NAME".to_owned(), value: "x".to_owned() };
+        assert_eq!(notices, [used, ConfigNotice::UnknownVariable("ETCD_WAL_DIR".to_owned())]);
         let (_, notices) = serve(&[], &[("ETCD_PORT", "tcp://10.0.0.1:2379"), ("ETCD_VERIFY", "all")]);
-        assert_eq!(notices, [Notice::UnknownVariable("ETCD_PORT".to_owned())]);
+        assert_eq!(notices, [ConfigNotice::UnknownVariable("ETCD_PORT".to_owned())]);
     }
 
     #[test]
@@ -1067,10 +1067,10 @@ mod tests {
     fn classes() {
         // An ignored flag causes a warning, unless it has its default value.
         let words = ["--max-wals", "3", "--memory-mlock=false", "--vv=whatever", "--snapshot"];
-        assert_eq!(serve(&words, &[]).1, [Notice::Ignored(vec!["max-wals", "snapshot", "vv"])]);
+        assert_eq!(serve(&words, &[]).1, [ConfigNotice::Ignored(vec!["max-wals", "snapshot", "vv"])]);
         let words = ["--downgrade-check-time=2s", "--feature-gates=StopGRPCServiceOnDefrag=true"];
         let ignored = vec!["downgrade-check-time", "StopGRPCServiceOnDefrag"];
-        assert_eq!(serve(&words, &[]).1, [Notice::Ignored(ignored)]);
+        assert_eq!(serve(&words, &[]).1, [ConfigNotice::Ignored(ignored)]);
         for words in [
             &["--cert-file="][..],
             &["--auth-token", "simple", "--logger=zap", "--metrics=basic"],
@@ -1097,7 +1097,7 @@ mod tests {
     #[test]
     fn variables_of_older_releases_stop_nobody() {
         let variables = [("ETCD_DEBUG", "1"), ("ETCD_DISCOVERY", "http://x"), ("ETCD_ENABLE_V2", "true")];
-        let unknown = variables.map(|(name, _)| Notice::UnknownVariable(name.to_owned()));
+        let unknown = variables.map(|(name, _)| ConfigNotice::UnknownVariable(name.to_owned()));
         assert_eq!(serve(&[], &variables).1, unknown);
         let (options, notices) = serve(&[], &[("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "soon")]);
         assert!(!options.is_set("watch-progress-notify-interval"));
@@ -1109,7 +1109,7 @@ mod tests {
         let (_, notices) = serve(&["--max-snapshots=10", "--v2-deprecation", "gone"], &[]);
         let texts: Vec<&str> = DEPRECATED.iter().map(|(_, text)| *text).collect();
         let said = notices.iter().filter_map(|notice| match notice {
-            Notice::Adjusted(text) => Some(text.as_str()),
+            ConfigNotice::Adjusted(text) => Some(text.as_str()),
             _ => None,
         });
         assert_eq!(said.collect::<Vec<_>>(), texts);
@@ -1119,8 +1119,8 @@ mod tests {
     fn gates() {
         let alone_and_ignored = |text| {
             let notices = serve(&["--feature-gates", text], &[]).1;
-            let count = |notice: &Notice| match notice {
-                Notice::Ignored(names) => names.len(),
+            let count = |notice: &ConfigNotice| match notice {
+                ConfigNotice::Ignored(names) => names.len(),
                 other => panic!("{other:?}"),
             };
             notices.iter().map(count).sum::<usize>()
@@ -1145,7 +1145,7 @@ mod tests {
         assert_eq!(options.nanoseconds("watch-progress-notify-interval"), 7_000_000_000);
         assert_eq!(
             notices,
-            [Notice::Shadowed(
+            [ConfigNotice::Shadowed(
                 "experimental-watch-progress-notify-interval",
                 "watch-progress-notify-interval"
             )]

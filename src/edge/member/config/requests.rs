@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::access;
-use super::error::Findings;
-use super::options::{Notice, Options};
-use etchd_clients::front::{self, Access};
+use super::error::ConfigFindings;
+use super::options::{ConfigNotice, FlagOptions};
+use etchd_clients::front::{self, HttpAccessPolicy};
 use etchd_clients::watch::HubConfig;
 use etchd_protocol::session::PingPolicy;
 use etchd_sequencer::node::AccessLogSettings;
@@ -26,15 +26,15 @@ const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
 
 /// The shards' settings for connections and requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Requests {
+pub struct RequestConfig {
     /// The request limits.
-    pub limits: Limits,
+    pub limits: RequestLimits,
     /// The settings for pings between server and clients.
-    pub keepalive: Keepalive,
+    pub keepalive: KeepaliveConfig,
     /// Whether the JSON gateway is served (`--enable-grpc-gateway`).
     pub has_gateway: bool,
     /// Which HTTP requests are allowed (`--cors` and `--host-whitelist`).
-    pub access: Arc<Access>,
+    pub access: Arc<HttpAccessPolicy>,
     /// Whether the metrics include request latencies (`--metrics=extensive`).
     pub extensive_metrics: bool,
     /// Whether every scraper sees client names and key prefixes (`--metrics-expose-names`).
@@ -61,7 +61,7 @@ pub struct Requests {
 
 /// The configurable request limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct RequestLimits {
     /// The maximum number of operations in a transaction (`--max-txn-ops`).
     pub txn_ops_max: usize,
     /// The maximum request size in bytes (`--max-request-bytes`).
@@ -73,7 +73,7 @@ pub struct Limits {
 /// The settings for pings between server and clients. As in etcd, gRPC's defaults apply if a flag is zero or
 /// less.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Keepalive {
+pub struct KeepaliveConfig {
     /// Clients that ping more often are disconnected.
     pub client_ping_interval_min: Duration,
     /// The server pings after this time without traffic.
@@ -82,12 +82,12 @@ pub struct Keepalive {
     pub ping_timeout: Duration,
 }
 
-impl Requests {
+impl RequestConfig {
     /// Reads the flags.
-    pub(super) fn new(options: &Options, found: &mut Findings) -> Requests {
+    pub(super) fn new(options: &FlagOptions, found: &mut ConfigFindings) -> RequestConfig {
         let request_bytes = options.uint("max-request-bytes");
         if request_bytes > REQUEST_BYTES_ADVISED_MAX {
-            found.notices.push(Notice::Adjusted(format!(
+            found.notices.push(ConfigNotice::Adjusted(format!(
                 "exceeded recommended request limit: --max-request-bytes={request_bytes} is above \
                  {REQUEST_BYTES_ADVISED_MAX}"
             )));
@@ -96,8 +96,8 @@ impl Requests {
             found.reject(format!("--greedy-client-percent must be at most 100 (set to {percent})"));
         }
         let limit = |flag: &str| Some(options.uint(flag)).filter(|most| *most > 0);
-        Requests {
-            limits: Limits {
+        RequestConfig {
+            limits: RequestLimits {
                 txn_ops_max: saturate(options.uint("max-txn-ops")),
                 request_bytes_max: saturate(request_bytes).min(REQUEST_BYTES_MAX),
                 concurrent_streams_max: access::concurrent_streams_max(options, &mut found.notices),
@@ -130,8 +130,8 @@ impl Requests {
     }
 
     /// Applies these settings to a shard's configuration.
-    pub fn front(&self, standard: front::Config) -> front::Config {
-        let Requests {
+    pub fn front(&self, standard: front::FrontConfig) -> front::FrontConfig {
+        let RequestConfig {
             limits,
             keepalive,
             has_gateway,
@@ -143,7 +143,7 @@ impl Requests {
             has_priorities,
             cancels_denied_watches,
             has_eager_progress,
-            // These are in `Config::settings`.
+            // These are in `FrontConfig::settings`.
             slow_request: _,
             client_limits: _,
             greedy_percent: _,
@@ -157,7 +157,7 @@ impl Requests {
         session.h2.ping_policy = Some(PingPolicy { interval_min });
         session.h2.keepalive_idle = keepalive.ping_after;
         session.h2.keepalive_timeout = keepalive.ping_timeout;
-        front::Config {
+        front::FrontConfig {
             session,
             has_gateway,
             access: Arc::clone(access),
@@ -177,10 +177,10 @@ impl Requests {
     }
 }
 
-fn keepalive(options: &Options) -> Keepalive {
+fn keepalive(options: &FlagOptions) -> KeepaliveConfig {
     let pings = options.positive("grpc-keepalive-interval").zip(options.positive("grpc-keepalive-timeout"));
     let (ping_after, ping_timeout) = pings.unwrap_or((GRPC_PING_AFTER, GRPC_PING_TIMEOUT));
-    Keepalive {
+    KeepaliveConfig {
         client_ping_interval_min: options
             .positive("grpc-keepalive-min-time")
             .unwrap_or(GRPC_PING_INTERVAL_MIN),
@@ -189,11 +189,11 @@ fn keepalive(options: &Options) -> Keepalive {
     }
 }
 
-fn progress_interval(options: &Options, notices: &mut Vec<Notice>) -> Duration {
+fn progress_interval(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> Duration {
     match options.positive("watch-progress-notify-interval") {
         None => PROGRESS_INTERVAL_DEFAULT,
         Some(interval) if interval < PROGRESS_INTERVAL_MIN => {
-            notices.push(Notice::Adjusted(
+            notices.push(ConfigNotice::Adjusted(
                 "adjusting watch progress notify interval to minimum period, 100ms".to_owned(),
             ));
             PROGRESS_INTERVAL_MIN

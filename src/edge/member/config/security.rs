@@ -3,22 +3,22 @@
 use std::path::{Path, PathBuf};
 
 use super::ConfigError;
-use super::options::{Notice, Options};
-use etchd_consensus::cluster::urls::{Scheme, Url};
-use etchd_platform::tls::{self, Settings, Version};
+use super::options::{ConfigNotice, FlagOptions};
+use etchd_consensus::cluster::urls::{UrlScheme, Url};
+use etchd_platform::tls::{self, TlsSettings, TlsVersion};
 
 /// The settings for TLS on one kind of listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tls {
+pub struct TlsConfig {
     /// The certificate files, and the allowed versions and cipher suites.
-    pub settings: Settings,
+    pub settings: TlsSettings,
     /// If set, a self-signed certificate is generated unless it already exists.
-    pub generated: Option<Generated>,
+    pub generated: Option<GeneratedCertificate>,
 }
 
 /// The parameters of a generated certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Generated {
+pub struct GeneratedCertificate {
     /// The hosts that the certificate is valid for.
     pub hosts: Vec<String>,
     /// The certificate's lifetime in years (`--self-signed-cert-validity`).
@@ -27,15 +27,15 @@ pub struct Generated {
 
 /// The settings for TLS with clients and with other members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Security {
+pub struct SecurityConfig {
     /// The settings for clients, or `None` without a certificate.
-    pub clients: Option<Tls>,
+    pub clients: Option<TlsConfig>,
     /// The settings for other members, or `None` without a certificate.
-    pub peers: Option<Tls>,
+    pub peers: Option<TlsConfig>,
 }
 
 /// The names of the flags for one kind of listener.
-struct Names {
+struct TlsFlagNames {
     /// The prefix of the remaining flag names.
     prefix: &'static str,
     revoked: &'static str,
@@ -45,7 +45,7 @@ struct Names {
     fixtures: &'static str,
 }
 
-const CLIENTS: Names = Names {
+const CLIENTS: TlsFlagNames = TlsFlagNames {
     prefix: "",
     revoked: "client-crl-file",
     allowed_hosts: "client-cert-allowed-hostname",
@@ -53,7 +53,7 @@ const CLIENTS: Names = Names {
     fixtures: "fixtures/client",
 };
 
-const PEERS: Names = Names {
+const PEERS: TlsFlagNames = TlsFlagNames {
     prefix: "peer-",
     revoked: "peer-crl-file",
     allowed_hosts: "peer-cert-allowed-hostname",
@@ -61,17 +61,17 @@ const PEERS: Names = Names {
     fixtures: "fixtures/peer",
 };
 
-impl Security {
+impl SecurityConfig {
     /// Reads the flags.
     ///
     /// # Errors
     /// Returns the first error, with etcd's text.
     pub fn new(
-        options: &Options,
+        options: &FlagOptions,
         data_dir: &Path,
-        notices: &mut Vec<Notice>,
-    ) -> Result<Security, ConfigError> {
-        let version_min = version(options, "tls-min-version")?.unwrap_or(Version::Tls12);
+        notices: &mut Vec<ConfigNotice>,
+    ) -> Result<SecurityConfig, ConfigError> {
+        let version_min = version(options, "tls-min-version")?.unwrap_or(TlsVersion::Tls12);
         let version_max = version(options, "tls-max-version")?;
         if version_max.is_some_and(|max| version_min > max) {
             return Err(ConfigError(format!(
@@ -81,7 +81,7 @@ impl Security {
             )));
         }
         let suites = list(options, "cipher-suites");
-        if version_min == Version::Tls13 && !suites.is_empty() {
+        if version_min == TlsVersion::Tls13 && !suites.is_empty() {
             return Err(ConfigError(
                 "cipher suites cannot be configured when only TLS1.3 is enabled".to_owned(),
             ));
@@ -90,35 +90,35 @@ impl Security {
             ConfigError(format!("{text} (expected names such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256)"))
         })?;
         if !missing.is_empty() {
-            notices.push(Notice::Adjusted(format!(
+            notices.push(ConfigNotice::Adjusted(format!(
                 "--cipher-suites: these suites are insecure and will not be offered: {}",
                 missing.join(", ")
             )));
         }
-        let common = |settings| Settings {
+        let common = |settings| TlsSettings {
             suites: suites.clone(),
             version_min,
-            version_max: version_max.unwrap_or(Version::Tls13),
+            version_max: version_max.unwrap_or(TlsVersion::Tls13),
             ..settings
         };
         let clients = [options.urls("listen-client-urls"), options.urls("listen-client-http-urls")].concat();
         let peers = options.urls("listen-peer-urls");
-        Ok(Security {
+        Ok(SecurityConfig {
             clients: CLIENTS.read(options, data_dir, &clients, notices, common)?,
             peers: PEERS.read(options, data_dir, &peers, notices, common)?,
         })
     }
 }
 
-impl Names {
+impl TlsFlagNames {
     fn read(
         &self,
-        options: &Options,
+        options: &FlagOptions,
         data_dir: &Path,
         urls: &[Url],
-        notices: &mut Vec<Notice>,
-        common: impl Fn(Settings) -> Settings,
-    ) -> Result<Option<Tls>, ConfigError> {
+        notices: &mut Vec<ConfigNotice>,
+        common: impl Fn(TlsSettings) -> TlsSettings,
+    ) -> Result<Option<TlsConfig>, ConfigError> {
         let kind = if self.prefix.is_empty() { "client" } else { "peer" };
         let name = |flag: &str| format!("{}{flag}", self.prefix);
         let file = |flag: &str| options.text(&name(flag));
@@ -133,7 +133,7 @@ impl Names {
                 // As in etcd, no other setting is used in this case.
                 return self.generated(options, data_dir, urls, common).map(Some);
             }
-            notices.push(Notice::Adjusted(format!("ignoring {kind} auto TLS since certs given")));
+            notices.push(ConfigNotice::Adjusted(format!("ignoring {kind} auto TLS since certs given")));
         }
         if is_empty {
             return Ok(None);
@@ -147,7 +147,7 @@ impl Names {
                 tls::quoted(&allowed_hosts)
             )));
         }
-        let settings = Settings {
+        let settings = TlsSettings {
             authorities: path("trusted-ca-file"),
             names_clients: options.bool(&name("client-cert-auth")),
             revoked: Some(options.text(self.revoked)).filter(|text| !text.is_empty()).map(PathBuf::from),
@@ -155,10 +155,10 @@ impl Names {
             allowed_hosts,
             checks_address: !self.prefix.is_empty() && !options.bool("peer-skip-client-san-verification"),
             outgoing: [file("client-cert-file"), file("client-key-file")].map(PathBuf::from),
-            ..common(Settings::new(certificate.into(), key.into()))
+            ..common(TlsSettings::new(certificate.into(), key.into()))
         };
         let ignored = |url: &Url, what: &str| {
-            Notice::Adjusted(format!("scheme is {} {what} ({kind}-url {})", url.scheme.name(), url.as_str()))
+            ConfigNotice::Adjusted(format!("scheme is {} {what} ({kind}-url {})", url.scheme.name(), url.as_str()))
         };
         for url in urls.iter().filter(|url| !url.scheme.is_secure()) {
             notices.push(ignored(url, "while key and cert files are present; ignoring key and cert files"));
@@ -169,12 +169,12 @@ impl Names {
                 ));
             }
         }
-        Ok(Some(Tls { settings, generated: None }))
+        Ok(Some(TlsConfig { settings, generated: None }))
     }
 
     /// Rejects a restriction on certificates if the TLS listeners would not request any. etcd ignores it, and
     /// admits everyone.
-    fn check_restrictions(&self, options: &Options, lacks_certificate: bool) -> Result<(), ConfigError> {
+    fn check_restrictions(&self, options: &FlagOptions, lacks_certificate: bool) -> Result<(), ConfigError> {
         let [auth, cas, auto, certificate] = ["client-cert-auth", "trusted-ca-file", "auto-tls", "cert-file"]
             .map(|flag| format!("{}{flag}", self.prefix));
         let first_set = |flags: &[&str]| {
@@ -198,11 +198,11 @@ impl Names {
 
     fn generated(
         &self,
-        options: &Options,
+        options: &FlagOptions,
         data_dir: &Path,
         urls: &[Url],
-        common: impl Fn(Settings) -> Settings,
-    ) -> Result<Tls, ConfigError> {
+        common: impl Fn(TlsSettings) -> TlsSettings,
+    ) -> Result<TlsConfig, ConfigError> {
         let years = options.uint("self-signed-cert-validity");
         if years == 0 {
             let text = "selfSignedCertValidity is invalid,it should be greater than 0";
@@ -211,28 +211,28 @@ impl Names {
         let host = |url: &Url| url.host_port().map_or(String::new(), |(host, _)| host.to_owned());
         let hosts = urls.iter().map(host).collect();
         let directory = data_dir.join(self.fixtures);
-        let settings = common(Settings::new(directory.join("cert.pem"), directory.join("key.pem")));
-        Ok(Tls { settings, generated: Some(Generated { hosts, years }) })
+        let settings = common(TlsSettings::new(directory.join("cert.pem"), directory.join("key.pem")));
+        Ok(TlsConfig { settings, generated: Some(GeneratedCertificate { hosts, years }) })
     }
 }
 
 /// Whether a URL needs TLS.
-pub fn spoken(scheme: Scheme) -> tls::Security {
-    if scheme.is_secure() { tls::Security::Tls } else { tls::Security::Plain }
+pub fn spoken(scheme: UrlScheme) -> tls::ListenerSecurity {
+    if scheme.is_secure() { tls::ListenerSecurity::Tls } else { tls::ListenerSecurity::Plain }
 }
 
-fn version(options: &Options, flag: &str) -> Result<Option<Version>, ConfigError> {
+fn version(options: &FlagOptions, flag: &str) -> Result<Option<TlsVersion>, ConfigError> {
     match options.text(flag).as_str() {
         "" => Ok(None),
-        "TLS1.2" => Ok(Some(Version::Tls12)),
-        "TLS1.3" => Ok(Some(Version::Tls13)),
+        "TLS1.2" => Ok(Some(TlsVersion::Tls12)),
+        "TLS1.3" => Ok(Some(TlsVersion::Tls13)),
         other => {
             Err(ConfigError(format!("unexpected TLS version {other:?} (must be one of: TLS1.2, TLS1.3)")))
         }
     }
 }
 
-pub(super) fn list(options: &Options, flag: &str) -> Vec<String> {
+pub(super) fn list(options: &FlagOptions, flag: &str) -> Vec<String> {
     let text = options.text(flag);
     text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }

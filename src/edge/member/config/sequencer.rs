@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::ConfigError;
-use super::error::Findings;
-use super::options::{Notice, Options};
+use super::error::ConfigFindings;
+use super::options::{ConfigNotice, FlagOptions};
 use super::values::parse_duration;
 use etchd_consensus::raft;
 use etchd_sequencer::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks, VersionPolicy};
@@ -21,7 +21,7 @@ const SHADOW_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The settings of the sequencer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sequencer {
+pub struct SequencerSettings {
     /// The heartbeat interval (`--heartbeat-interval`), which is positive.
     pub heartbeat: Duration,
     /// The election timeout (`--election-timeout`): at least five heartbeats, and at most 50 s.
@@ -67,12 +67,12 @@ pub struct Sequencer {
     pub slow_apply: Duration,
 }
 
-impl Sequencer {
+impl SequencerSettings {
     /// Reads the flags.
-    pub(super) fn new(options: &Options, found: &mut Findings) -> Sequencer {
+    pub(super) fn new(options: &FlagOptions, found: &mut ConfigFindings) -> SequencerSettings {
         let (heartbeat_ms, election_ms) = timing(options, found);
         let auto_compaction = found.accept(auto_compaction(options)).unwrap_or(AutoCompaction::Off);
-        Sequencer {
+        SequencerSettings {
             heartbeat: Duration::from_millis(heartbeat_ms),
             election: Duration::from_millis(election_ms),
             pre_vote: options.bool("pre-vote"),
@@ -109,9 +109,9 @@ impl Sequencer {
     }
 
     /// Applies these settings to Raft's configuration.
-    pub fn raft(&self, standard: raft::Config) -> raft::Config {
+    pub fn raft(&self, standard: raft::RaftConfig) -> raft::RaftConfig {
         let ticks = self.election.as_millis() / self.heartbeat.as_millis().max(1);
-        raft::Config {
+        raft::RaftConfig {
             election_ticks: u32::try_from(ticks).unwrap_or(10),
             pre_vote: self.pre_vote,
             avoids_leading: self.avoids_leading,
@@ -121,13 +121,13 @@ impl Sequencer {
     }
 
     /// Applies these settings to the node's configuration.
-    pub fn node(&self, standard: node::Config) -> node::Config {
-        let Sequencer {
+    pub fn node(&self, standard: node::NodeConfig) -> node::NodeConfig {
+        let SequencerSettings {
             heartbeat,
             election,
             lease_ttl_seconds_min,
             checkpoint_entries,
-            // These are in `Config::settings`.
+            // These are in `NodeConfig::settings`.
             quota_bytes: _,
             auto_compaction: _,
             slow_apply: _,
@@ -147,7 +147,7 @@ impl Sequencer {
             learners_max: _,
             corruption_checks: _,
         } = *self;
-        node::Config {
+        node::NodeConfig {
             election_timeout: election,
             heartbeat,
             ttl_seconds_min: lease_ttl_seconds_min,
@@ -176,7 +176,7 @@ impl Sequencer {
 }
 
 /// The heartbeat interval and the election timeout in milliseconds.
-fn timing(options: &Options, found: &mut Findings) -> (u64, u64) {
+fn timing(options: &FlagOptions, found: &mut ConfigFindings) -> (u64, u64) {
     let heartbeat = options.uint("heartbeat-interval");
     let election = options.uint("election-timeout");
     if heartbeat == 0 {
@@ -206,13 +206,13 @@ fn lease_ttl_seconds_min(heartbeat_ms: u64, election_ms: u64) -> i64 {
 }
 
 /// The quota in bytes. A flag of zero stands for the default, and a negative one for no limit.
-fn quota(options: &Options, notices: &mut Vec<Notice>) -> Option<u64> {
+fn quota(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> Option<u64> {
     let quota = match u64::try_from(options.int("quota-backend-bytes")).ok()? {
         0 => QUOTA_BYTES_DEFAULT,
         bytes => bytes,
     };
     if quota > QUOTA_BYTES_ADVISED_MAX {
-        notices.push(Notice::Adjusted(format!(
+        notices.push(ConfigNotice::Adjusted(format!(
             "quota exceeds the maximum value: --quota-backend-bytes={quota} is above {QUOTA_BYTES_ADVISED_MAX}"
         )));
     }
@@ -221,7 +221,7 @@ fn quota(options: &Options, notices: &mut Vec<Notice>) -> Option<u64> {
 
 /// Interprets `--auto-compaction-retention`. An integer is a number of hours or revisions, and anything else
 /// is a duration.
-fn auto_compaction(options: &Options) -> Result<AutoCompaction, ConfigError> {
+fn auto_compaction(options: &FlagOptions) -> Result<AutoCompaction, ConfigError> {
     let mode = options.text("auto-compaction-mode");
     let by_revisions = match mode.as_str() {
         "periodic" => false,
@@ -268,7 +268,7 @@ fn go_duration(text: &str) -> Result<i64, ConfigError> {
     })
 }
 
-fn learner_age_max(options: &Options, found: &mut Findings) -> Option<Duration> {
+fn learner_age_max(options: &FlagOptions, found: &mut ConfigFindings) -> Option<Duration> {
     /// With a lower limit, the learner would spend all its time checking that it is up to date.
     const LEAST: Duration = Duration::from_millis(100);
     let limit = options.positive("learner-max-age").unwrap_or(Duration::MAX);
@@ -284,7 +284,7 @@ fn learner_age_max(options: &Options, found: &mut Findings) -> Option<Duration> 
 }
 
 /// A shadow's comparison delay and interval. Rejects the flags that would make it a voter.
-fn shadow(options: &Options, found: &mut Findings) -> Option<(Duration, Duration)> {
+fn shadow(options: &FlagOptions, found: &mut ConfigFindings) -> Option<(Duration, Duration)> {
     if !options.bool("shadow") {
         return None;
     }
@@ -304,7 +304,7 @@ fn shadow(options: &Options, found: &mut Findings) -> Option<(Duration, Duration
     Some((delay, options.positive("corrupt-check-time").unwrap_or(SHADOW_INTERVAL)))
 }
 
-fn corruption_checks(options: &Options, found: &mut Findings) -> CorruptionChecks {
+fn corruption_checks(options: &FlagOptions, found: &mut ConfigFindings) -> CorruptionChecks {
     let interval = options.positive("compact-hash-check-time");
     if interval.is_none() {
         let nanoseconds = options.nanoseconds("compact-hash-check-time");

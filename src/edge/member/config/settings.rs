@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use serde_json::{Map, Value as Json};
 
-use super::Config;
-use super::flags::{Class, FLAGS, Group};
-use super::options::Options;
-use etchd_clients::front::Allowed;
+use super::ServerConfig;
+use super::flags::{FlagSupport, FLAGS, HelpGroup};
+use super::options::FlagOptions;
+use etchd_clients::front::Allowlist;
 use etchd_platform::log::LogLevel;
 use etchd_sequencer::node::AutoCompaction;
 
 /// Flags that are not server settings, or are secret.
 const LEFT_OUT: [&str; 5] = ["check", "config-file", "discovery-password", "version", "write-out"];
 
-impl Config {
+impl ServerConfig {
     /// The effective value of each flag, by name. Durations are in nanoseconds, and lists are joined with commas.
-    pub fn in_effect(&self, options: &Options) -> Map<String, Json> {
-        let is_current = |group| !matches!(group, Group::Deprecated);
+    pub fn in_effect(&self, options: &FlagOptions) -> Map<String, Json> {
+        let is_current = |group| !matches!(group, HelpGroup::Deprecated);
         let flags = FLAGS.iter().filter(|flag| is_current(flag.group) && !LEFT_OUT.contains(&flag.name));
         let mut all: Map<String, Json> =
             flags.map(|flag| (flag.name.to_owned(), options.shown(flag.name))).collect();
@@ -35,8 +35,8 @@ impl Config {
             LogLevel::Fatal => "fatal",
         };
         let origins = match &self.requests.access.origins {
-            Allowed::All => "*".to_owned(),
-            Allowed::These(origins) => origins.iter().cloned().collect::<Vec<_>>().join(","),
+            Allowlist::All => "*".to_owned(),
+            Allowlist::These(origins) => origins.iter().cloned().collect::<Vec<_>>().join(","),
         };
         // The effective values of these can differ from the given ones.
         let derived: [(&str, Json); 11] = [
@@ -58,9 +58,9 @@ impl Config {
 }
 
 /// The flags that were given, as a command line. Passwords are left out.
-pub fn given(options: &Options) -> String {
+pub fn given(options: &FlagOptions) -> String {
     let is_shown = |name: &str| options.is_set(name) && !LEFT_OUT.contains(&name);
-    let flags = FLAGS.iter().filter(|flag| is_shown(flag.name) && !matches!(flag.class, Class::Alias(_)));
+    let flags = FLAGS.iter().filter(|flag| is_shown(flag.name) && !matches!(flag.class, FlagSupport::Alias(_)));
     let texts = flags.map(|flag| match options.shown(flag.name) {
         Json::String(text) => format!("--{}={text}", flag.name),
         other => format!("--{}={other}", flag.name),

@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use super::options::{Notice, Options};
-use etchd_platform::disk::{DiskOptions, Layout, PlaceholderKind, Syncs};
+use super::options::{ConfigNotice, FlagOptions};
+use etchd_platform::disk::{DiskOptions, DataDirLayout, PlaceholderKind, SyncPolicy};
 use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
 
 /// The storage settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Storage {
+pub struct StorageConfig {
     /// The data directory (`--data-dir`, by default `<name>.etcd`) and the WAL directory (`--wal-dir`).
-    pub layout: Layout,
+    pub layout: DataDirLayout,
     /// Whether `member/snap/db` is a file or a directory (`--placeholder-file`).
     pub placeholder: PlaceholderKind,
     /// Whether fsync is disabled (`--unsafe-no-fsync`).
@@ -25,11 +25,11 @@ pub struct Storage {
     pub memory_lock: bool,
 }
 
-impl Storage {
+impl StorageConfig {
     /// Reads the flags.
-    pub(super) fn new(options: &Options, notices: &mut Vec<Notice>) -> Storage {
+    pub(super) fn new(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> StorageConfig {
         if let bytes @ 1..LIMIT_BYTES_MIN = options.uint("memory-bytes") {
-            notices.push(Notice::Adjusted(format!(
+            notices.push(ConfigNotice::Adjusted(format!(
                 "--memory-bytes is {bytes} bytes, but the server needs at least {} MiB: the limit is not \
                  enforced, and all values are moved to disk. Add a unit, as in 4096MiB",
                 LIMIT_BYTES_MIN >> 20
@@ -40,8 +40,8 @@ impl Storage {
             text => PathBuf::from(text),
         };
         let wal_dir = Some(options.text("wal-dir")).filter(|text| !text.is_empty()).map(PathBuf::from);
-        Storage {
-            layout: Layout::resolve(&data_dir, wal_dir.as_deref()),
+        StorageConfig {
+            layout: DataDirLayout::resolve(&data_dir, wal_dir.as_deref()),
             placeholder: if options.bool("placeholder-file") {
                 PlaceholderKind::File
             } else {
@@ -60,8 +60,8 @@ impl Storage {
 
     /// The configuration of the data directory.
     pub fn disk(&self) -> DiskOptions {
-        let syncs = if self.no_fsync { Syncs::Off } else { Syncs::On };
-        let Layout { data_dir, wal_dir, .. } = self.layout.clone();
+        let syncs = if self.no_fsync { SyncPolicy::Off } else { SyncPolicy::On };
+        let DataDirLayout { data_dir, wal_dir, .. } = self.layout.clone();
         DiskOptions { data_dir, wal_dir, syncs }
     }
 }

@@ -4,29 +4,29 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::discovery::Discovery;
-use super::options::{Command, Files, parse};
+use super::discovery::DiscoveryConfig;
+use super::options::{RequestedCommand, ConfigFiles, parse};
 use super::*;
-use etchd_clients::front::Serves;
+use etchd_clients::front::ListenerRole;
 use etchd_platform::tls;
 use etchd_sequencer::node::{AutoCompaction, CorruptionChecks};
 
-const HOST: Host<'static> = Host {
+const HOST: HostFacts<'static> = HostFacts {
     default_address: Some(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2))),
     cores: 3,
     memory_bytes: u64::MAX,
     resolve: &|name| ["localhost", "m.example"].contains(&name).then_some(IpAddr::V4(Ipv4Addr::LOCALHOST)),
 };
 
-fn convert(line: &str) -> Result<(Config, Vec<Notice>), Vec<ConfigError>> {
+fn convert(line: &str) -> Result<(ServerConfig, Vec<ConfigNotice>), Vec<ConfigError>> {
     let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-    match parse(&words, &[], &Files::none()) {
-        Ok(Command::Serve(options, _)) => Config::new(&options, &HOST),
+    match parse(&words, &[], &ConfigFiles::none()) {
+        Ok(RequestedCommand::Serve(options, _)) => ServerConfig::new(&options, &HOST),
         other => panic!("{line:?} gave {other:?}"),
     }
 }
 
-fn config(line: &str) -> Config {
+fn config(line: &str) -> ServerConfig {
     convert(line).unwrap_or_else(|errors| panic!("{line:?} gave {errors:?}")).0
 }
 
@@ -48,11 +48,11 @@ fn no_flags_at_all() {
     let target = ListenTarget::Tcp("127.0.0.1:2379".parse().unwrap());
     assert_eq!(
         config.addresses.listen_client,
-        [Listen {
+        [ListenerConfig {
             url: "http://localhost:2379".to_owned(),
             target,
-            serves: Serves::Clients,
-            spoken: tls::Security::Plain
+            serves: ListenerRole::Clients,
+            spoken: tls::ListenerSecurity::Plain
         }]
     );
     assert_eq!(config.addresses.advertise_client_urls, ["http://localhost:2379"]);
@@ -274,8 +274,8 @@ fn only_a_name() {
 fn members_that_are_to_be_found() {
     let found =
         config("--name a --discovery-srv x.test --discovery-srv-name y --initial-cluster-state existing");
-    let Discovery { source, own } = found.cluster.discovery.expect("it was asked for");
-    assert_eq!(source, Source::Records { domain: "x.test".to_owned(), suffix: "y".to_owned() });
+    let DiscoveryConfig { source, own } = found.cluster.discovery.expect("it was asked for");
+    assert_eq!(source, DiscoverySource::Records { domain: "x.test".to_owned(), suffix: "y".to_owned() });
     assert!(found.cluster.bootstrap.is_err() && own.joins);
     let text = "0=http://m:2380,a=http://localhost:2380";
     let cluster = own.with_members(text, HOST.resolve).expect("it is among them");
@@ -290,7 +290,7 @@ fn members_that_are_to_be_found() {
 fn members_by_a_service() {
     let line = "--discovery-token t --discovery-endpoints a:1,https://b:2";
     let of = |more: &str| match config(&format!("{line} {more}")).cluster.discovery {
-        Some(Discovery { source: Source::Service(service), own }) => (service, own),
+        Some(DiscoveryConfig { source: DiscoverySource::Service(service), own }) => (service, own),
         other => panic!("{more} gave {other:?}"),
     };
     let (service, own) = of("--initial-cluster-token x");
@@ -374,8 +374,8 @@ fn listeners_for_some() {
     let line = "--listen-client-http-urls http://127.0.0.1:1 --listen-metrics-urls http://127.0.0.1:2";
     let serves =
         |line| config(line).addresses.listen_client.iter().map(|listen| listen.serves).collect::<Vec<_>>();
-    assert_eq!(serves(line), [Serves::Metrics, Serves::Grpc, Serves::Http]);
-    assert_eq!(serves("--listen-metrics-urls http://127.0.0.1:2"), [Serves::Metrics, Serves::Clients]);
+    assert_eq!(serves(line), [ListenerRole::Metrics, ListenerRole::Grpc, ListenerRole::Http]);
+    assert_eq!(serves("--listen-metrics-urls http://127.0.0.1:2"), [ListenerRole::Metrics, ListenerRole::Clients]);
 }
 
 /// A single member has no peers, so the scheme of the peer URLs has no effect, except that the member's
@@ -449,7 +449,7 @@ fn advertised_host_follows_the_default_route() {
     let (config, notices) = convert(line).unwrap();
     assert_eq!(config.addresses.advertise_client_urls, ["http://192.0.2.2:35479"]);
     assert_eq!(config.cluster.bootstrap.unwrap().own().peer_urls, ["http://192.0.2.2:35480"]);
-    assert_eq!(notices, [Notice::Adjusted("detected default host for advertise: 192.0.2.2".to_owned())]);
+    assert_eq!(notices, [ConfigNotice::Adjusted("detected default host for advertise: 192.0.2.2".to_owned())]);
 }
 
 #[test]
@@ -477,7 +477,7 @@ fn times_until_another_member_counts_as_dead() {
         convert("--raft-read-timeout 7s --raft-write-timeout 1s").expect("both are valid");
     let seconds = Duration::from_secs;
     assert_eq!((config.cluster.timeouts.read, config.cluster.timeouts.write), (seconds(7), seconds(5)));
-    let raised = Notice::Adjusted("raft-write-timeout increased to minimum value: 5s".to_owned());
+    let raised = ConfigNotice::Adjusted("raft-write-timeout increased to minimum value: 5s".to_owned());
     assert!(notices.contains(&raised), "{notices:?}");
 }
 
@@ -488,16 +488,16 @@ fn a_memory_limit_that_lacks_its_unit_is_warned_of() {
 }
 
 /// Parses a file with TLS listeners and these extra lines, alongside the flags or variables in `line`.
-fn with_file(lines: &str, line: &str) -> Result<Options, String> {
+fn with_file(lines: &str, line: &str) -> Result<FlagOptions, String> {
     let file =
         format!("listen-client-urls: https://127.0.0.1:1\nlisten-peer-urls: https://127.0.0.1:2\n{lines}");
-    let files = Files { read: &|_| Ok(file.clone().into_bytes()), exists: &|_| true };
+    let files = ConfigFiles { read: &|_| Ok(file.clone().into_bytes()), exists: &|_| true };
     let (flags, variables): (Vec<&str>, _) = line.split_whitespace().partition(|word| word.starts_with('-'));
     let flags: Vec<String> = flags.into_iter().chain(["--config-file=f"]).map(str::to_owned).collect();
     let variables = variables.iter().filter_map(|word| word.split_once('='));
     let variables: Vec<_> = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     match parse(&flags, &variables, &files) {
-        Ok(Command::Serve(options, _)) => Ok(*options),
+        Ok(RequestedCommand::Serve(options, _)) => Ok(*options),
         other => Err(format!("{other:?}")),
     }
 }

@@ -1,10 +1,10 @@
 //! The serving threads and their I/O backend.
 
-use super::Host;
-use super::error::Findings;
-use super::options::Options;
+use super::HostFacts;
+use super::error::ConfigFindings;
+use super::options::FlagOptions;
 use super::requests::saturate;
-use etchd_platform::reactor::pick::Preference;
+use etchd_platform::reactor::pick::ReactorPreference;
 use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
 use etchd_stdx::limits::shard::{RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, SHARDS_MAX};
 
@@ -29,7 +29,7 @@ pub fn receive_buffers_max(memory_limit: u64) -> u16 {
 
 /// The settings of the serving threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Threads {
+pub struct ThreadConfig {
     /// The number of threads (`--shards`).
     pub shards: usize,
     /// Why that number was chosen, for the log.
@@ -41,14 +41,14 @@ pub struct Threads {
     /// Whether the threads poll instead of sleeping (`--busy-poll`).
     pub polls: bool,
     /// The I/O backend (`--io`).
-    pub io: Preference,
+    pub io: ReactorPreference,
     /// Whether CPU profiles are served (`--enable-pprof`).
     pub has_profiles: bool,
 }
 
-impl Threads {
+impl ThreadConfig {
     /// Reads the flags.
-    pub(super) fn new(options: &Options, host: &Host<'_>, found: &mut Findings) -> Threads {
+    pub(super) fn new(options: &FlagOptions, host: &HostFacts<'_>, found: &mut ConfigFindings) -> ThreadConfig {
         let (shards, shards_reason) = match saturate(options.uint("shards")) {
             0 => default_shards(host, options.uint("memory-bytes")),
             some => (some, "set by --shards"),
@@ -57,11 +57,11 @@ impl Threads {
             found.reject(format!("--shards must be <={SHARDS_MAX} (set to {shards})"));
         }
         let io = match options.text("io").as_str() {
-            "uring" => Preference::Uring,
-            "epoll" => Preference::Epoll,
-            _ => Preference::Auto,
+            "uring" => ReactorPreference::Uring,
+            "epoll" => ReactorPreference::Epoll,
+            _ => ReactorPreference::Auto,
         };
-        Threads {
+        ThreadConfig {
             shards,
             shards_reason,
             cores: host.cores,
@@ -87,7 +87,7 @@ impl Threads {
 }
 
 /// The number of shards without `--shards`, and the reason. `chosen_bytes` is the value of `--memory-bytes`.
-fn default_shards(host: &Host<'_>, chosen_bytes: u64) -> (usize, &'static str) {
+fn default_shards(host: &HostFacts<'_>, chosen_bytes: u64) -> (usize, &'static str) {
     let limit = match chosen_bytes {
         ..LIMIT_BYTES_MIN => host.memory_bytes,
         _ => host.memory_bytes.min(chosen_bytes),
@@ -117,7 +117,7 @@ mod tests {
             (64, 1_024, 1, 8),
         ] {
             let host =
-                Host { default_address: None, cores, memory_bytes: limit_mib << 20, resolve: &|_| None };
+                HostFacts { default_address: None, cores, memory_bytes: limit_mib << 20, resolve: &|_| None };
             assert_eq!(default_shards(&host, chosen_mib << 20).0, shards, "{cores} cores, {limit_mib} MiB");
         }
     }

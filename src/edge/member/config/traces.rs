@@ -2,11 +2,11 @@
 //! `--distributed-tracing-*`.
 
 use super::ConfigError;
-use super::options::Options;
+use super::options::FlagOptions;
 
 /// The tracing settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Traces {
+pub struct TraceConfig {
     /// Host and port of the collector (`--distributed-tracing-address`).
     pub address: String,
     /// The name that all members of a cluster share (`--distributed-tracing-service-name`).
@@ -20,12 +20,12 @@ pub struct Traces {
 
 const MILLION: i64 = 1_000_000;
 
-impl Traces {
+impl TraceConfig {
     /// Reads the settings. The result is `None` if nothing is traced.
     ///
     /// # Errors
     /// The rate is not between zero and a million.
-    pub(super) fn new(options: &Options) -> Result<Option<Traces>, ConfigError> {
+    pub(super) fn new(options: &FlagOptions) -> Result<Option<TraceConfig>, ConfigError> {
         if !options.bool("enable-distributed-tracing") {
             return Ok(None);
         }
@@ -41,7 +41,7 @@ impl Traces {
             _ if rate < 0 => return rejected("positive"),
             _ => return rejected("less than 1000000"),
         };
-        Ok(Some(Traces {
+        Ok(Some(TraceConfig {
             address: options.text("distributed-tracing-address"),
             service_name: options.text("distributed-tracing-service-name"),
             instance_id: options.text("distributed-tracing-instance-id"),

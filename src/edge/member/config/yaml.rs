@@ -40,14 +40,14 @@ pub(crate) enum Yaml {
     /// A sequence.
     Array(Vec<Yaml>),
     /// A mapping.
-    Map(Map),
+    Map(YamlMap),
 }
 
 /// The entries of a mapping, by their names.
-pub(crate) type Map = BTreeMap<String, Yaml>;
+pub(crate) type YamlMap = BTreeMap<String, Yaml>;
 
 /// The first document of a file.
-pub(crate) struct Document {
+pub(crate) struct YamlDocument {
     /// The root of the tree, or [`Yaml::Null`] if the file is empty.
     pub root: Yaml,
     /// True if another document follows. etcd ignores it, too.
@@ -58,7 +58,7 @@ pub(crate) struct Document {
 ///
 /// # Errors
 /// Returns a message for the operator, with go-yaml's wording for the errors that go-yaml also has.
-pub(crate) fn parse(bytes: &[u8]) -> Result<Document, String> {
+pub(crate) fn parse(bytes: &[u8]) -> Result<YamlDocument, String> {
     let mut text = decoded(bytes)?;
     let length = text.len() as u64;
     if !text.ends_with('\n') {
@@ -69,11 +69,11 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Document, String> {
     let mut input = text.as_bytes();
     let mut parser = Parser::new();
     parser.set_input_string(&mut input);
-    let mut loader = Loader::default();
+    let mut loader = YamlLoader::default();
     loop {
         let Event { data, end_mark, .. } = parser.parse().map_err(|error| text_of(&error))?;
         match data {
-            EventData::StreamEnd => return Ok(Document { root: Yaml::Null, is_followed: false }),
+            EventData::StreamEnd => return Ok(YamlDocument { root: Yaml::Null, is_followed: false }),
             EventData::DocumentEnd { .. } => break,
             mut event => {
                 if let EventData::Scalar { value, style: ScalarStyle::Literal | ScalarStyle::Folded, .. } =
@@ -88,7 +88,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Document, String> {
         }
     }
     let is_followed = !matches!(parser.parse(), Ok(Event { data: EventData::StreamEnd, .. }));
-    Ok(Document { root: loader.root.unwrap_or(Yaml::Null), is_followed })
+    Ok(YamlDocument { root: loader.root.unwrap_or(Yaml::Null), is_followed })
 }
 
 /// Decodes a file, and strips its byte order mark.
@@ -150,7 +150,7 @@ fn text_of(error: &Error) -> String {
 }
 
 /// A value with its size and origin.
-struct Node {
+struct YamlNode {
     value: Yaml,
     /// The total size of its keys and values; see [`size_of`].
     size: usize,
@@ -158,56 +158,56 @@ struct Node {
 }
 
 /// A sequence or a mapping whose end was not read yet.
-struct Open {
-    items: Items,
+struct OpenCollection {
+    items: CollectionItems,
     anchor: Option<String>,
     size: usize,
 }
 
-enum Items {
+enum CollectionItems {
     Sequence(Vec<Yaml>),
     /// The entries so far, and the key whose value comes next.
-    Mapping(Map, Option<Key>),
+    Mapping(YamlMap, Option<MappingKey>),
 }
 
-enum Key {
+enum MappingKey {
     Merge,
     Named(String),
 }
 
 #[derive(Default)]
-struct Loader {
+struct YamlLoader {
     root: Option<Yaml>,
-    open: Vec<Open>,
+    open: Vec<OpenCollection>,
     /// The values of the anchors with their sizes, or `None` while a value is being read.
     anchors: HashMap<String, Option<(Yaml, usize)>>,
     copies: usize,
 }
 
-impl Loader {
+impl YamlLoader {
     fn take(&mut self, event: EventData) -> Result<(), String> {
         match event {
-            EventData::SequenceStart { anchor, .. } => self.start(Items::Sequence(Vec::new()), anchor),
-            EventData::MappingStart { anchor, .. } => self.start(Items::Mapping(Map::new(), None), anchor),
+            EventData::SequenceStart { anchor, .. } => self.start(CollectionItems::Sequence(Vec::new()), anchor),
+            EventData::MappingStart { anchor, .. } => self.start(CollectionItems::Mapping(YamlMap::new(), None), anchor),
             EventData::SequenceEnd | EventData::MappingEnd => {
-                let Open { items, anchor, size } = self.open.pop().expect("the parser pairs start and end");
+                let OpenCollection { items, anchor, size } = self.open.pop().expect("the parser pairs start and end");
                 let value = match items {
-                    Items::Sequence(items) => Yaml::Array(items),
-                    Items::Mapping(map, _) => Yaml::Map(map),
+                    CollectionItems::Sequence(items) => Yaml::Array(items),
+                    CollectionItems::Mapping(map, _) => Yaml::Map(map),
                 };
-                self.add(Node { value, size, is_alias: false }, anchor)
+                self.add(YamlNode { value, size, is_alias: false }, anchor)
             }
             EventData::Scalar { anchor, tag, value: text, plain_implicit, .. } => {
                 let tag = tag.as_deref().map(|tag| tag.strip_prefix(CORE_TAGS).unwrap_or(tag));
                 if self.expects_key() {
                     // A merge key is `<<` without quotes or with the tag `!!merge`.
                     let is_merge = text == "<<" && (plain_implicit || tag == Some("merge"));
-                    self.set_key(if is_merge { Key::Merge } else { Key::Named(text) });
+                    self.set_key(if is_merge { MappingKey::Merge } else { MappingKey::Named(text) });
                     return Ok(());
                 }
                 let size = size_of(&text);
                 let value = scalar(text, plain_implicit, tag)?;
-                self.add(Node { value, size, is_alias: false }, anchor)
+                self.add(YamlNode { value, size, is_alias: false }, anchor)
             }
             EventData::Alias { anchor } => {
                 let (value, size) = match self.anchors.get(&anchor) {
@@ -219,7 +219,7 @@ impl Loader {
                     Some(Some(known)) => known.clone(),
                 };
                 self.count_copies(size)?;
-                self.add(Node { value, size, is_alias: true }, None)
+                self.add(YamlNode { value, size, is_alias: true }, None)
             }
             EventData::StreamStart { .. }
             | EventData::StreamEnd
@@ -228,7 +228,7 @@ impl Loader {
         }
     }
 
-    fn start(&mut self, items: Items, anchor: Option<String>) -> Result<(), String> {
+    fn start(&mut self, items: CollectionItems, anchor: Option<String>) -> Result<(), String> {
         if self.open.len() == DEPTH_MAX {
             return Err(format!("exceeded max depth of {DEPTH_MAX}"));
         }
@@ -238,7 +238,7 @@ impl Loader {
         if let Some(anchor) = &anchor {
             self.anchors.insert(anchor.clone(), None);
         }
-        self.open.push(Open { items, anchor, size: 1 });
+        self.open.push(OpenCollection { items, anchor, size: 1 });
         Ok(())
     }
 
@@ -248,12 +248,12 @@ impl Loader {
     }
 
     fn expects_key(&self) -> bool {
-        matches!(self.open.last(), Some(Open { items: Items::Mapping(_, None), .. }))
+        matches!(self.open.last(), Some(OpenCollection { items: CollectionItems::Mapping(_, None), .. }))
     }
 
-    fn set_key(&mut self, new: Key) {
-        if let Some(Open { items: Items::Mapping(_, key), size, .. }) = self.open.last_mut() {
-            if let Key::Named(name) = &new {
+    fn set_key(&mut self, new: MappingKey) {
+        if let Some(OpenCollection { items: CollectionItems::Mapping(_, key), size, .. }) = self.open.last_mut() {
+            if let MappingKey::Named(name) = &new {
                 *size = size.saturating_add(size_of(name));
             }
             *key = Some(new);
@@ -261,7 +261,7 @@ impl Loader {
     }
 
     /// Adds a complete value to the innermost open sequence or mapping.
-    fn add(&mut self, node: Node, anchor: Option<String>) -> Result<(), String> {
+    fn add(&mut self, node: YamlNode, anchor: Option<String>) -> Result<(), String> {
         if let Some(anchor) = anchor {
             self.count_copies(node.size)?;
             self.anchors.insert(anchor, Some((node.value.clone(), node.size)));
@@ -272,19 +272,19 @@ impl Loader {
         };
         open.size = open.size.saturating_add(node.size);
         match &mut open.items {
-            Items::Sequence(items) => items.push(node.value),
-            Items::Mapping(map, key) => match key.take() {
+            CollectionItems::Sequence(items) => items.push(node.value),
+            CollectionItems::Mapping(map, key) => match key.take() {
                 // An alias can be a key, too.
                 None => match node.value {
-                    Yaml::String(name) | Yaml::Number { json: name, .. } => *key = Some(Key::Named(name)),
-                    Yaml::Boolean(name) => *key = Some(Key::Named(name.to_string())),
-                    Yaml::Null => *key = Some(Key::Named(String::new())),
+                    Yaml::String(name) | Yaml::Number { json: name, .. } => *key = Some(MappingKey::Named(name)),
+                    Yaml::Boolean(name) => *key = Some(MappingKey::Named(name.to_string())),
+                    Yaml::Null => *key = Some(MappingKey::Named(String::new())),
                     Yaml::Map(_) | Yaml::Array(_) => {
                         return Err("invalid map key: a map or a sequence".to_owned());
                     }
                 },
-                Some(Key::Named(name)) => drop(map.insert(name, node.value)),
-                Some(Key::Merge) => merge(map, node)?,
+                Some(MappingKey::Named(name)) => drop(map.insert(name, node.value)),
+                Some(MappingKey::Merge) => merge(map, node)?,
             },
         }
         Ok(())
@@ -295,7 +295,7 @@ const EXCESSIVE: &str = "document contains excessive aliasing";
 
 /// Applies `<<: value`. As in go-yaml 2, the position matters: the merged values replace earlier ones of the
 /// mapping, and are replaced by later ones. In a sequence of mappings, the earlier ones take precedence.
-fn merge(into: &mut Map, node: Node) -> Result<(), String> {
+fn merge(into: &mut YamlMap, node: YamlNode) -> Result<(), String> {
     let maps = match node.value {
         Yaml::Array(maps) if !node.is_alias => maps,
         other => vec![other],
@@ -375,7 +375,7 @@ fn resolve(text: &str) -> Result<Yaml, String> {
 mod tests {
     use super::*;
 
-    fn parse(text: &str) -> Result<Document, String> {
+    fn parse(text: &str) -> Result<YamlDocument, String> {
         super::parse(text.as_bytes())
     }
 
@@ -498,7 +498,7 @@ mod tests {
             let document = super::parse(&bytes).unwrap_or_else(|error| panic!("{bytes:?}: {error}"));
             let expected = [("a", "\u{e4}"), ("c", "d")]
                 .map(|(name, text)| (name.to_owned(), Yaml::String(text.to_owned())));
-            let mut expected = Map::from(expected);
+            let mut expected = YamlMap::from(expected);
             expected.insert("b".to_owned(), Yaml::Number { json: "5".to_owned(), written: "5".to_owned() });
             assert_eq!(document.root, Yaml::Map(expected), "{bytes:?}");
         }

@@ -11,8 +11,8 @@ mod service;
 use std::net::{SocketAddr, ToSocketAddrs};
 
 use crate::config;
-use crate::config::Bootstrap;
-use crate::config::discovery::{Discovery, Source};
+use crate::config::BootstrapConfig;
+use crate::config::discovery::{DiscoveryConfig, DiscoverySource};
 use crate::start::StartError;
 use etchd_consensus::cluster::records::{self, SERVICES, record_name};
 use etchd_consensus::cluster::urls::{self, Url};
@@ -21,11 +21,11 @@ use etchd_consensus::cluster::urls::{self, Url};
 ///
 /// # Errors
 /// No members are known, or this one is not among them.
-pub fn find(discovery: &Discovery) -> Result<Bootstrap, StartError> {
-    let Discovery { source, own } = discovery;
+pub fn find(discovery: &DiscoveryConfig) -> Result<BootstrapConfig, StartError> {
+    let DiscoveryConfig { source, own } = discovery;
     let members = match source {
-        Source::Service(service) => service::join(service, own)?,
-        Source::Records { domain, suffix } => by_records(own, domain, suffix).map_err(|reason| {
+        DiscoverySource::Service(service) => service::join(service, own)?,
+        DiscoverySource::Records { domain, suffix } => by_records(own, domain, suffix).map_err(|reason| {
             let [secure, plain] = SERVICES.map(|(_, service)| record_name(service, suffix, domain));
             StartError::Other {
                 what: format!("error setting up initial cluster: {reason}"),
@@ -40,7 +40,7 @@ pub fn find(discovery: &Discovery) -> Result<Bootstrap, StartError> {
 }
 
 /// Finds the members by SRV records. The result has the form of `--initial-cluster`.
-fn by_records(own: &Bootstrap, domain: &str, suffix: &str) -> Result<String, String> {
+fn by_records(own: &BootstrapConfig, domain: &str, suffix: &str) -> Result<String, String> {
     let member = own.own();
     let own_urls = member.peer_urls.iter().map(|url| urls::parse(url)).collect::<Result<Vec<Url>, _>>();
     let own_urls = own_urls.map_err(|error| error.to_string())?;

@@ -4,11 +4,11 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::config::Bootstrap;
-use crate::config::discovery::Service;
+use crate::config::BootstrapConfig;
+use crate::config::discovery::DiscoveryService;
 use crate::start::StartError;
-use etchd_consensus::cluster::registry::{self, RegistrationState, Registry, SizeError};
-use etchd_platform::grpc_client::{Connection, OpenError};
+use etchd_consensus::cluster::registry::{self, RegistrationState, DiscoveryRegistry, SizeError};
+use etchd_platform::grpc_client::{AuthenticatedConnection, OpenError};
 use etchd_platform::tls;
 
 /// Milliseconds between two requests for the list of registered members.
@@ -24,8 +24,8 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 ///
 /// # Errors
 /// The cluster is full or wrongly registered, or the service rejects the login.
-pub(super) fn join(service: &Service, own: &Bootstrap) -> Result<String, StartError> {
-    let registry = Registry::new(&service.token, own.member_id);
+pub(super) fn join(service: &DiscoveryService, own: &BootstrapConfig) -> Result<String, StartError> {
+    let registry = DiscoveryRegistry::new(&service.token, own.member_id);
     let member = own.own();
     let urls: Vec<String> = member.peer_urls.iter().map(|url| format!("{}={url}", member.name)).collect();
     let mut client = DiscoveryClient::new(service)?;
@@ -68,7 +68,7 @@ fn rejected(why: &str, advice: String) -> StartError {
     StartError::Other { what: format!("failed to join discovery cluster ({why})"), advice }
 }
 
-fn no_size(registry: &Registry, error: SizeError) -> StartError {
+fn no_size(registry: &DiscoveryRegistry, error: SizeError) -> StartError {
     let why = match error {
         SizeError::Missing => "discovery: size key not found",
         SizeError::Bad => "discovery: size key is bad",
@@ -99,15 +99,15 @@ enum RequestError {
 
 /// Sends requests to the service, through any endpoint that responds.
 struct DiscoveryClient<'a> {
-    service: &'a Service,
-    tls: tls::Client,
-    connection: Option<Connection>,
+    service: &'a DiscoveryService,
+    tls: tls::TlsClient,
+    connection: Option<AuthenticatedConnection>,
     failures: u32,
 }
 
 impl DiscoveryClient<'_> {
-    fn new(service: &Service) -> Result<DiscoveryClient<'_>, StartError> {
-        let tls = tls::Client::new(&service.access.security).map_err(|why| {
+    fn new(service: &DiscoveryService) -> Result<DiscoveryClient<'_>, StartError> {
+        let tls = tls::TlsClient::new(&service.access.security).map_err(|why| {
             rejected(&why, "check --discovery-cert, --discovery-key and --discovery-cacert".to_owned())
         })?;
         Ok(DiscoveryClient { service, tls, connection: None, failures: 0 })
@@ -151,7 +151,7 @@ impl DiscoveryClient<'_> {
         }
         let mut reasons = Vec::new();
         for endpoint in &self.service.endpoints {
-            let opened = Connection::open(&self.service.access, &self.tls, endpoint).map_err(not_open);
+            let opened = AuthenticatedConnection::open(&self.service.access, &self.tls, endpoint).map_err(not_open);
             let response = opened.and_then(|mut connection| {
                 let response = connection.call(path, request).map_err(RequestError::Transient)?;
                 self.connection = Some(connection);

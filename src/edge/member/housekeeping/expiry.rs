@@ -7,17 +7,17 @@
 use std::time::Duration;
 
 use super::two_numbers;
-use crate::config::Config;
+use crate::config::ServerConfig;
 use crate::import::has_v2_keys;
-use etchd_platform::disk::{Layout, Note, OldCopy, delete_wal_of_etcd, has_wal_of_etcd, is_mirrored};
+use etchd_platform::disk::{DataDirLayout, NoteKind, OldCopy, delete_wal_of_etcd, has_wal_of_etcd, is_mirrored};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
 
 const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// The old copies in one data directory.
-pub(super) struct Expiry {
-    layout: Layout,
+pub(super) struct CopyExpiry {
+    layout: DataDirLayout,
     drops_v2_keys: bool,
     /// The member's revision when the copies were first seen.
     revision: Revision,
@@ -31,11 +31,11 @@ fn unix_seconds(later: Duration) -> i64 {
     i64::try_from((Clock.unix_time() + later).as_secs()).unwrap_or(i64::MAX)
 }
 
-impl Expiry {
+impl CopyExpiry {
     /// Returns `None` if there is no copy.
-    pub(super) fn find(config: &Config, revision: Revision) -> Option<Expiry> {
+    pub(super) fn find(config: &ServerConfig, revision: Revision) -> Option<CopyExpiry> {
         let layout = config.storage.layout.clone();
-        let note = Note::Expiry.file(&layout.data_dir);
+        let note = NoteKind::Expiry.file(&layout.data_dir);
         if OldCopy::find(&layout).is_empty() {
             // A takeover removes the note, too.
             drop(note.remove());
@@ -44,7 +44,7 @@ impl Expiry {
         let recorded = note.read().ok().flatten().and_then(|text| two_numbers(&text));
         let (revision, due) = recorded.unwrap_or((revision, unix_seconds(KEPT_FOR)));
         let expiry =
-            Expiry { layout, drops_v2_keys: config.storage.drops_v2_keys, revision, due, compacted: -1 };
+            CopyExpiry { layout, drops_v2_keys: config.storage.drops_v2_keys, revision, due, compacted: -1 };
         if recorded.is_none() {
             expiry.record();
         }
@@ -52,7 +52,7 @@ impl Expiry {
     }
 
     fn record(&self) {
-        let note = Note::Expiry.file(&self.layout.data_dir);
+        let note = NoteKind::Expiry.file(&self.layout.data_dir);
         if let Err(error) = note.write(&format!("{} {}\n", self.revision, self.due)) {
             tracing::warn!(%error, file = %note.path().display(), "failed to record when imported data expires");
         }

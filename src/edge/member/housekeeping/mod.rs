@@ -12,10 +12,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
-use self::expiry::Expiry;
+use self::expiry::CopyExpiry;
 use self::quota::QuotaNote;
-use crate::config::Config;
-use etchd_platform::disk::{DataDirectory, Evidence, NoteFile};
+use crate::config::ServerConfig;
+use etchd_platform::disk::{DataDirectory, CorruptionEvidence, NoteFile};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
 
@@ -42,29 +42,29 @@ pub(crate) enum MemberEvent {
 pub(crate) struct Housekeeping {
     events: Sender<MemberEvent>,
     /// The thread's state, until it is started.
-    idle: Option<Worker>,
+    idle: Option<HousekeepingWorker>,
 }
 
-struct Worker {
+struct HousekeepingWorker {
     events: Receiver<MemberEvent>,
     quota: QuotaNote,
     restored: NoteFile,
-    expiry: Option<Expiry>,
-    evidence: Evidence,
+    expiry: Option<CopyExpiry>,
+    evidence: CorruptionEvidence,
 }
 
 impl Housekeeping {
     /// Searches for old copies of the data. `revision` is that of the checkpoint from which the member starts.
-    pub(crate) fn new(config: &Config, revision: Revision) -> Housekeeping {
+    pub(crate) fn new(config: &ServerConfig, revision: Revision) -> Housekeeping {
         let (sender, events) = channel();
         let layout = &config.storage.layout;
         let data = DataDirectory::unlocked(&layout.data_dir, layout.wal_dir.as_deref());
-        let worker = Worker {
+        let worker = HousekeepingWorker {
             events,
             quota: QuotaNote::new(config),
             restored: data.restored_note(),
             evidence: data.evidence(),
-            expiry: Expiry::find(config, revision),
+            expiry: CopyExpiry::find(config, revision),
         };
         let mut housekeeping = Housekeeping { events: sender, idle: Some(worker) };
         if !data.evidence().directories().is_empty() {
@@ -74,7 +74,7 @@ impl Housekeeping {
     }
 
     pub(crate) fn handle(&mut self, event: MemberEvent) {
-        let is_needed = |worker: &mut Worker| {
+        let is_needed = |worker: &mut HousekeepingWorker| {
             worker.expiry.is_some()
                 || !matches!(event, MemberEvent::Compacted(_) | MemberEvent::Defragmenting)
         };
@@ -90,7 +90,7 @@ impl Housekeeping {
     }
 }
 
-impl Worker {
+impl HousekeepingWorker {
     fn run(mut self) {
         loop {
             match (self.events.recv_timeout(INTERVAL), &mut self.expiry) {
@@ -105,7 +105,7 @@ impl Worker {
                 (Ok(MemberEvent::Defragmenting), Some(expiry)) => expiry.defragment(),
                 _ => {}
             }
-            self.expiry.take_if(|expiry| expiry.is_due()).into_iter().for_each(Expiry::delete);
+            self.expiry.take_if(|expiry| expiry.is_due()).into_iter().for_each(CopyExpiry::delete);
             if let Err(error) = self.evidence.prune(Clock.unix_time()) {
                 tracing::warn!(%error, "failed to delete corrupt data that is no longer needed");
             }

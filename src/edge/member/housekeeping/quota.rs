@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use super::two_numbers;
-use crate::config::Config;
-use etchd_platform::disk::{Note, NoteFile};
+use crate::config::ServerConfig;
+use etchd_platform::disk::{NoteKind, NoteFile};
 use etchd_stdx::limits::mvcc::QUOTA_BYTES_DEFAULT;
 
 /// How the note file encodes an unlimited quota.
@@ -29,12 +29,12 @@ fn limit(bytes: u64) -> Option<u64> {
 
 /// The `--quota-backend-bytes` that the server last ran with. `None` means unlimited.
 pub fn of_last_start(data_dir: &Path) -> Option<u64> {
-    limit(read(&Note::Quota.file(data_dir)).0)
+    limit(read(&NoteKind::Quota.file(data_dir)).0)
 }
 
 impl QuotaNote {
-    pub(crate) fn new(config: &Config) -> QuotaNote {
-        let file = Note::Quota.file(&config.storage.layout.data_dir);
+    pub(crate) fn new(config: &ServerConfig) -> QuotaNote {
+        let file = NoteKind::Quota.file(&config.storage.layout.data_dir);
         QuotaNote { file, of_flag: config.sequencer.quota_bytes.unwrap_or(UNLIMITED) }
     }
 
@@ -76,13 +76,13 @@ impl QuotaNote {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use etchd_platform::disk::Scratch;
+    use etchd_platform::disk::ScratchDir;
 
     #[test]
     fn a_raised_quota_lasts_while_the_flag_is_unchanged_and_the_data_needs_it() {
-        let scratch = Scratch::new("quota");
+        let scratch = ScratchDir::new("quota");
         std::fs::create_dir(scratch.0.join("member")).expect("creates");
-        let with_flag = |of_flag| QuotaNote { file: Note::Quota.file(&scratch.0), of_flag };
+        let with_flag = |of_flag| QuotaNote { file: NoteKind::Quota.file(&scratch.0), of_flag };
         assert_eq!(of_last_start(&scratch.0), Some(QUOTA_BYTES_DEFAULT));
         for (set, flag, data_bytes, expected) in [
             (Some(200), 100, 120, Some(200)),

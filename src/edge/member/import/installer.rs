@@ -6,53 +6,53 @@
 use std::io;
 use std::sync::Arc;
 
-use super::received::{Files, check_records, import_of};
-use super::writer::{Segments, Writer, copy};
-use super::{Failure, disk_failed, failed, steps};
+use super::received::{LockedFiles, check_records, import_of};
+use super::writer::{SegmentPolicy, ImportWriter, copy};
+use super::{ImportFailure, disk_failed, failed, steps};
 use crate::recovery::{DataStore, recover_error};
-use etchd_platform::disk::{DataDirectory, Install, Throttle, Transient, while_loading};
+use etchd_platform::disk::{DataDirectory, SnapshotInstall, JobThrottle, TransientDatabase, while_loading};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::{memory, system};
-use etchd_sequencer::etcd::import::Import;
+use etchd_sequencer::etcd::import::EtcdImport;
 use etchd_sequencer::etcd::received::{InstallMark, SharedOutputs, accept_received, install_received};
-use etchd_sequencer::etcd::source::Source;
+use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_sequencer::node::memory_to_hold;
-use etchd_state::checkpoint::Restored;
+use etchd_state::checkpoint::RestoredState;
 use etchd_stdx::append::AppendBuf;
 use etchd_stdx::limits::import::WORKING_BYTES;
 
 /// Installs snapshots in the data directory of a running member.
-pub struct Installer {
+pub struct SnapshotInstaller {
     data: DataDirectory,
     outputs: SharedOutputs,
 }
 
-impl Installer {
+impl SnapshotInstaller {
     /// The new WAL writer and the new state are stored in `outputs`.
-    pub fn new(data: &DataDirectory, outputs: SharedOutputs) -> Installer {
-        Installer { data: data.share(), outputs }
+    pub fn new(data: &DataDirectory, outputs: SharedOutputs) -> SnapshotInstaller {
+        SnapshotInstaller { data: data.share(), outputs }
     }
 
-    fn files(&self, throttle: &Throttle) -> Files<'_> {
-        Files { data: &self.data, throttle: throttle.clone() }
+    fn files(&self, throttle: &JobThrottle) -> LockedFiles<'_> {
+        LockedFiles { data: &self.data, throttle: throttle.clone() }
     }
 
     /// Returns the converted state if it fits in memory beside the old one.
     fn convert_and_load(
         &self,
-        database: Transient,
+        database: TransientDatabase,
         mark: InstallMark,
-        throttle: &Throttle,
-    ) -> Result<Option<Restored>, Failure> {
+        throttle: &JobThrottle,
+    ) -> Result<Option<RestoredState>, ImportFailure> {
         let (bytes, mut before) = (database.bytes().len() as u64, memory::measure());
         before.used = before.used.saturating_sub(bytes);
-        let keeps_images = matches!(database, Transient::Memory(_)) && !before.is_tight_for_start(bytes, 0);
+        let keeps_images = matches!(database, TransientDatabase::Memory(_)) && !before.is_tight_for_start(bytes, 0);
         let pages = if keeps_images { DataDirectory::PAGES } else { system::PAGES };
         let import = import_of(database.bytes(), mark, pages)?;
         let (directory, data) = (self.data.received().directory(), self.files(throttle).open_converted()?);
-        let writer = Writer { data: &data, throttle: throttle.clone() };
+        let writer = ImportWriter { data: &data, throttle: throttle.clone() };
         let release = |ranges: &_| database.release(ranges).map_err(failed("free disk space in", directory));
-        let load = |import: Import<'_>, images: Vec<Arc<AppendBuf>>| {
+        let load = |import: EtcdImport<'_>, images: Vec<Arc<AppendBuf>>| {
             let (imported, records) = (import.finish(), images.iter().map(|image| image.len() as u64).sum());
             // The database is still in memory.
             let fits =
@@ -62,14 +62,14 @@ impl Installer {
             (imported, loaded)
         };
         // Nothing can be resumed without the database.
-        let segments = if keeps_images { Segments::Kept } else { Segments::Dropped };
+        let segments = if keeps_images { SegmentPolicy::Kept } else { SegmentPolicy::Dropped };
         let (imported, loaded) =
             while_loading(bytes, || copy(import, directory, &writer, segments, release, load))?;
         drop(database);
         steps::write_checkpoint(&writer, &imported).map_err(disk_failed)?;
         loaded
             .transpose()
-            .map_err(|corruption| Failure::new(format!("{}: {}", corruption.file, corruption.kind), ""))
+            .map_err(|corruption| ImportFailure::new(format!("{}: {}", corruption.file, corruption.kind), ""))
     }
 
     /// True if the conversion needs memory or disk space that the old state holds.
@@ -79,7 +79,7 @@ impl Installer {
     }
 }
 
-impl Install for Installer {
+impl SnapshotInstall for SnapshotInstaller {
     fn check(&self, database: &[u8], mark: &str) -> io::Result<()> {
         let mark = checked_mark(database, mark)?;
         // The old state may fill the memory until Raft has accepted the snapshot.
@@ -89,7 +89,7 @@ impl Install for Installer {
         Ok(())
     }
 
-    fn convert(&self, database: Transient, mark: &str, throttle: &Throttle) -> io::Result<()> {
+    fn convert(&self, database: TransientDatabase, mark: &str, throttle: &JobThrottle) -> io::Result<()> {
         let mark = checked_mark(database.bytes(), mark)?;
         let state = self.convert_and_load(database, mark, throttle)?;
         self.outputs.lock().state = state;
@@ -102,12 +102,12 @@ impl Install for Installer {
     }
 
     fn accept(&self, mark: &str) -> io::Result<()> {
-        let writer = accept_received(&self.files(&Throttle::default()), parse(mark)?)?;
+        let writer = accept_received(&self.files(&JobThrottle::default()), parse(mark)?)?;
         self.outputs.lock().wal = Some(writer);
         Ok(())
     }
 
-    fn install(&self, has_old_state: bool, throttle: &Throttle) -> io::Result<()> {
+    fn install(&self, has_old_state: bool, throttle: &JobThrottle) -> io::Result<()> {
         if has_old_state && self.needs_old_space()? {
             return Ok(());
         }
@@ -125,8 +125,8 @@ impl Install for Installer {
     }
 }
 
-impl From<Failure> for io::Error {
-    fn from(failure: Failure) -> io::Error {
+impl From<ImportFailure> for io::Error {
+    fn from(failure: ImportFailure) -> io::Error {
         io::Error::other(failure.what)
     }
 }
@@ -142,7 +142,7 @@ fn parse(mark: &str) -> io::Result<InstallMark> {
 
 /// Parses the marker, and checks that the database belongs to it.
 fn checked_mark(database: &[u8], mark: &str) -> io::Result<InstallMark> {
-    let source = Source::of_database(database).map_err(|error| io::Error::other(error.to_string()))?;
+    let source = EtcdSource::of_database(database).map_err(|error| io::Error::other(error.to_string()))?;
     let mark = parse(mark)?;
     mark.check_position(&source).map_err(io::Error::other)?;
     Ok(mark)

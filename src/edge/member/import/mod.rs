@@ -27,26 +27,26 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-pub use self::installer::Installer;
-use self::options::Request;
+pub use self::installer::SnapshotInstaller;
+use self::options::ImportRequest;
 pub use self::received::has_received;
-use self::source::Opened;
+use self::source::OpenedSource;
 pub use self::take_over::{StartFlags, etcd_cluster_version, rejection_by_peers};
 pub(crate) use self::take_over::{etcd_member_count, is_takeover_due};
 pub(crate) use self::take_over::{has_v2_keys, is_interrupted};
-use self::target::Origin;
-use crate::config::Config;
+use self::target::ImportOrigin;
+use crate::config::ServerConfig;
 use crate::listeners::while_unready;
 use crate::recovery::data_error;
 use crate::start::StartError;
 use etchd_platform::disk::{
-    DiskError, Layout, PlaceholderKind, Relocated, Relocation, advice_on, is_inside, outlives_member,
+    DiskError, DataDirLayout, PlaceholderKind, RelocationOutcome, Relocation, advice_on, is_inside, outlives_member,
     write_placeholder,
 };
 use etchd_platform::log;
 use etchd_platform::os::system;
-use etchd_sequencer::etcd::import::{self, Import};
-use etchd_sequencer::etcd::source::{Error, Source, check_snapshot};
+use etchd_sequencer::etcd::import::{self, EtcdImport};
+use etchd_sequencer::etcd::source::{SourceError, EtcdSource, check_snapshot};
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::quoted;
 
@@ -56,7 +56,7 @@ use etchd_tool::output::quoted;
 ///
 /// # Errors
 /// The problem, with advice for the operator.
-pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), StartError> {
+pub fn prepare_data_dir(config: &ServerConfig, is_listening: bool) -> Result<(), StartError> {
     received::take_received(&config.storage.disk(), config.sequencer.self_repair)?;
     let data_dir = &config.storage.layout.data_dir;
     if outlives_member(data_dir) {
@@ -75,12 +75,12 @@ pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), Start
         relocation.carry_out()
     };
     match relocated.map_err(data_error)? {
-        Relocated::Moved => tracing::warn!(
+        RelocationOutcome::Moved => tracing::warn!(
             data_dir = %data_dir.display(),
             what_to_do = "update backups and scripts that refer to the etchd subdirectory to use member or the whole data directory",
             "the data was moved to member/etchd; the etchd subdirectory no longer exists"
         ),
-        Relocated::Stays(reason) => tracing::warn!(
+        RelocationOutcome::Stays(reason) => tracing::warn!(
             data_dir = %data_dir.display(),
             reason,
             what_to_do = "back up, replace or delete the whole data directory; the move is retried at every startup",
@@ -100,14 +100,14 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     let result = carry_out(&options::parse(line)?);
     match &result {
         Ok(report) => _ = etchd_tool::output::print(&format!("{report}\n")),
-        Err(Failure { what, advice, .. }) if advice.is_empty() => eprintln!("etchd import: {what}"),
-        Err(Failure { what, advice, .. }) => eprintln!("etchd import: {what}\n{advice}"),
+        Err(ImportFailure { what, advice, .. }) if advice.is_empty() => eprintln!("etchd import: {what}"),
+        Err(ImportFailure { what, advice, .. }) => eprintln!("etchd import: {what}\n{advice}"),
     }
     Ok(i32::from(result.is_err()))
 }
 
 /// Returns why startup would reject this directory because of etcd data, missing data, or a snapshot from a peer.
-pub fn rejection_in(layout: &Layout, flags: StartFlags) -> Option<String> {
+pub fn rejection_in(layout: &DataDirLayout, flags: StartFlags) -> Option<String> {
     let data_dir = &layout.data_dir;
     rke2::rejection(data_dir)
         .or_else(|| take_over::rejection(layout, flags))
@@ -116,7 +116,7 @@ pub fn rejection_in(layout: &Layout, flags: StartFlags) -> Option<String> {
 }
 
 /// Why nothing was imported.
-struct Failure {
+struct ImportFailure {
     what: String,
     /// What the operator can do, as a sentence. It may be empty.
     advice: String,
@@ -124,44 +124,44 @@ struct Failure {
     is_corrupt_snapshot: bool,
 }
 
-impl Failure {
-    fn new(what: impl fmt::Display, advice: &str) -> Failure {
-        Failure { what: what.to_string(), advice: advice.to_owned(), is_corrupt_snapshot: false }
+impl ImportFailure {
+    fn new(what: impl fmt::Display, advice: &str) -> ImportFailure {
+        ImportFailure { what: what.to_string(), advice: advice.to_owned(), is_corrupt_snapshot: false }
     }
 
-    fn corrupt_snapshot(what: impl fmt::Display) -> Failure {
+    fn corrupt_snapshot(what: impl fmt::Display) -> ImportFailure {
         let advice = "Remove this member from the cluster, delete its data directory, and add it again.";
-        Failure { is_corrupt_snapshot: true, ..Failure::new(what, advice) }
+        ImportFailure { is_corrupt_snapshot: true, ..ImportFailure::new(what, advice) }
     }
 }
 
-impl From<Failure> for StartError {
-    fn from(Failure { what, advice, .. }: Failure) -> StartError {
+impl From<ImportFailure> for StartError {
+    fn from(ImportFailure { what, advice, .. }: ImportFailure) -> StartError {
         StartError::Other { what, advice }
     }
 }
 
 /// Wraps an I/O error with the attempted action and its path.
-fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
+fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ImportFailure {
     let path = path.to_owned();
-    move |error| Failure::new(format!("cannot {doing} {}: {error}", path.display()), advice_on(&error))
+    move |error| ImportFailure::new(format!("cannot {doing} {}: {error}", path.display()), advice_on(&error))
 }
 
-fn disk_failed(error: DiskError) -> Failure {
-    Failure::new(error, "")
+fn disk_failed(error: DiskError) -> ImportFailure {
+    ImportFailure::new(error, "")
 }
 
 const CORRUPTION_ADVICE: &str = "Nothing was changed. Try another member's data directory, or a snapshot.";
 
-fn carry_out(request: &Request) -> Result<String, Failure> {
-    let target = target::Target::prepare(&request.data_dir, request.wal_dir.clone())?;
+fn carry_out(request: &ImportRequest) -> Result<String, ImportFailure> {
+    let target = target::ImportTarget::prepare(&request.data_dir, request.wal_dir.clone())?;
     let opened = source::open(&request.source, request.log.as_deref())?;
     for (flag, place) in [("--data-dir", Some(&request.data_dir)), ("--wal-dir", request.wal_dir.as_ref())] {
         if let Some(place) = place
             && is_inside(place, &request.source)
         {
             let what = format!("{} is inside {}", place.display(), request.source.display());
-            return Err(Failure::new(
+            return Err(ImportFailure::new(
                 what,
                 &format!("Choose another {flag}: the import never writes to the source."),
             ));
@@ -182,7 +182,7 @@ fn carry_out(request: &Request) -> Result<String, Failure> {
 
 /// The `chown` command that gives the new files to the owner of the enclosing directory, unless that is this user
 /// or root.
-fn chown_command(request: &Request) -> Option<String> {
+fn chown_command(request: &ImportRequest) -> Option<String> {
     let owner =
         std::path::absolute(&request.data_dir).ok()?.ancestors().find_map(|path| path.metadata().ok())?;
     let own = Path::new("/proc/self").metadata().ok()?;
@@ -193,30 +193,30 @@ fn chown_command(request: &Request) -> Option<String> {
 }
 
 /// Imports the opened source, and returns a description of what was done.
-fn import_to(target: &target::Target, request: &Request, opened: &Opened) -> Result<String, Failure> {
+fn import_to(target: &target::ImportTarget, request: &ImportRequest, opened: &OpenedSource) -> Result<String, ImportFailure> {
     let import = begin_import(request, opened)?;
     let state = source::state(&request.source, import.transaction_id())?;
-    let origin = Origin { path: &request.source, state: &state, bytes: opened.bytes() };
+    let origin = ImportOrigin { path: &request.source, state: &state, bytes: opened.bytes() };
     target.fill(import, origin)
 }
 
 /// Reads everything in the source except its records, and writes nothing.
-fn begin_import<'a>(request: &Request, opened: &'a Opened) -> Result<Import<'a>, Failure> {
-    let failed = |error| Failure::new(format!("{}: {error}", request.source.display()), CORRUPTION_ADVICE);
+fn begin_import<'a>(request: &ImportRequest, opened: &'a OpenedSource) -> Result<EtcdImport<'a>, ImportFailure> {
+    let failed = |error| ImportFailure::new(format!("{}: {error}", request.source.display()), CORRUPTION_ADVICE);
     let source = match opened {
-        Opened::Member(member) => Source::of_member(&member.files()).map_err(failed)?,
-        Opened::Database(file) if request.skips_hash_check => Source::of_database(file).map_err(failed)?,
-        Opened::Database(file) => {
+        OpenedSource::Member(member) => EtcdSource::of_member(&member.files()).map_err(failed)?,
+        OpenedSource::Database(file) if request.skips_hash_check => EtcdSource::of_database(file).map_err(failed)?,
+        OpenedSource::Database(file) => {
             let database = check_snapshot(file).map_err(|error| {
                 let advice = match error {
-                    Error::NoChecksum => {
+                    SourceError::NoChecksum => {
                         "A database copied from member/snap/db has no checksum: use --skip-hash-check to import it."
                     }
                     _ => CORRUPTION_ADVICE,
                 };
-                Failure::new(format!("{}: {error}", request.source.display()), advice)
+                ImportFailure::new(format!("{}: {error}", request.source.display()), advice)
             })?;
-            Source::of_database(database).map_err(failed)?
+            EtcdSource::of_database(database).map_err(failed)?
         }
     };
     if let Some((segment, offset)) = source.torn {
@@ -226,13 +226,13 @@ fn begin_import<'a>(request: &Request, opened: &'a Opened) -> Result<Import<'a>,
     }
     check_v2_keys(&source, request.drops_v2_keys)?;
     let import_as = request.import_as.clone();
-    let options = import::Options { import_as, revision_bump: request.revision_bump, pages: system::PAGES };
-    Import::new(source, options).map_err(rejected(&request.source))
+    let options = import::ImportOptions { import_as, revision_bump: request.revision_bump, pages: system::PAGES };
+    EtcdImport::new(source, options).map_err(rejected(&request.source))
 }
 
-fn check_v2_keys(source: &Source<'_>, drops_v2_keys: bool) -> Result<(), Failure> {
+fn check_v2_keys(source: &EtcdSource<'_>, drops_v2_keys: bool) -> Result<(), ImportFailure> {
     if source.has_v2_keys && !drops_v2_keys {
-        return Err(Failure::new(
+        return Err(ImportFailure::new(
             "the etcd data has v2 keys or recent v2 writes, which etchd would drop; \
              --v2-deprecation=write-only-drop-data allows that",
             "Nothing was changed, so etcd can start here again. Move these keys and their clients to the v3 \
@@ -243,27 +243,27 @@ fn check_v2_keys(source: &Source<'_>, drops_v2_keys: bool) -> Result<(), Failure
 }
 
 /// Adds advice to an import error.
-fn rejected(path: &Path) -> impl FnOnce(import::Error) -> Failure {
+fn rejected(path: &Path) -> impl FnOnce(import::ImportError) -> ImportFailure {
     let path = path.to_owned();
     move |error| {
         let advice = match &error {
-            import::Error::OtherMembers(_) => {
+            import::ImportError::OtherMembers(_) => {
                 "To replace a member of a running cluster, add a new member with `etcdctl member add`. To continue \
                  with only this member, stop the others and then use --force-new-cluster."
             }
-            import::Error::OldCluster(_) => {
+            import::ImportError::OldCluster(_) => {
                 "Nothing was changed. Upgrade all members of the cluster to etcd 3.5 or newer first: etcd 3.4 members \
                  would exit as soon as this member publishes its attributes."
             }
-            import::Error::NewCluster(_) => {
+            import::ImportError::NewCluster(_) => {
                 "Nothing was changed. Downgrade the cluster first, with `etcdctl downgrade enable`."
             }
-            import::Error::Removed => {
+            import::ImportError::Removed => {
                 "Nothing was changed. Add a new member with `etcdctl member add`, and start it with an empty data directory."
             }
-            import::Error::RevisionBump => "Choose a smaller --bump-revision.",
-            import::Error::NoMember | import::Error::Record(_) => CORRUPTION_ADVICE,
+            import::ImportError::RevisionBump => "Choose a smaller --bump-revision.",
+            import::ImportError::NoMember | import::ImportError::Record(_) => CORRUPTION_ADVICE,
         };
-        Failure::new(format!("{}: {error}", path.display()), advice)
+        ImportFailure::new(format!("{}: {error}", path.display()), advice)
     }
 }

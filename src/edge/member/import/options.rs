@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::config::Bootstrap;
+use crate::config::BootstrapConfig;
 use crate::config::arguments::from_arguments;
 use etchd_consensus::raft::MemberId;
 use etchd_sequencer::etcd::import::ImportAs;
@@ -10,7 +10,7 @@ use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
 
 /// The settings of an import.
-pub(super) struct Request {
+pub(super) struct ImportRequest {
     pub source: PathBuf,
     /// The source's WAL directory, if it is separate (`--source-wal-dir`).
     pub log: Option<PathBuf>,
@@ -29,7 +29,7 @@ const OF_SERVER: [&str; 5] =
     ["data-dir", "name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
 
 /// Reads the arguments of an import.
-pub(super) fn parse(line: &CommandLine) -> Result<Request, String> {
+pub(super) fn parse(line: &CommandLine) -> Result<ImportRequest, String> {
     let mut for_server = Vec::new();
     for name in OF_SERVER {
         for_server.extend(line.text(name)?.map(|value| format!("--{name}={value}")));
@@ -56,7 +56,7 @@ pub(super) fn parse(line: &CommandLine) -> Result<Request, String> {
     }
     let config = from_arguments(&for_server)?;
     let import_as = if is_new || source.is_file() {
-        let Bootstrap { member_id, members, .. } =
+        let BootstrapConfig { member_id, members, .. } =
             config.cluster.bootstrap.map_err(|error| error.to_string())?;
         // The old members' directories differ in how many entries they have applied, but the new members would
         // assume that they are equal.
@@ -73,7 +73,7 @@ pub(super) fn parse(line: &CommandLine) -> Result<Request, String> {
     } else {
         ImportAs::Itself
     };
-    Ok(Request {
+    Ok(ImportRequest {
         source,
         log: line.value("source-wal-dir").map(PathBuf::from),
         data_dir: config.storage.layout.data_dir,
@@ -89,7 +89,7 @@ pub(super) fn parse(line: &CommandLine) -> Result<Request, String> {
 mod tests {
     use super::*;
 
-    fn request(line: &str) -> Result<Request, String> {
+    fn request(line: &str) -> Result<ImportRequest, String> {
         parse(&crate::config::commands::line_of(&format!("import {line}"))?)
     }
 

@@ -17,22 +17,22 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
-use super::source::{self, Opened};
+use super::source::{self, OpenedSource};
 use super::target::step_failed;
-use super::writer::{Segments, Writer, copy};
-use super::{Failure, disk_failed, failed, steps};
-use crate::config::Config;
+use super::writer::{SegmentPolicy, ImportWriter, copy};
+use super::{ImportFailure, disk_failed, failed, steps};
+use crate::config::ServerConfig;
 use crate::recovery::data_error;
 use crate::start::StartError;
 use etchd_consensus::wal;
 use etchd_platform::disk::{
-    DataDirectory, DiskOptions, ReceivedFiles, Syncs, Throttle, is_in_use, sync_directory,
+    DataDirectory, DiskOptions, ReceivedFiles, SyncPolicy, JobThrottle, is_in_use, sync_directory,
 };
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
-use etchd_sequencer::etcd::import::Import;
-use etchd_sequencer::etcd::received::{InstallMark, Replace, install_received};
-use etchd_sequencer::etcd::source::Source;
+use etchd_sequencer::etcd::import::EtcdImport;
+use etchd_sequencer::etcd::received::{InstallMark, StateReplacer, install_received};
+use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::limits::import::FREE_SPACE_BYTES;
 use etchd_stdx::types::{LogIndex, Term};
@@ -55,13 +55,13 @@ pub(super) fn take_received(options: &DiskOptions, may_repair: bool) -> Result<(
         Ok(Some(_)) => {
             received.resolve_exchange().map_err(failed("resume the install in", received.directory()))?;
             let data = DataDirectory::open(options).map_err(data_error)?;
-            install_received(&Files { data: &data, throttle: Throttle::default() })
+            install_received(&LockedFiles { data: &data, throttle: JobThrottle::default() })
         }
         Err(failure) => Err(failure),
     };
     match finished {
         // The marker stays, so that recovery detects the failed install.
-        Err(Failure { what, is_corrupt_snapshot: true, .. }) if may_repair => {
+        Err(ImportFailure { what, is_corrupt_snapshot: true, .. }) if may_repair => {
             tracing::error!(error = what, "cannot finish the install of a snapshot");
             Ok(())
         }
@@ -70,19 +70,19 @@ pub(super) fn take_received(options: &DiskOptions, may_repair: bool) -> Result<(
 }
 
 /// Returns why startup would reject a snapshot received from a peer.
-pub(super) fn rejection(data_dir: &Path) -> Option<Failure> {
+pub(super) fn rejection(data_dir: &Path) -> Option<ImportFailure> {
     let received = ReceivedFiles::new(data_dir);
     let mark = read_mark(&received).transpose()?;
     mark.and_then(|mark| with_import(&received, mark, |_| Ok(()))).err()
 }
 
 /// True if the next startup will install a snapshot received from a peer.
-pub fn has_received(config: &Config) -> bool {
+pub fn has_received(config: &ServerConfig) -> bool {
     // Startup itself fails on an unreadable marker, and reports why.
     matches!(read_mark(&ReceivedFiles::new(&config.storage.layout.data_dir)), Ok(Some(_)))
 }
 
-fn read_mark(received: &ReceivedFiles) -> Result<Option<InstallMark>, Failure> {
+fn read_mark(received: &ReceivedFiles) -> Result<Option<InstallMark>, ImportFailure> {
     let directory = received.directory();
     let cannot_read = |error| {
         // Usually this directory does not exist, and the data directory belongs to another user.
@@ -92,7 +92,7 @@ fn read_mark(received: &ReceivedFiles) -> Result<Option<InstallMark>, Failure> {
     };
     let Some(text) = received.mark().map_err(cannot_read)? else { return Ok(None) };
     let unreadable =
-        || Failure::corrupt_snapshot(format!("{}: cannot parse the marker file", directory.display()));
+        || ImportFailure::corrupt_snapshot(format!("{}: cannot parse the marker file", directory.display()));
     InstallMark::parse(&text).ok_or_else(unreadable).map(Some)
 }
 
@@ -101,55 +101,55 @@ pub(super) fn import_of(
     database: &[u8],
     mark: InstallMark,
     pages: PageSource,
-) -> Result<Import<'_>, Failure> {
-    mark.import(Source::of_database(database).map_err(corrupt)?, pages).map_err(corrupt)
+) -> Result<EtcdImport<'_>, ImportFailure> {
+    mark.import(EtcdSource::of_database(database).map_err(corrupt)?, pages).map_err(corrupt)
 }
 
 /// Reads all records of a received database.
-pub(super) fn check_records(database: &[u8], mark: InstallMark) -> Result<(), Failure> {
+pub(super) fn check_records(database: &[u8], mark: InstallMark) -> Result<(), ImportFailure> {
     let mut import = import_of(database, mark, system::PAGES)?;
     while import.next_segment().map_err(corrupt)?.is_some() {}
     Ok(())
 }
 
-fn corrupt(error: impl std::fmt::Display) -> Failure {
-    Failure::corrupt_snapshot(format!("the snapshot received from a peer is unusable: {error}"))
+fn corrupt(error: impl std::fmt::Display) -> ImportFailure {
+    ImportFailure::corrupt_snapshot(format!("the snapshot received from a peer is unusable: {error}"))
 }
 
 /// Passes the import of the database to `convert`, unless the database is gone.
 fn with_import(
     received: &ReceivedFiles,
     mark: InstallMark,
-    convert: impl FnOnce(Import<'_>) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    convert: impl FnOnce(EtcdImport<'_>) -> Result<(), ImportFailure>,
+) -> Result<(), ImportFailure> {
     let path = received.database();
     if !path.try_exists().map_err(failed("read", &path))? {
         return Ok(());
     }
-    let Opened::Database(database) = source::open(&path, None)? else { unreachable!("it is a file") };
+    let OpenedSource::Database(database) = source::open(&path, None)? else { unreachable!("it is a file") };
     convert(import_of(&database, mark, system::PAGES)?)
 }
 
 /// The files of a member whose data directory is locked.
-pub(super) struct Files<'a> {
+pub(super) struct LockedFiles<'a> {
     pub(super) data: &'a DataDirectory,
-    pub(super) throttle: Throttle,
+    pub(super) throttle: JobThrottle,
 }
 
-impl Files<'_> {
+impl LockedFiles<'_> {
     fn received(&self) -> &ReceivedFiles {
         self.data.received()
     }
 
     /// Opens the directory of the converted checkpoint, and creates it if necessary.
-    pub(super) fn open_converted(&self) -> Result<DataDirectory, Failure> {
+    pub(super) fn open_converted(&self) -> Result<DataDirectory, ImportFailure> {
         let options =
-            DiskOptions { data_dir: self.received().directory().to_owned(), wal_dir: None, syncs: Syncs::On };
+            DiskOptions { data_dir: self.received().directory().to_owned(), wal_dir: None, syncs: SyncPolicy::On };
         DataDirectory::open_unfinished(&options).map_err(disk_failed)
     }
 
     /// Deletes the records of the old state if the conversion needs their disk space.
-    fn make_space(&self) -> Result<(), Failure> {
+    fn make_space(&self) -> Result<(), ImportFailure> {
         let missing =
             || self.received().missing_bytes().map_err(failed("measure", self.received().directory()));
         if missing()? == 0 || self.received().reclaimable_bytes(&self.data.evidence()) == 0 {
@@ -176,46 +176,46 @@ impl Files<'_> {
     }
 }
 
-impl Replace for Files<'_> {
-    type Error = Failure;
+impl StateReplacer for LockedFiles<'_> {
+    type Error = ImportFailure;
 
-    fn mark(&self) -> Result<Option<InstallMark>, Failure> {
+    fn mark(&self) -> Result<Option<InstallMark>, ImportFailure> {
         read_mark(self.received())
     }
 
-    fn write_mark(&self, mark: &InstallMark) -> Result<(), Failure> {
+    fn write_mark(&self, mark: &InstallMark) -> Result<(), ImportFailure> {
         let received = self.received();
         received.set_mark(&mark.to_string()).map_err(failed("write the marker file in", received.directory()))
     }
 
-    fn sync_mark(&self) -> Result<(), Failure> {
+    fn sync_mark(&self) -> Result<(), ImportFailure> {
         sync_directory(self.received().directory()).map_err(failed("sync", self.received().directory()))
     }
 
-    fn reset_wal(&self, mark: &InstallMark, position: (Term, LogIndex)) -> Result<wal::Writer, Failure> {
-        steps::reset_log(wal::Config::standard(), self.data, mark, position, Clock.entropy_u64())
+    fn reset_wal(&self, mark: &InstallMark, position: (Term, LogIndex)) -> Result<wal::WalWriter, ImportFailure> {
+        steps::reset_log(wal::WalConfig::standard(), self.data, mark, position, Clock.entropy_u64())
             .map_err(disk_failed)
     }
 
-    fn convert(&self, mark: &InstallMark) -> Result<(), Failure> {
+    fn convert(&self, mark: &InstallMark) -> Result<(), ImportFailure> {
         let path = self.received().database();
         with_import(self.received(), mark.clone(), |mut import| {
             let data = self.open_converted()?;
             steps::resume(&mut import, &data, true).map_err(step_failed(&path))?;
             self.make_space()?;
-            let writer = Writer { data: &data, throttle: self.throttle.clone() };
+            let writer = ImportWriter { data: &data, throttle: self.throttle.clone() };
             let imported =
-                copy(import, &path, &writer, Segments::Resumable, |_| Ok(()), |it, _| it.finish())?;
+                copy(import, &path, &writer, SegmentPolicy::Resumable, |_| Ok(()), |it, _| it.finish())?;
             steps::write_checkpoint(&writer, &imported).map_err(disk_failed)
         })?;
         self.received().discard_database().map_err(failed("remove", &path))
     }
 
-    fn converted(&self) -> Result<Option<(Term, LogIndex)>, Failure> {
+    fn converted(&self) -> Result<Option<(Term, LogIndex)>, ImportFailure> {
         steps::position(&self.open_converted()?).map_err(step_failed(self.received().directory()))
     }
 
-    fn replace_checkpoint(&self, mark: &InstallMark) -> Result<(), Failure> {
+    fn replace_checkpoint(&self, mark: &InstallMark) -> Result<(), ImportFailure> {
         // Without the Raft message, the members come from the database, where etcd 3.5 can list voters as
         // learners.
         match (mark.message.is_some(), self.data.has_checked_members()) {
@@ -229,11 +229,11 @@ impl Replace for Files<'_> {
         Ok(())
     }
 
-    fn unmark(&self) -> Result<(), Failure> {
+    fn unmark(&self) -> Result<(), ImportFailure> {
         self.received().unmark().map_err(failed("remove the marker file in", self.received().directory()))
     }
 
-    fn clear(&self) -> Result<(), Failure> {
+    fn clear(&self) -> Result<(), ImportFailure> {
         self.received().clear().map_err(failed("remove", self.received().directory()))
     }
 }

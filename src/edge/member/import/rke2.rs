@@ -5,7 +5,7 @@
 
 use std::path::{Path, absolute};
 
-use super::Failure;
+use super::ImportFailure;
 use etchd_platform::disk::own_directory;
 
 /// RKE2's root directory is configurable, but the path below it and the file `name` are not.
@@ -14,9 +14,9 @@ fn is_managed(data_dir: &Path) -> bool {
 }
 
 /// Returns why etchd must not start here. A member that already has etchd data may keep running.
-pub(super) fn rejection(data_dir: &Path) -> Option<Failure> {
+pub(super) fn rejection(data_dir: &Path) -> Option<ImportFailure> {
     (is_managed(data_dir) && !own_directory(data_dir).exists()).then(|| {
-        Failure::new(
+        ImportFailure::new(
             format!(
                 "{} belongs to RKE2 or k3s, which reads etcd's files itself and could not restart with etchd's",
                 data_dir.display()
@@ -28,7 +28,7 @@ pub(super) fn rejection(data_dir: &Path) -> Option<Failure> {
 }
 
 /// Fails with [`rejection`], or only warns if the directory already has etchd data.
-pub(super) fn check(data_dir: &Path) -> Result<(), Failure> {
+pub(super) fn check(data_dir: &Path) -> Result<(), ImportFailure> {
     rejection(data_dir).map_or(Ok(()), Err)?;
     if is_managed(data_dir) {
         tracing::warn!(

@@ -8,17 +8,17 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{CORRUPTION_ADVICE, Failure, failed};
+use super::{CORRUPTION_ADVICE, ImportFailure, failed};
 use etchd_platform::disk::{default_wal_dir, has_note, own_directory, snap_dir};
 use etchd_platform::os::system::{self, MappedFile};
-use etchd_sequencer::etcd::bolt::{Database, TransactionId};
-use etchd_sequencer::etcd::source::{Files, check_snapshot};
-use etchd_sequencer::etcd::wal::{Segment, SegmentName, hex16};
+use etchd_sequencer::etcd::bolt::{BoltDatabase, TransactionId};
+use etchd_sequencer::etcd::source::{SourceFiles, check_snapshot};
+use etchd_sequencer::etcd::wal::{EtcdWalSegment, SegmentName, hex16};
 use etchd_stdx::types::LogIndex;
 use etchd_tool::output::quoted;
 
 /// What was found at the source's path.
-pub(super) enum Opened {
+pub(super) enum OpenedSource {
     /// A data directory.
     Member(MemberFiles),
     /// A file: a snapshot or a copied database.
@@ -30,25 +30,25 @@ pub(super) struct MemberFiles {
     database: MappedFile,
     received: Vec<(LogIndex, MappedFile)>,
     snapshots: Vec<Bytes>,
-    log: Vec<Segment>,
+    log: Vec<EtcdWalSegment>,
     /// A lock on the database, which keeps etcd from starting during the import.
     _lock: File,
 }
 
-impl Opened {
+impl OpenedSource {
     /// Returns the size of the database in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         match self {
-            Opened::Member(member) => member.database.len() as u64,
-            Opened::Database(file) => file.len() as u64,
+            OpenedSource::Member(member) => member.database.len() as u64,
+            OpenedSource::Database(file) => file.len() as u64,
         }
     }
 }
 
 impl MemberFiles {
     /// Returns the files in the form that `sequencer::etcd` takes.
-    pub(crate) fn files(&self) -> Files<'_> {
-        Files {
+    pub(crate) fn files(&self) -> SourceFiles<'_> {
+        SourceFiles {
             database: &self.database,
             received: self.received.iter().map(|(index, file)| (*index, &file[..])).collect(),
             snapshots: self.snapshots.clone(),
@@ -58,7 +58,7 @@ impl MemberFiles {
 }
 
 /// Returns a fingerprint of the source's state, which differs whenever the content does.
-pub(super) fn state(path: &Path, transaction_id: TransactionId) -> Result<String, Failure> {
+pub(super) fn state(path: &Path, transaction_id: TransactionId) -> Result<String, ImportFailure> {
     let file = if path.is_file() { path.to_owned() } else { database_of(path) };
     let metadata = fs::metadata(&file).map_err(failed("read", &file))?;
     let (bytes, seconds, nanoseconds) = (metadata.len(), metadata.mtime(), metadata.mtime_nsec());
@@ -70,9 +70,9 @@ pub(super) fn state(path: &Path, transaction_id: TransactionId) -> Result<String
 }
 
 /// Returns the current [`state`] of a data directory.
-pub(super) fn state_of_member(data_dir: &Path) -> Result<String, Failure> {
+pub(super) fn state_of_member(data_dir: &Path) -> Result<String, ImportFailure> {
     let file = map(&database_of(data_dir))?;
-    let database = Database::open(&file).map_err(|error| Failure::new(error, CORRUPTION_ADVICE))?;
+    let database = BoltDatabase::open(&file).map_err(|error| ImportFailure::new(error, CORRUPTION_ADVICE))?;
     state(data_dir, database.transaction_id())
 }
 
@@ -81,22 +81,22 @@ fn database_of(data_dir: &Path) -> PathBuf {
 }
 
 /// Opens a source. `log` is its WAL directory, if that is separate.
-pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<Opened, Failure> {
+pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<OpenedSource, ImportFailure> {
     if path.is_file() {
         let file = map(path)?;
         if let Some(program) = packer_of(&file) {
             let what = format!("{} is packed with {program}", path.display());
-            return Err(Failure::new(what, "Unpack it and import the snapshot that it contains."));
+            return Err(ImportFailure::new(what, "Unpack it and import the snapshot that it contains."));
         }
-        return Ok(Opened::Database(file));
+        return Ok(OpenedSource::Database(file));
     }
     if path.metadata().is_ok_and(|found| !found.is_dir()) {
         let what = format!("{} is a pipe or a device, which can't be read more than once", path.display());
-        return Err(Failure::new(what, "Save the snapshot to a file and import the file."));
+        return Err(ImportFailure::new(what, "Save the snapshot to a file and import the file."));
     }
     let database = database_of(path);
     let is_there = database.try_exists().map_err(|error| {
-        Failure::new(
+        ImportFailure::new(
             format!("{}: {error}", path.display()),
             "Run this command as the server's user or as root.",
         )
@@ -106,19 +106,19 @@ pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<Opened, Failure> {
             true => "This is already an etchd data directory: start etchd with it.",
             false => "Specify etcd's --data-dir or a snapshot file.",
         };
-        return Err(Failure::new(format!("{}: no etcd data found", path.display()), advice));
+        return Err(ImportFailure::new(format!("{}: no etcd data found", path.display()), advice));
     }
     let log = log.map_or_else(|| default_wal_dir(path), Path::to_owned);
-    open_member(&snap_dir(path), &log).map(Opened::Member)
+    open_member(&snap_dir(path), &log).map(OpenedSource::Member)
 }
 
 /// Opens the files in etcd's `snap` and WAL directories.
-pub(super) fn open_member(snap: &Path, log: &Path) -> Result<MemberFiles, Failure> {
+pub(super) fn open_member(snap: &Path, log: &Path) -> Result<MemberFiles, ImportFailure> {
     let database = snap.join("db");
     let lock = File::open(&database).map_err(failed("open", &database))?;
     if !system::try_lock_shared(lock.as_fd()).map_err(failed("lock", &database))? {
         let what = format!("{}: in use by a running etcd", database.display());
-        return Err(Failure::new(what, "Stop etcd, or import a snapshot: etcdctl snapshot save FILE"));
+        return Err(ImportFailure::new(what, "Stop etcd, or import a snapshot: etcdctl snapshot save FILE"));
     }
     let names = names(snap)?;
     // The newest snapshots come first, because their names begin with the term.
@@ -130,11 +130,11 @@ pub(super) fn open_member(snap: &Path, log: &Path) -> Result<MemberFiles, Failur
     let oldest = snapshots.iter().map(|(index, _)| *index).min().unwrap_or(0);
     Ok(MemberFiles {
         database: map(&database)?,
-        received: received.collect::<Result<_, Failure>>()?,
+        received: received.collect::<Result<_, ImportFailure>>()?,
         snapshots: snapshots
             .iter()
             .map(|(_, name)| read(name).map(Bytes::from))
-            .collect::<Result<_, Failure>>()?,
+            .collect::<Result<_, ImportFailure>>()?,
         log: log_of(&database, log, oldest)?,
         _lock: lock,
     })
@@ -160,7 +160,7 @@ fn cut_of(name: &str) -> Option<u64> {
 }
 
 /// Returns the WAL that belongs to a database.
-fn log_of(database: &Path, log: &Path, oldest: u64) -> Result<Vec<Segment>, Failure> {
+fn log_of(database: &Path, log: &Path, oldest: u64) -> Result<Vec<EtcdWalSegment>, ImportFailure> {
     let segments = if log.exists() { segments(log, oldest)? } else { Vec::new() };
     if !segments.is_empty() {
         return Ok(segments);
@@ -168,7 +168,7 @@ fn log_of(database: &Path, log: &Path, oldest: u64) -> Result<Vec<Segment>, Fail
     let import = format!("etchd import {} --data-dir NEW", quoted(&database.to_string_lossy()));
     if check_snapshot(&map(database)?).is_ok() {
         let what = format!("{} is a snapshot, which must be restored rather than copied", database.display());
-        return Err(Failure::new(what, &format!("Run `{import}`, and start with that directory.")));
+        return Err(ImportFailure::new(what, &format!("Run `{import}`, and start with that directory.")));
     }
     let advice = format!(
         "Nothing was changed. If etcd was started with --wal-dir, etchd needs the same flag; for `etchd import`, \
@@ -178,22 +178,22 @@ fn log_of(database: &Path, log: &Path, oldest: u64) -> Result<Vec<Segment>, Fail
         true => format!("there are no WAL files in {}", log.display()),
         false => format!("{} is missing: etcd's WAL was expected there", log.display()),
     };
-    Err(Failure::new(what, &advice))
+    Err(ImportFailure::new(what, &advice))
 }
 
 /// Returns the WAL segments that may have entries after this index.
-fn segments(path: &Path, after: u64) -> Result<Vec<Segment>, Failure> {
+fn segments(path: &Path, after: u64) -> Result<Vec<EtcdWalSegment>, ImportFailure> {
     let names: Vec<SegmentName> = names(path)?.iter().filter_map(|name| SegmentName::parse(name)).collect();
     let first = names.iter().rposition(|name| name.index <= after).unwrap_or(0);
     let segment = |name: &SegmentName| {
         let file = map(&path.join(name.to_string()))?;
-        Ok(Segment { name: *name, bytes: Bytes::from_owner(file) })
+        Ok(EtcdWalSegment { name: *name, bytes: Bytes::from_owner(file) })
     };
     names[first..].iter().map(segment).collect()
 }
 
 /// Returns the names in a directory, sorted.
-fn names(path: &Path) -> Result<Vec<String>, Failure> {
+fn names(path: &Path) -> Result<Vec<String>, ImportFailure> {
     let list = || {
         let entries = fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
         Ok(entries.into_iter().filter_map(|entry| entry.file_name().into_string().ok()).collect::<Vec<_>>())
@@ -203,7 +203,7 @@ fn names(path: &Path) -> Result<Vec<String>, Failure> {
     Ok(names)
 }
 
-fn map(path: &Path) -> Result<MappedFile, Failure> {
+fn map(path: &Path) -> Result<MappedFile, ImportFailure> {
     let map = || MappedFile::new(File::open(path)?.as_fd());
     map().map_err(failed("read", path))
 }

@@ -5,13 +5,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::recovery::{self, DataStore, RecoverError};
-use etchd_consensus::wal::{self, Identity, NoLog, Writer};
-use etchd_sequencer::etcd::import::{self, Import, Imported};
+use etchd_consensus::wal::{self, WalIdentity, NoLog, WalWriter};
+use etchd_sequencer::etcd::import::{self, EtcdImport, ImportedState};
 use etchd_sequencer::etcd::received::InstallMark;
-use etchd_state::checkpoint::{CorruptFile, Manifest, Restored, check_segment};
-use etchd_stdx::append::{AppendBuf, Appender};
+use etchd_state::checkpoint::{CorruptFile, Manifest, RestoredState, check_segment};
+use etchd_stdx::append::{AppendBuf, BufAppender};
 use etchd_stdx::types::{LogIndex, Revision, Term};
-use etchd_store::files::{Batch, Content, FileName, next_batch};
+use etchd_store::files::{SyncBatch, FileContent, FileName, next_batch};
 use etchd_store::mvcc::{CheckedImage, SealedSegment};
 
 /// The manifest of the only checkpoint that an import writes.
@@ -25,7 +25,7 @@ pub trait CheckpointFiles {
 
     /// Writes files, replacing any with the same names. Their contents are durable afterwards, but their directory
     /// entries are not.
-    fn write(&self, files: Batch) -> Result<(), Self::Error>;
+    fn write(&self, files: SyncBatch) -> Result<(), Self::Error>;
 
     /// Renames a file.
     fn rename(&self, source: FileName, target: FileName) -> Result<(), Self::Error>;
@@ -49,16 +49,16 @@ pub enum StepError<E> {
     /// The store failed.
     Store(E),
     /// The source is corrupt or can't be imported.
-    Source(import::Error),
+    Source(import::ImportError),
     /// This file of a converted snapshot is corrupt.
     Corrupt(FileName),
 }
 
 /// A summary of the filled data directory.
 #[derive(Clone, Copy, Debug)]
-pub struct Filled {
+pub struct FillSummary {
     /// The cluster and the member that the directory belongs to.
-    pub identity: Identity,
+    pub identity: WalIdentity,
     /// The last revision in the records.
     pub revision: Revision,
     leases: usize,
@@ -66,9 +66,9 @@ pub struct Filled {
     entries: usize,
 }
 
-impl fmt::Display for Filled {
+impl fmt::Display for FillSummary {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Identity { cluster_id, member_id } = self.identity;
+        let WalIdentity { cluster_id, member_id } = self.identity;
         // Scripts parse the IDs and the revision from this line.
         write!(
             formatter,
@@ -89,7 +89,7 @@ impl fmt::Display for Filled {
 /// # Errors
 /// The store failed, or the source is corrupt.
 pub fn resume<S: ImportStore>(
-    import: &mut Import<'_>,
+    import: &mut EtcdImport<'_>,
     store: &S,
     has_begun: bool,
 ) -> Result<Option<u64>, StepError<S::Error>> {
@@ -130,7 +130,7 @@ fn read_written<S: ImportStore>(store: &S) -> Option<(Manifest, CheckedImage)> {
     let last = manifest.segments.last()?;
     let name = FileName::Records(last.file);
     let content = store.read(name).ok()?;
-    let mut image = Appender::new(content.len(), S::PAGES);
+    let mut image = BufAppender::new(content.len(), S::PAGES);
     image.append(&[&content]);
     let checked = check_segment(name, last.bytes, Arc::clone(image.buffer())).ok()?;
     Some((manifest, checked))
@@ -146,7 +146,7 @@ pub fn write_segments<S: CheckpointFiles>(
     store: &S,
     segments: impl IntoIterator<Item = (SealedSegment, Manifest)>,
     step_bytes: usize,
-    mut content: impl FnMut(Arc<AppendBuf>) -> Content,
+    mut content: impl FnMut(Arc<AppendBuf>) -> FileContent,
 ) -> Result<(), S::Error> {
     let (mut segments, mut unnamed_bytes) = (segments.into_iter().fuse(), 0);
     loop {
@@ -165,8 +165,8 @@ pub fn write_segments<S: CheckpointFiles>(
     }
 }
 
-fn single(name: FileName, bytes: Vec<u8>) -> Batch {
-    vec![(name, Content::Encoded(Box::new(|| bytes)))]
+fn single(name: FileName, bytes: Vec<u8>) -> SyncBatch {
+    vec![(name, FileContent::Encoded(Box::new(|| bytes)))]
 }
 
 /// Loads the checkpoint of an installed snapshot; see [`recovery::read_checkpoint`].
@@ -177,7 +177,7 @@ pub fn load<S: DataStore>(
     store: &S,
     hash_seed: u64,
     fits: impl FnOnce(u64, u64) -> bool,
-) -> Result<Option<Restored>, RecoverError<S::Error>> {
+) -> Result<Option<RestoredState>, RecoverError<S::Error>> {
     recovery::read_checkpoint(store, MANIFEST, hash_seed, fits)
 }
 
@@ -186,10 +186,10 @@ pub fn load<S: DataStore>(
 /// # Errors
 /// A segment is invalid.
 pub fn load_images<S: DataStore>(
-    Imported { manifest, replicated, .. }: &Imported,
+    ImportedState { manifest, replicated, .. }: &ImportedState,
     images: Vec<Arc<AppendBuf>>,
     hash_seed: u64,
-) -> Result<Restored, CorruptFile> {
+) -> Result<RestoredState, CorruptFile> {
     recovery::restore_images::<S>(images, &(MANIFEST, manifest.encode()), &replicated.encode(), hash_seed)
 }
 
@@ -197,7 +197,7 @@ pub fn load_images<S: DataStore>(
 ///
 /// # Errors
 /// The store failed.
-pub fn write_checkpoint<S: CheckpointFiles>(store: &S, imported: &Imported) -> Result<(), S::Error> {
+pub fn write_checkpoint<S: CheckpointFiles>(store: &S, imported: &ImportedState) -> Result<(), S::Error> {
     store.write(single(STATE, imported.replicated.encode()))?;
     write_manifest(store, &imported.manifest)
 }
@@ -207,15 +207,15 @@ pub fn write_checkpoint<S: CheckpointFiles>(store: &S, imported: &Imported) -> R
 /// # Errors
 /// The store failed.
 pub fn create_log<S: ImportStore>(
-    config: wal::Config,
-    Imported { manifest, replicated, hard_state, entries }: &Imported,
+    config: wal::WalConfig,
+    ImportedState { manifest, replicated, hard_state, entries }: &ImportedState,
     store: &S,
     salt: u64,
-) -> Result<Filled, S::Error> {
+) -> Result<FillSummary, S::Error> {
     let identity = manifest.identity;
     recovery::create_after(config, store, salt, identity, *hard_state, manifest.applied, entries)?;
     let (revision, leases) = (manifest.marks.revision, replicated.leases.len());
-    Ok(Filled { identity, revision, leases, entries: entries.len() })
+    Ok(FillSummary { identity, revision, leases, entries: entries.len() })
 }
 
 /// The position of a converted snapshot, if the store has its manifest.
@@ -235,12 +235,12 @@ pub fn position<S: DataStore>(store: &S) -> Result<Option<(Term, LogIndex)>, Ste
 /// # Errors
 /// The store failed.
 pub fn reset_log<S: ImportStore>(
-    config: wal::Config,
+    config: wal::WalConfig,
     store: &S,
     mark: &InstallMark,
     position: (Term, LogIndex),
     salt: u64,
-) -> Result<Writer, S::Error> {
+) -> Result<WalWriter, S::Error> {
     let last = store.segments()?.iter().map(|(number, _)| *number).max().unwrap_or(0);
     remove_log(store)?;
     let hard_state = mark.hard_state(position);

@@ -19,23 +19,23 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::options::Request;
-use super::source::{self, Opened};
-use super::target::{Target, imported_state};
-use super::{CORRUPTION_ADVICE, Failure, begin_import, failed, import_to, rejected};
-use crate::config::Config;
+use super::options::ImportRequest;
+use super::source::{self, OpenedSource};
+use super::target::{ImportTarget, imported_state};
+use super::{CORRUPTION_ADVICE, ImportFailure, begin_import, failed, import_to, rejected};
+use crate::config::ServerConfig;
 use crate::listeners::{self, while_unready};
 use crate::mixing;
 use crate::start::{ROLLBACK_ADVICE, StartError};
 use etchd_platform::disk::{
-    DiskError, Layout, MEMBER, OWN, UNFINISHED_TAKEOVER, files_of_etcd, has_data_of_etcd,
+    DiskError, DataDirLayout, MEMBER, OWN, UNFINISHED_TAKEOVER, files_of_etcd, has_data_of_etcd,
     has_database_of_etcd, has_former_layout, has_note, has_segments, home, is_mirrored, is_rolling_back,
     lock_for_take_over, move_directory, outdated_wal, outlives_placeholder, overwritten_by_older_copy,
     own_directory, remove_if_there, retire_etcd_files, snap_dir, sync_parent, two_states, wals_of_etcd,
 };
 use etchd_platform::os::memory;
 use etchd_sequencer::etcd::import::ImportAs;
-use etchd_sequencer::etcd::source::Source;
+use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
 use etchd_tool::output::quoted;
@@ -59,7 +59,7 @@ pub(crate) fn is_takeover_due(data_dir: &Path) -> bool {
 ///
 /// # Errors
 /// The problem, with advice for the operator.
-pub(super) fn take_over(config: &Config) -> Result<(), StartError> {
+pub(super) fn take_over(config: &ServerConfig) -> Result<(), StartError> {
     let layout = &config.storage.layout;
     let data_dir = &layout.data_dir;
     if is_mirrored(data_dir) {
@@ -67,7 +67,7 @@ pub(super) fn take_over(config: &Config) -> Result<(), StartError> {
     }
     let has_work = || has_data_of_etcd(data_dir) || is_interrupted(data_dir);
     let _lock = has_work().then(|| lock_for_take_over(data_dir));
-    if let Some(Failure { what, advice, .. }) = conflict(layout) {
+    if let Some(ImportFailure { what, advice, .. }) = conflict(layout) {
         return Err(StartError::Preflight { what, advice });
     }
     if !has_work() {
@@ -111,22 +111,22 @@ pub(super) fn take_over(config: &Config) -> Result<(), StartError> {
 
 /// Opens the data that startup would take over. Errors are ignored: a running etcd locks its files, and other
 /// checks report unreadable ones.
-fn open_if_due(layout: &Layout) -> Option<Opened> {
+fn open_if_due(layout: &DataDirLayout) -> Option<OpenedSource> {
     is_takeover_due(&layout.data_dir).then(|| open(layout))?.ok()
 }
 
 /// Returns why the state of the other members would make startup reject a takeover.
-pub fn rejection_by_peers(config: &Config) -> Option<StartError> {
+pub fn rejection_by_peers(config: &ServerConfig) -> Option<StartError> {
     check_peers(config, &open_if_due(&config.storage.layout)?).err()
 }
 
 /// The size of the cluster, if startup would take over one of its members.
-pub(crate) fn etcd_member_count(layout: &Layout) -> Option<usize> {
+pub(crate) fn etcd_member_count(layout: &DataDirLayout) -> Option<usize> {
     Some(read(&open_if_due(layout)?)?.tables.membership.members.len())
 }
 
-fn check_peers(config: &Config, opened: &Opened) -> Result<(), StartError> {
-    let Some(Source { member: Some(own), tables, .. }) = read(opened) else { return Ok(()) };
+fn check_peers(config: &ServerConfig, opened: &OpenedSource) -> Result<(), StartError> {
+    let Some(EtcdSource { member: Some(own), tables, .. }) = read(opened) else { return Ok(()) };
     mixing::check_takeover(config, own.member.0, &tables, listeners::existing_tls_members(config).as_ref())
 }
 
@@ -147,7 +147,7 @@ pub struct StartFlags {
 
 impl StartFlags {
     /// The flags of this configuration.
-    pub fn of(config: &Config) -> StartFlags {
+    pub fn of(config: &ServerConfig) -> StartFlags {
         StartFlags {
             is_shadow: config.sequencer.shadow.is_some(),
             leaves_others: config.cluster.force_new_cluster,
@@ -157,8 +157,8 @@ impl StartFlags {
         }
     }
 
-    fn request(self, data_dir: &Path) -> Request {
-        Request {
+    fn request(self, data_dir: &Path) -> ImportRequest {
+        ImportRequest {
             source: data_dir.to_owned(),
             log: None,
             wal_dir: None,
@@ -172,10 +172,10 @@ impl StartFlags {
 }
 
 /// Returns why startup would reject this directory instead of taking it over or loading it.
-pub(super) fn rejection(layout: &Layout, flags: StartFlags) -> Option<Failure> {
+pub(super) fn rejection(layout: &DataDirLayout, flags: StartFlags) -> Option<ImportFailure> {
     let data_dir = &layout.data_dir;
     if two_states(data_dir) {
-        return Some(Failure::new(DiskError::TwoStates(data_dir.to_owned()), ""));
+        return Some(ImportFailure::new(DiskError::TwoStates(data_dir.to_owned()), ""));
     }
     let read_all = || {
         let opened = open(layout)?;
@@ -192,9 +192,9 @@ pub(super) fn rejection(layout: &Layout, flags: StartFlags) -> Option<Failure> {
 /// # Errors
 /// The files are missing, corrupt or in use.
 pub fn etcd_cluster_version(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<String>, StartError> {
-    let Opened::Member(member) = source::open(data_dir, wal_dir)? else { return Ok(None) };
+    let OpenedSource::Member(member) = source::open(data_dir, wal_dir)? else { return Ok(None) };
     let source =
-        Source::of_member(&member.files()).map_err(|error| Failure::new(error, CORRUPTION_ADVICE))?;
+        EtcdSource::of_member(&member.files()).map_err(|error| ImportFailure::new(error, CORRUPTION_ADVICE))?;
     Ok(source.tables.membership.cluster_version)
 }
 
@@ -204,13 +204,13 @@ pub fn etcd_cluster_version(data_dir: &Path, wal_dir: Option<&Path>) -> Result<O
 /// Why the files cannot be read.
 pub(crate) fn has_v2_keys(snap: &Path, wal: &Path) -> Result<bool, String> {
     let member = source::open_member(snap, wal).map_err(|failure| failure.what)?;
-    Ok(Source::of_member(&member.files()).map_err(|error| error.to_string())?.has_v2_keys)
+    Ok(EtcdSource::of_member(&member.files()).map_err(|error| error.to_string())?.has_v2_keys)
 }
 
 /// Opens etcd's data, unless its layout cannot be taken over.
-fn open(layout: &Layout) -> Result<Opened, Failure> {
+fn open(layout: &DataDirLayout) -> Result<OpenedSource, ImportFailure> {
     if let Some(database) = layout.detached_database() {
-        return Err(Failure::new(
+        return Err(ImportFailure::new(
             format!("{} is a symlink or a mount point, so etchd cannot replace it", database.display()),
             "Nothing was changed, so etcd can start here again. Link or mount the whole directory member/snap instead",
         ));
@@ -218,7 +218,7 @@ fn open(layout: &Layout) -> Result<Opened, Failure> {
     match &wals_of_etcd(layout)[..] {
         [] => source::open(&layout.data_dir, Some(&layout.etcd_wal_dir)),
         [wal] => source::open(&layout.data_dir, Some(wal)),
-        [named, default, ..] => Err(Failure::new(
+        [named, default, ..] => Err(ImportFailure::new(
             format!("both {} and {} contain a WAL of etcd", named.display(), default.display()),
             "Nothing was changed, so etcd can start here again. Move the outdated .wal files elsewhere: those in \
              member/wal if etcd has been running with this --wal-dir, and the others after a restore",
@@ -227,34 +227,34 @@ fn open(layout: &Layout) -> Result<Opened, Failure> {
 }
 
 /// Returns `None` for a source that can't be read, which the import itself reports.
-pub(super) fn read(opened: &Opened) -> Option<Source<'_>> {
-    let Opened::Member(member) = opened else { return None };
-    Source::of_member(&member.files()).ok()
+pub(super) fn read(opened: &OpenedSource) -> Option<EtcdSource<'_>> {
+    let OpenedSource::Member(member) = opened else { return None };
+    EtcdSource::of_member(&member.files()).ok()
 }
 
 /// Rejects data with which etchd would be OOM-killed or accept no writes. etcd needs less memory, because it
 /// leaves its data in a file, but could not start again after the takeover. `before` is the memory usage without
 /// the data.
 pub(super) fn check_memory(
-    source: &Source<'_>,
+    source: &EtcdSource<'_>,
     database_bytes: u64,
     before: MemoryUse,
-) -> Result<(), Failure> {
+) -> Result<(), ImportFailure> {
     let before = MemoryUse { used: before.used.max(EMPTY_MEMBER_BYTES), ..before };
     let Some(after) = source.shortage(database_bytes, before) else { return Ok(()) };
     let advice = format!(
         "Nothing was changed, so etcd can start here again. {}, or use etcd to shrink the data",
         crate::shortage::advice()
     );
-    Err(Failure::new(after.shortage("the etcd data"), &advice))
+    Err(ImportFailure::new(after.shortage("the etcd data"), &advice))
 }
 
 /// Detects missing data, and files that were copied next to etchd's or over them.
-fn conflict(layout: &Layout) -> Option<Failure> {
+fn conflict(layout: &DataDirLayout) -> Option<ImportFailure> {
     let data_dir = &layout.data_dir;
     let (member, own) = (data_dir.join(MEMBER), own_directory(data_dir));
     if is_rolling_back(data_dir) {
-        return Some(Failure::new(DiskError::UnfinishedRollback(data_dir.to_owned()), ROLLBACK_ADVICE));
+        return Some(ImportFailure::new(DiskError::UnfinishedRollback(data_dir.to_owned()), ROLLBACK_ADVICE));
     }
     if is_interrupted(data_dir) {
         return None;
@@ -294,14 +294,14 @@ fn conflict(layout: &Layout) -> Option<Failure> {
          copied to snap/db",
         files.join(", ")
     );
-    Some(Failure::new(what, &advice))
+    Some(ImportFailure::new(what, &advice))
 }
 
 /// Returns why a directory without etchd's data must not become a new member.
-fn missing_data(layout: &Layout) -> Option<Failure> {
+fn missing_data(layout: &DataDirLayout) -> Option<ImportFailure> {
     let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
     if has_note(data_dir) {
-        return Some(Failure::new(
+        return Some(ImportFailure::new(
             format!(
                 "{} marks this as an etchd data directory, but {} is missing",
                 member.display(),
@@ -315,7 +315,7 @@ fn missing_data(layout: &Layout) -> Option<Failure> {
     let own_wal = layout.wal_dir.clone().filter(|wal| has_segments(wal));
     let wal =
         wals_of_etcd(layout).into_iter().chain(own_wal).next().filter(|_| !has_data_of_etcd(data_dir))?;
-    Some(Failure::new(
+    Some(ImportFailure::new(
         format!("{} contains a WAL, but {} has no data", wal.display(), member.display()),
         "Nothing was changed. Check --data-dir, and that its volume is mounted. To start without data, move the WAL \
          files elsewhere",
@@ -323,10 +323,10 @@ fn missing_data(layout: &Layout) -> Option<Failure> {
 }
 
 /// Detects an etcd reset or restore procedure that has replaced only some of etchd's files.
-fn partial_change(layout: &Layout) -> Option<Failure> {
+fn partial_change(layout: &DataDirLayout) -> Option<ImportFailure> {
     let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
     if let Some(proof) = outdated_wal(layout) {
-        return Some(Failure::new(
+        return Some(ImportFailure::new(
             format!("the WAL directory is older than {}, as {} shows", member.display(), proof.display()),
             "Nothing was changed. Restore both directories from the same copy. If the cluster has other members, \
              replace this member instead. If you have moved the current .log files there, delete that file",
@@ -338,7 +338,7 @@ fn partial_change(layout: &Layout) -> Option<Failure> {
             member.display(),
             proof.display()
         );
-        return Some(Failure::new(
+        return Some(ImportFailure::new(
             what,
             "Nothing was changed. Move the member directory and the files in a separate --wal-dir elsewhere, and unpack \
              the copy again. If the cluster has other members, replace this member instead",
@@ -353,17 +353,17 @@ fn partial_change(layout: &Layout) -> Option<Failure> {
             member.display(),
             quoted(&database.to_string_lossy())
         );
-        Failure::new(what, &advice)
+        ImportFailure::new(what, &advice)
     })
 }
 
-fn is_of_voter(source: &Source<'_>) -> bool {
+fn is_of_voter(source: &EtcdSource<'_>) -> bool {
     let own = source.member.map(|identity| identity.member.0);
     source.tables.membership.members.iter().any(|member| Some(member.id) == own && !member.is_learner)
 }
 
 /// Rejects importable data that does not suit the available memory or the flags.
-fn check(opened: &Opened, flags: StartFlags) -> Result<(), Failure> {
+fn check(opened: &OpenedSource, flags: StartFlags) -> Result<(), ImportFailure> {
     let before = memory::measure();
     let Some(source) = read(opened) else { return Ok(()) };
     check_memory(&source, opened.bytes(), before)?;
@@ -371,12 +371,12 @@ fn check(opened: &Opened, flags: StartFlags) -> Result<(), Failure> {
     if flags.is_shadow && is_of_voter(&source) {
         let advice = "Nothing was changed, so etcd can start here again. A shadow must be a new member: etchd migrate \
                       prints the commands to add one";
-        return Err(Failure::new("--shadow is set, but this data belongs to a voting etcd member", advice));
+        return Err(ImportFailure::new("--shadow is set, but this data belongs to a voting etcd member", advice));
     }
     Ok(())
 }
 
-fn import(config: &Config, opened: &Opened) -> Result<(), Failure> {
+fn import(config: &ServerConfig, opened: &OpenedSource) -> Result<(), ImportFailure> {
     let (data_dir, flags) = (&config.storage.layout.data_dir, StartFlags::of(config));
     let owner = |path: &Path| fs::metadata(path).map(|file| file.uid()).ok();
     if let Some(uid) = owner(&data_dir.join(MEMBER)).filter(|uid| Some(*uid) != owner("/proc/self".as_ref()))
@@ -390,7 +390,7 @@ fn import(config: &Config, opened: &Opened) -> Result<(), Failure> {
     tracing::info!(data_dir = %data_dir.display(), "found etcd data; importing it");
     // etcd may have run since an earlier attempt staged its data.
     remove_if_there(&staged(data_dir)).map_err(failed("remove", &staged(data_dir)))?;
-    let target = Target::in_place(&config.storage.layout);
+    let target = ImportTarget::in_place(&config.storage.layout);
     let report = import_to(&target, &flags.request(data_dir), opened)?;
     tracing::info!("imported the etcd data: {report}");
     Ok(())

@@ -15,24 +15,24 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use super::steps::{self, StepError};
-use super::writer::{Segments, Writer, copy};
-use super::{Failure, disk_failed, failed, rejected};
+use super::writer::{SegmentPolicy, ImportWriter, copy};
+use super::{ImportFailure, disk_failed, failed, rejected};
 use etchd_consensus::wal;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, DiskOptions, IMPORTED, Layout, MEMBER, OWN, Syncs, UNFINISHED_IMPORT,
+    DataDirectory, DiskError, DiskOptions, IMPORTED, DataDirLayout, MEMBER, OWN, SyncPolicy, UNFINISHED_IMPORT,
     UNFINISHED_TAKEOVER, create_directory, has_segments, home, is_inside, is_own_link, is_there,
     move_directory, sync_directory, sync_parent,
 };
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
-use etchd_sequencer::etcd::import::{Import, Imported};
+use etchd_sequencer::etcd::import::{EtcdImport, ImportedState};
 use etchd_stdx::limits::import::FREE_SPACE_BYTES;
 
 /// Name of the file that identifies the state of the source.
 const SOURCE: &str = "source";
 
 /// A directory that may become a data directory.
-pub(super) struct Target {
+pub(super) struct ImportTarget {
     /// The directory to show in messages.
     shown: PathBuf,
     /// The directory that gets the complete data.
@@ -47,7 +47,7 @@ pub(super) struct Target {
 
 /// The source of the import.
 #[derive(Clone, Copy)]
-pub(super) struct Origin<'a> {
+pub(super) struct ImportOrigin<'a> {
     pub path: &'a Path,
     /// Identifies the source's state, because two states must not be mixed.
     pub state: &'a str,
@@ -55,42 +55,42 @@ pub(super) struct Origin<'a> {
     pub bytes: u64,
 }
 
-impl Target {
-    pub(super) fn new(shown: &Path, path: PathBuf, wal_dir: Option<PathBuf>) -> Target {
+impl ImportTarget {
+    pub(super) fn new(shown: &Path, path: PathBuf, wal_dir: Option<PathBuf>) -> ImportTarget {
         let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !is_there(path);
         let missing = path.ancestors().take_while(is_missing).map(Path::to_owned).collect();
-        Target { shown: shown.to_owned(), unfinished: path.join(UNFINISHED_IMPORT), path, wal_dir, missing }
+        ImportTarget { shown: shown.to_owned(), unfinished: path.join(UNFINISHED_IMPORT), path, wal_dir, missing }
     }
 
     /// Checks that the data directory is unused.
-    pub(crate) fn prepare(data_dir: &Path, wal_dir: Option<PathBuf>) -> Result<Target, Failure> {
+    pub(crate) fn prepare(data_dir: &Path, wal_dir: Option<PathBuf>) -> Result<ImportTarget, ImportFailure> {
         if data_dir.exists()
             && let Some(found) = used_entry(data_dir, wal_dir.as_deref())?
         {
             let what = format!("{} is not empty: it contains {}", data_dir.display(), found.display());
-            return Err(Failure::new(what, "Choose another --data-dir, or empty this directory."));
+            return Err(ImportFailure::new(what, "Choose another --data-dir, or empty this directory."));
         }
-        Ok(Target::new(data_dir, home(data_dir), wal_dir))
+        Ok(ImportTarget::new(data_dir, home(data_dir), wal_dir))
     }
 
     /// Returns the target for an import into the directory of the source itself.
-    pub(crate) fn in_place(Layout { data_dir, wal_dir, .. }: &Layout) -> Target {
-        Target::new(data_dir, home(data_dir).join(UNFINISHED_TAKEOVER), wal_dir.clone())
+    pub(crate) fn in_place(DataDirLayout { data_dir, wal_dir, .. }: &DataDirLayout) -> ImportTarget {
+        ImportTarget::new(data_dir, home(data_dir).join(UNFINISHED_TAKEOVER), wal_dir.clone())
     }
 
     /// Imports, and returns a description of what was done.
-    pub(crate) fn fill(&self, import: Import<'_>, origin: Origin<'_>) -> Result<String, Failure> {
+    pub(crate) fn fill(&self, import: EtcdImport<'_>, origin: ImportOrigin<'_>) -> Result<String, ImportFailure> {
         if let Some(wal_dir) = self.wal_dir.as_ref()
             && !self.unfinished.join(SOURCE).exists()
             && has_segments(wal_dir)
         {
             let what = format!("{} contains the WAL of another etchd data directory", wal_dir.display());
-            return Err(Failure::new(what, "Move its .log files elsewhere, or choose another --wal-dir"));
+            return Err(ImportFailure::new(what, "Move its .log files elsewhere, or choose another --wal-dir"));
         }
         create_directory(&self.path).map_err(failed("create", &self.path))?;
         let (data_dir, wal_dir) = (self.unfinished.clone(), self.wal_dir.clone());
         // Another import may be running there. Its files are not touched.
-        let data = DataDirectory::open_unfinished(&DiskOptions { data_dir, wal_dir, syncs: Syncs::On })
+        let data = DataDirectory::open_unfinished(&DiskOptions { data_dir, wal_dir, syncs: SyncPolicy::On })
             .map_err(disk_failed)?;
         let filled = self.fill_locked(import, origin, &data);
         if filled.is_err() && !self.path.join(OWN).exists() {
@@ -104,18 +104,18 @@ impl Target {
 
     fn fill_locked(
         &self,
-        import: Import<'_>,
-        origin: Origin<'_>,
+        import: EtcdImport<'_>,
+        origin: ImportOrigin<'_>,
         data: &DataDirectory,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, ImportFailure> {
         let is_restore = import.is_restore();
         let imported = self.copy(import, origin, data)?;
         if is_restore {
             data.note_restored().map_err(disk_failed)?;
         }
-        let filled = steps::create_log(wal::Config::standard(), &imported, data, Clock.entropy_u64());
+        let filled = steps::create_log(wal::WalConfig::standard(), &imported, data, Clock.entropy_u64());
         let filled = filled.map_err(disk_failed)?;
-        steps::write_checkpoint(&Writer::unthrottled(data), &imported).map_err(disk_failed)?;
+        steps::write_checkpoint(&ImportWriter::unthrottled(data), &imported).map_err(disk_failed)?;
         if self.wal_dir.is_some() {
             data.note_imported_log().map_err(disk_failed)?;
         }
@@ -127,17 +127,17 @@ impl Target {
     /// Copies all records, except for those that an earlier import of the same source has written.
     fn copy(
         &self,
-        mut import: Import<'_>,
-        origin: Origin<'_>,
+        mut import: EtcdImport<'_>,
+        origin: ImportOrigin<'_>,
         data: &DataDirectory,
-    ) -> Result<Imported, Failure> {
+    ) -> Result<ImportedState, ImportFailure> {
         let kept = self.resume(&mut import, origin, data)?;
         self.check_space(origin.bytes.saturating_sub(kept) + FREE_SPACE_BYTES)?;
         copy(
             import,
             origin.path,
-            &Writer::unthrottled(data),
-            Segments::Resumable,
+            &ImportWriter::unthrottled(data),
+            SegmentPolicy::Resumable,
             |_| Ok(()),
             |it, _| it.finish(),
         )
@@ -146,10 +146,10 @@ impl Target {
     /// Resumes an earlier import of the same source, or restarts. Returns the bytes that are already written.
     fn resume(
         &self,
-        import: &mut Import<'_>,
-        origin: Origin<'_>,
+        import: &mut EtcdImport<'_>,
+        origin: ImportOrigin<'_>,
         data: &DataDirectory,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, ImportFailure> {
         let mark = self.unfinished.join(SOURCE);
         let began = fs::read_to_string(&mark).ok();
         let is_same = began.as_deref() == Some(origin.state);
@@ -179,7 +179,7 @@ impl Target {
     }
 
     /// Checks whether there is space for this many more bytes.
-    fn check_space(&self, needed: u64) -> Result<(), Failure> {
+    fn check_space(&self, needed: u64) -> Result<(), ImportFailure> {
         let available =
             File::open(&self.path).and_then(|directory| system::available_bytes(directory.as_fd()));
         let available = available.map_err(failed("measure", &self.path))?;
@@ -192,12 +192,12 @@ impl Target {
             needed >> 20,
             available >> 20
         );
-        Err(Failure::new(what, "Free up disk space; nothing was changed"))
+        Err(ImportFailure::new(what, "Free up disk space; nothing was changed"))
     }
 
     /// Renames the data into place. The file that identifies the source stays, because the source may be moved
     /// only after this.
-    fn name(&self) -> Result<(), Failure> {
+    fn name(&self) -> Result<(), ImportFailure> {
         let (made, name) = (self.unfinished.join(OWN), self.path.join(OWN));
         if is_own_link(&name) {
             fs::remove_file(&name).map_err(failed("remove", &name))?;
@@ -208,14 +208,14 @@ impl Target {
     }
 
     /// Removes the staging directory.
-    pub(crate) fn clear(&self) -> Result<(), Failure> {
+    pub(crate) fn clear(&self) -> Result<(), ImportFailure> {
         fs::remove_dir_all(&self.unfinished).map_err(failed("remove", &self.unfinished))
     }
 }
 
 /// Returns an entry that shows that a directory is in use. It ignores leftovers of an earlier import or a deleted
 /// `member`, `lost+found`, the WAL directory, and the links and mount points of etcd's layout.
-fn used_entry(directory: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf>, Failure> {
+fn used_entry(directory: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf>, ImportFailure> {
     for entry in fs::read_dir(directory).map_err(failed("list", directory))?.flatten() {
         let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
         let is_ignored = [UNFINISHED_IMPORT, "lost+found"].contains(&&*name)
@@ -238,13 +238,13 @@ pub(super) fn imported_state(path: &Path) -> Option<String> {
     fs::read_to_string(path.join(UNFINISHED_IMPORT).join(SOURCE)).ok()
 }
 
-pub(super) fn step_failed(path: &Path) -> impl FnOnce(StepError<DiskError>) -> Failure {
+pub(super) fn step_failed(path: &Path) -> impl FnOnce(StepError<DiskError>) -> ImportFailure {
     let path = path.to_owned();
     move |error| match error {
         StepError::Store(error) => disk_failed(error),
         StepError::Source(error) => rejected(&path)(error),
         StepError::Corrupt(name) => {
-            Failure::corrupt_snapshot(format!("{}: {name} is corrupt", path.display()))
+            ImportFailure::corrupt_snapshot(format!("{}: {name} is corrupt", path.display()))
         }
     }
 }

@@ -6,21 +6,21 @@ use std::sync::Arc;
 use std::thread;
 use std::time::SystemTime;
 
-use super::options::Request;
+use super::options::ImportRequest;
 use super::*;
-use crate::recovery::{self, Found};
-use etchd_consensus::raft::{HardState, MemberId, Ticket};
+use crate::recovery::{self, DataDirContent};
+use etchd_consensus::raft::{HardState, MemberId, PersistTicket};
 use etchd_consensus::wal;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, DiskOptions, Incoming, Install, MEMBER, OWN, Scratch, Syncs, Throttle,
+    DataDirectory, DiskError, DiskOptions, ReceiveRunner, SnapshotInstall, MEMBER, OWN, ScratchDir, SyncPolicy, JobThrottle,
     UNFINISHED_IMPORT, has_note, retire_etcd_files,
 };
 use etchd_protocol::wire::grpc::gzip;
-use etchd_sequencer::etcd::bolt::Database;
+use etchd_sequencer::etcd::bolt::BoltDatabase;
 use etchd_sequencer::etcd::import::ImportAs;
-use etchd_sequencer::etcd::received::{InstallMark, Replace, SharedOutputs};
+use etchd_sequencer::etcd::received::{InstallMark, StateReplacer, SharedOutputs};
 use etchd_sequencer::etcd::samples::{database_at, long_database};
-use etchd_sequencer::etcd::snap::Snapshot;
+use etchd_sequencer::etcd::snap::RaftSnapshot;
 use etchd_sequencer::etcd::wal::SnapshotMetadata;
 use etchd_sequencer::node::MemoryUse;
 use etchd_state::checkpoint::Manifest;
@@ -28,7 +28,7 @@ use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::{FileName, ReceiveJob};
 
 /// Creates a data directory as etcd 3.7.3 left it, in a scratch directory.
-pub(crate) fn member(scratch: &Scratch) -> String {
+pub(crate) fn member(scratch: &ScratchDir) -> String {
     let member = scratch.0.join("old").join("member");
     let files: [(&str, &[u8]); 3] = [
         ("snap/db", include_bytes!("../../../pure/sequencer/etcd/cases/3.7.3/db.gz")),
@@ -49,28 +49,28 @@ pub(crate) fn member(scratch: &Scratch) -> String {
     scratch.0.join("old").to_str().expect("UTF-8").to_owned()
 }
 
-fn request(scratch: &Scratch, flags: &[&str]) -> Request {
+fn request(scratch: &ScratchDir, flags: &[&str]) -> ImportRequest {
     request_for(&member(scratch), scratch, flags)
 }
 
-fn request_for(source: &str, scratch: &Scratch, flags: &[&str]) -> Request {
+fn request_for(source: &str, scratch: &ScratchDir, flags: &[&str]) -> ImportRequest {
     let target = format!("--data-dir={}", scratch.0.join("new").display());
     let arguments: Vec<_> = [source, &target].iter().chain(flags).map(Into::into).collect();
     let line = CommandLine::parse(crate::config::commands::find("import").unwrap(), &arguments);
     options::parse(&line.unwrap().expect("no help was asked for")).unwrap()
 }
 
-fn failure(request: &Request) -> String {
+fn failure(request: &ImportRequest) -> String {
     carry_out(request).expect_err("it is refused").what
 }
 
 fn open(path: &Path) -> Result<DataDirectory, DiskError> {
-    DataDirectory::open(&DiskOptions { data_dir: path.to_owned(), wal_dir: None, syncs: Syncs::On })
+    DataDirectory::open(&DiskOptions { data_dir: path.to_owned(), wal_dir: None, syncs: SyncPolicy::On })
 }
 
 #[test]
 fn a_server_finds_what_was_imported() {
-    let scratch = Scratch::new("import");
+    let scratch = ScratchDir::new("import");
     let request = request(&scratch, &[]);
     let report = carry_out(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
     let end = "cluster 1c45a069f3a1d796 now: all up to revision 32, leases 0, and 4 WAL entries to apply at the first \
@@ -79,8 +79,8 @@ fn a_server_finds_what_was_imported() {
     let mode = fs::metadata(&request.data_dir).expect("it is there").permissions().mode();
     assert_eq!(mode & 0o777, 0o700, "for the server's user alone");
     let data = open(&request.data_dir).expect("opens");
-    let found = recovery::recover(wal::Config::standard(), &data, 1, &mut |_, _, _| ()).expect("whole");
-    let Found::Log(log) = found else { panic!("it is no new member") };
+    let found = recovery::recover(wal::WalConfig::standard(), &data, 1, &mut |_, _, _| ()).expect("whole");
+    let DataDirContent::Log(log) = found else { panic!("it is no new member") };
     assert!(log.identity.cluster_id == 0x1c45_a069_f3a1_d796 && !log.is_new());
     drop(data);
     // Simulate a kill after the data was renamed into place.
@@ -122,7 +122,7 @@ fn records(data: &Path) -> Vec<(PathBuf, SystemTime)> {
 
 #[test]
 fn a_killed_import_goes_on() {
-    let scratch = Scratch::new("import");
+    let scratch = ScratchDir::new("import");
     let source = scratch.0.join("db");
     fs::write(&source, long_database(1)).expect("writes");
     let request = request_for(&source.display().to_string(), &scratch, &["--skip-hash-check"]);
@@ -133,7 +133,7 @@ fn a_killed_import_goes_on() {
 
     // Restores the state after `named` segments were durable. Later files are incomplete or left over.
     let unfinished = new.join(MEMBER).join(UNFINISHED_IMPORT);
-    let database = Database::open(&fs::read(&source).expect("reads")).expect("a database").transaction_id();
+    let database = BoltDatabase::open(&fs::read(&source).expect("reads")).expect("a database").transaction_id();
     let state = source::state(&source, database).unwrap_or_else(|failure| panic!("{}", failure.what));
     let kill = |named: usize, state: &str| {
         fs::rename(new.join("member/etchd"), new.join("made")).expect("renames");
@@ -164,14 +164,14 @@ fn a_killed_import_goes_on() {
     );
     let data = open(new).expect("opens");
     assert!(matches!(
-        recovery::recover(wal::Config::standard(), &data, 1, &mut |_, _, _| ()),
-        Ok(Found::Log(_))
+        recovery::recover(wal::WalConfig::standard(), &data, 1, &mut |_, _, _| ()),
+        Ok(DataDirContent::Log(_))
     ));
 }
 
 #[test]
 fn a_failed_import_leaves_nothing() {
-    let scratch = Scratch::new("import");
+    let scratch = ScratchDir::new("import");
     let request = request(&scratch, &[]);
     let database = request.source.join("member/snap/db");
     let lock = File::open(&database).expect("opens");
@@ -197,14 +197,14 @@ fn a_failed_import_leaves_nothing() {
 /// other state is rejected, and so is the same state if it reappears later.
 #[test]
 fn data_of_etcd_beside_that_of_etchd_is_distinguished() {
-    let scratch = Scratch::new("beside");
+    let scratch = ScratchDir::new("beside");
     let data_dir = PathBuf::from(member(&scratch));
     let member = data_dir.join(MEMBER);
-    let layout = Layout::resolve(&data_dir, None);
+    let layout = DataDirLayout::resolve(&data_dir, None);
     let rejection = || take_over::rejection(&layout, StartFlags::default()).map(|failure| failure.what);
     assert_eq!(rejection(), None);
     let opened = source::open(&data_dir, None).unwrap_or_else(|failure| panic!("{}", failure.what));
-    let request = Request {
+    let request = ImportRequest {
         source: data_dir.clone(),
         log: None,
         wal_dir: None,
@@ -214,7 +214,7 @@ fn data_of_etcd_beside_that_of_etchd_is_distinguished() {
         revision_bump: 0,
         drops_v2_keys: false,
     };
-    let target = target::Target::new(&data_dir, data_dir.clone(), None);
+    let target = target::ImportTarget::new(&data_dir, data_dir.clone(), None);
     import_to(&target, &request, &opened).unwrap_or_else(|failure| panic!("{}", failure.what));
     drop(opened);
     assert_eq!(names(&data_dir), ["etchd", "member", UNFINISHED_IMPORT]);
@@ -233,7 +233,7 @@ fn data_of_etcd_beside_that_of_etchd_is_distinguished() {
     let kept = retire_etcd_files(&layout, false).expect("moves").join(MEMBER);
     assert_eq!((rejection(), names(&kept)), (None, vec!["snap".into(), "wal".into()]));
     let relocation = Relocation::begin(&data_dir).expect("is free").expect("it is beside member");
-    assert_eq!(relocation.carry_out().expect("moves"), Relocated::Moved);
+    assert_eq!(relocation.carry_out().expect("moves"), RelocationOutcome::Moved);
     drop(open(&data_dir).expect("opens"));
     assert!(rejection().is_none() && has_note(&data_dir));
     let own = member.join(OWN);
@@ -252,14 +252,14 @@ fn data_of_etcd_beside_that_of_etchd_is_distinguished() {
 
 #[test]
 fn data_of_etcd_is_compared_with_the_memory() {
-    let scratch = Scratch::new("memory");
+    let scratch = ScratchDir::new("memory");
     let opened =
         source::open(Path::new(&member(&scratch)), None).unwrap_or_else(|failure| panic!("{}", failure.what));
     let source = take_over::read(&opened).expect("it is intact");
     let rejection =
         |limit| take_over::check_memory(&source, opened.bytes(), MemoryUse::within(limit, 0, None)).err();
     assert!(rejection(opened.bytes()).is_none(), "free pages of the database take no memory");
-    let Failure { what, advice, .. } = rejection(1_000).expect("the records do not fit");
+    let ImportFailure { what, advice, .. } = rejection(1_000).expect("the records do not fit");
     assert!(
         what.contains("MiB of memory, but the memory limit is") && advice.starts_with("Nothing was changed")
     );
@@ -271,7 +271,7 @@ fn install_mark() -> InstallMark {
     let metadata =
         SnapshotMetadata { term: POSITION.0, index: POSITION.1, conf_state: Some(Default::default()) };
     let (identity, message) =
-        (wal::Identity { cluster_id: 7, member_id: 8 }, Snapshot { metadata, membership: None });
+        (wal::WalIdentity { cluster_id: 7, member_id: 8 }, RaftSnapshot { metadata, membership: None });
     InstallMark { identity, term: Term(9), vote: MemberId(3), message: Some(message), keeps_wal: false }
 }
 
@@ -279,17 +279,17 @@ fn install_mark() -> InstallMark {
 struct Receiving {
     options: DiskOptions,
     data: DataDirectory,
-    incoming: Incoming,
+    incoming: ReceiveRunner,
     outputs: SharedOutputs,
 }
 
 impl Receiving {
-    fn new(scratch: &Scratch, has_wal_dir: bool, is_in_memory: bool) -> Receiving {
+    fn new(scratch: &ScratchDir, has_wal_dir: bool, is_in_memory: bool) -> Receiving {
         let (data_dir, wal_dir) = (scratch.0.join("data"), has_wal_dir.then(|| scratch.0.join("wal")));
-        let options = DiskOptions { data_dir, wal_dir, syncs: Syncs::On };
+        let options = DiskOptions { data_dir, wal_dir, syncs: SyncPolicy::On };
         let (data, outputs) = (DataDirectory::open(&options).expect("opens"), SharedOutputs::default());
         data.log().create_segment(5, 4_096).expect("creates");
-        let incoming = Incoming::new(&data, Arc::new(Installer::new(&data, outputs.clone())));
+        let incoming = ReceiveRunner::new(&data, Arc::new(SnapshotInstaller::new(&data, outputs.clone())));
         let mut receiving = Receiving { options, data, incoming, outputs };
         // A database that is longer than announced is written to a file.
         let database = [long_database(1), vec![0; usize::from(!is_in_memory)]].concat();
@@ -301,11 +301,11 @@ impl Receiving {
     }
 
     fn run(&mut self, job: ReceiveJob) {
-        self.incoming.carry_out(job, &Throttle::default()).expect("there is room");
+        self.incoming.carry_out(job, &JobThrottle::default()).expect("there is room");
     }
 
-    fn files(&self) -> received::Files<'_> {
-        received::Files { data: &self.data, throttle: Throttle::default() }
+    fn files(&self) -> received::LockedFiles<'_> {
+        received::LockedFiles { data: &self.data, throttle: JobThrottle::default() }
     }
 
     /// Accepts the snapshot, and then votes in term 10.
@@ -313,7 +313,7 @@ impl Receiving {
         self.run(ReceiveJob::Accept(install_mark().to_string()));
         let (mut writer, mut batch) = (self.outputs.lock().wal.take().expect("the job sets it"), Vec::new());
         writer.append(
-            Ticket(1),
+            PersistTicket(1),
             Some(HardState { term: Term(10), vote: MemberId(4), commit: POSITION.1 }),
             vec![],
         );
@@ -335,8 +335,8 @@ impl Receiving {
         let data = DataDirectory::open(&options).expect("opens");
         assert_eq!(names(&home), ["etchd"]);
         let (restored, log) =
-            recovery::read(wal::Config::standard(), &data, 1, &mut |_, _, _| ()).expect("whole");
-        let wal::Outcome::Log(log) = log else { panic!("it has a WAL") };
+            recovery::read(wal::WalConfig::standard(), &data, 1, &mut |_, _, _| ()).expect("whole");
+        let wal::RecoveryOutcome::Log(log) = log else { panic!("it has a WAL") };
         assert_eq!((restored.applied, log.identity), (POSITION, install_mark().identity));
         assert!(restored.store.live_keys() > 0 && data.has_checked_members());
         (log.hard_state.term.0, log.hard_state.vote.0)
@@ -346,7 +346,7 @@ impl Receiving {
 #[test]
 fn a_running_member_installs_a_snapshot_and_keeps_its_later_vote() {
     for (has_wal_dir, is_in_memory) in [(false, false), (true, false), (false, true), (true, true)] {
-        let scratch = Scratch::new("installed");
+        let scratch = ScratchDir::new("installed");
         let mut member = Receiving::new(&scratch, has_wal_dir, is_in_memory);
         let written = is_in_memory.then(|| records(member.data.received().directory()));
         member.accept_and_vote();
@@ -360,9 +360,9 @@ fn a_running_member_installs_a_snapshot_and_keeps_its_later_vote() {
 #[test]
 fn a_start_finishes_an_install_that_was_killed_at_any_step() {
     for (steps, is_in_memory) in (0..6).flat_map(|steps| [(steps, false), (steps, true)]) {
-        let scratch = Scratch::new("killed");
+        let scratch = ScratchDir::new("killed");
         let (mut member, mark) = (Receiving::new(&scratch, false, is_in_memory), install_mark());
-        let check = |done: Result<(), Failure>| done.unwrap_or_else(|failure| panic!("{}", failure.what));
+        let check = |done: Result<(), ImportFailure>| done.unwrap_or_else(|failure| panic!("{}", failure.what));
         if steps < 2 {
             check(member.files().write_mark(&mark));
             (0..steps).for_each(|_| steps::remove_log(&member.data).expect("removes"));
@@ -371,7 +371,7 @@ fn a_start_finishes_an_install_that_was_killed_at_any_step() {
         }
         member.accept_and_vote();
         let files = member.files();
-        let later: [&dyn Fn() -> Result<(), Failure>; 3] =
+        let later: [&dyn Fn() -> Result<(), ImportFailure>; 3] =
             [&|| files.convert(&mark), &|| files.replace_checkpoint(&mark), &|| files.unmark()];
         later[..steps - 2].iter().for_each(|step| check(step()));
         assert_eq!(member.restart(), (10, 4), "after {steps} steps");
@@ -380,7 +380,7 @@ fn a_start_finishes_an_install_that_was_killed_at_any_step() {
 
 #[test]
 fn a_start_finishes_an_install_in_which_0_6_0_had_moved_the_old_directory() {
-    let scratch = Scratch::new("former");
+    let scratch = ScratchDir::new("former");
     let member = Receiving::new(&scratch, false, false);
     member.data.received().set_mark(&install_mark().to_string()).expect("marks");
     let home = member.options.data_dir.join(MEMBER);
@@ -391,7 +391,7 @@ fn a_start_finishes_an_install_in_which_0_6_0_had_moved_the_old_directory() {
 
 #[test]
 fn a_checkpoint_directory_on_another_volume_gets_a_copy() {
-    let scratch = Scratch::new("apart");
+    let scratch = ScratchDir::new("apart");
     let mut member = Receiving::new(&scratch, false, true);
     let (link, volume) = (member.data.files().path().to_owned(), scratch.0.join("volume"));
     fs::rename(&link, &volume).expect("moves it");
@@ -404,8 +404,8 @@ fn a_checkpoint_directory_on_another_volume_gets_a_copy() {
 
 #[test]
 fn a_database_beyond_its_message_is_rejected_before_raft_sees_it() {
-    let scratch = Scratch::new("beyond");
-    let installer = Installer::new(&open(&scratch.0.join("data")).expect("opens"), SharedOutputs::default());
+    let scratch = ScratchDir::new("beyond");
+    let installer = SnapshotInstaller::new(&open(&scratch.0.join("data")).expect("opens"), SharedOutputs::default());
     let mark = install_mark().to_string();
     installer.check(&database_at(POSITION.1.0), &mark).expect("it is at its message's index");
     let rejection =
@@ -415,7 +415,7 @@ fn a_database_beyond_its_message_is_rejected_before_raft_sees_it() {
 
 #[test]
 fn an_archive_and_a_device_are_called_what_they_are() {
-    let scratch = Scratch::new("import");
+    let scratch = ScratchDir::new("import");
     let packed = scratch.0.join("snapshot");
     fs::write(&packed, include_bytes!("../../../pure/sequencer/etcd/cases/3.7.3/db.gz")).expect("writes");
     for (source, words) in [(packed.to_str().expect("UTF-8"), "packed with gzip"), ("/dev/null", "a pipe or")]
@@ -427,7 +427,7 @@ fn an_archive_and_a_device_are_called_what_they_are() {
 #[test]
 fn the_log_reaches_its_own_directory_with_the_import_or_with_the_first_start() {
     for is_given in [true, false] {
-        let scratch = Scratch::new("import");
+        let scratch = ScratchDir::new("import");
         let wal_dir = scratch.0.join("wal");
         let flag = format!("--wal-dir={}", wal_dir.display());
         let request = request(&scratch, &[flag.as_str()][..usize::from(is_given)]);
@@ -442,7 +442,7 @@ fn the_log_reaches_its_own_directory_with_the_import_or_with_the_first_start() {
             let options = DiskOptions {
                 data_dir: data_dir.clone(),
                 wal_dir: Some(wal_dir.to_owned()),
-                syncs: Syncs::On,
+                syncs: SyncPolicy::On,
             };
             first(DataDirectory::open(&options).expect("opens"))
         };
@@ -458,11 +458,11 @@ fn the_log_reaches_its_own_directory_with_the_import_or_with_the_first_start() {
 
 #[test]
 fn the_log_of_earlier_data_is_not_applied_to_an_import() {
-    let scratch = Scratch::new("import");
+    let scratch = ScratchDir::new("import");
     let wal_dir = scratch.0.join("wal");
     let request = request(&scratch, &[]);
     let options =
-        DiskOptions { data_dir: request.data_dir.clone(), wal_dir: Some(wal_dir.clone()), syncs: Syncs::On };
+        DiskOptions { data_dir: request.data_dir.clone(), wal_dir: Some(wal_dir.clone()), syncs: SyncPolicy::On };
     let import_and_start = || {
         carry_out(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
         DataDirectory::open(&options)
@@ -471,7 +471,7 @@ fn the_log_of_earlier_data_is_not_applied_to_an_import() {
     fs::remove_dir_all(&request.data_dir).expect("removes");
     let rejection = import_and_start().expect_err("there are two logs").to_string();
     assert!(rejection.contains("a WAL from earlier data"), "{rejection}");
-    let elsewhere = Request {
+    let elsewhere = ImportRequest {
         data_dir: scratch.0.join("other"),
         wal_dir: Some(scratch.0.join("new")),
         ..self::request(&scratch, &[])

@@ -7,13 +7,13 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 
 use super::steps::{self, CheckpointFiles, ImportStore};
-use super::{Failure, disk_failed, rejected};
-use etchd_platform::disk::{DataDirectory, DiskError, Throttle};
-use etchd_platform::log::progress::{Progress, Unit};
-use etchd_sequencer::etcd::import::Import;
+use super::{ImportFailure, disk_failed, rejected};
+use etchd_platform::disk::{DataDirectory, DiskError, JobThrottle};
+use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
+use etchd_sequencer::etcd::import::EtcdImport;
 use etchd_stdx::append::AppendBuf;
 use etchd_stdx::limits::import::STEP_BYTES;
-use etchd_store::files::{Batch, Content, FileName};
+use etchd_store::files::{SyncBatch, FileContent, FileName};
 
 /// How many segments may be queued for writing before the reader blocks.
 const SEGMENTS_AHEAD: usize = 2;
@@ -21,22 +21,22 @@ const SEGMENTS_AHEAD: usize = 2;
 const KEPT_SEGMENTS_AHEAD: usize = 256;
 
 /// The checkpoint files of a directory that is being filled.
-pub(super) struct Writer<'a> {
+pub(super) struct ImportWriter<'a> {
     pub data: &'a DataDirectory,
-    pub throttle: Throttle,
+    pub throttle: JobThrottle,
 }
 
-impl Writer<'_> {
+impl ImportWriter<'_> {
     /// For a process that is not writing its WAL.
-    pub(super) fn unthrottled(data: &DataDirectory) -> Writer<'_> {
-        Writer { data, throttle: Throttle::default() }
+    pub(super) fn unthrottled(data: &DataDirectory) -> ImportWriter<'_> {
+        ImportWriter { data, throttle: JobThrottle::default() }
     }
 }
 
-impl CheckpointFiles for Writer<'_> {
+impl CheckpointFiles for ImportWriter<'_> {
     type Error = DiskError;
 
-    fn write(&self, files: Batch) -> Result<(), DiskError> {
+    fn write(&self, files: SyncBatch) -> Result<(), DiskError> {
         let failed = self.data.file_failed("write", files[0].0);
         self.data.files().write(files, &self.throttle).map(drop).map_err(failed)
     }
@@ -68,7 +68,7 @@ impl ImportStore for DataDirectory {
 
 /// What happens to the segments once they are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Segments {
+pub(super) enum SegmentPolicy {
     /// They are later read from their files. An interrupted import can be resumed.
     Resumable,
     /// They are later read from their files, if at all. The import cannot be resumed.
@@ -78,24 +78,24 @@ pub(super) enum Segments {
 }
 
 /// Reads all records of `source` while another thread writes them, and reports the progress. `release` gets
-/// [`Import::consumed`] after each segment. `finish` gets the kept segments while the last ones are written.
+/// [`EtcdImport::consumed`] after each segment. `finish` gets the kept segments while the last ones are written.
 pub(super) fn copy<'a, T>(
-    mut import: Import<'a>,
+    mut import: EtcdImport<'a>,
     source: &Path,
-    writer: &Writer<'_>,
-    segments: Segments,
-    release: impl Fn(&[Range<u64>]) -> Result<(), Failure>,
-    finish: impl FnOnce(Import<'a>, Vec<Arc<AppendBuf>>) -> T,
-) -> Result<T, Failure> {
-    let mut progress = Progress::of(Unit::Bytes);
-    let mut note = |import: &Import<'_>| {
+    writer: &ImportWriter<'_>,
+    segments: SegmentPolicy,
+    release: impl Fn(&[Range<u64>]) -> Result<(), ImportFailure>,
+    finish: impl FnOnce(EtcdImport<'a>, Vec<Arc<AppendBuf>>) -> T,
+) -> Result<T, ImportFailure> {
+    let mut progress = ProgressDisplay::of(ProgressUnit::Bytes);
+    let mut note = |import: &EtcdImport<'_>| {
         let (done, total) = import.progress();
         progress.note("importing", done, total);
     };
     note(&import);
-    let (is_kept, mut kept) = (segments == Segments::Kept, Vec::new());
-    let step_bytes = if segments == Segments::Resumable { STEP_BYTES } else { usize::MAX };
-    let content = if is_kept { Content::Uncached } else { Content::Image };
+    let (is_kept, mut kept) = (segments == SegmentPolicy::Kept, Vec::new());
+    let step_bytes = if segments == SegmentPolicy::Resumable { STEP_BYTES } else { usize::MAX };
+    let content = if is_kept { FileContent::Uncached } else { FileContent::Image };
     let copied = thread::scope(|scope| {
         let (full, segments) = sync_channel(if is_kept { KEPT_SEGMENTS_AHEAD } else { SEGMENTS_AHEAD });
         let writer = scope.spawn(move || steps::write_segments(writer, segments, step_bytes, content));
@@ -111,7 +111,7 @@ pub(super) fn copy<'a, T>(
             }
             Ok(true)
         };
-        let is_whole: Result<bool, Failure> = read();
+        let is_whole: Result<bool, ImportFailure> = read();
         drop(full);
         let finished = is_whole?.then(|| finish(import, kept));
         writer.join().expect("the writer does not panic").map_err(disk_failed)?;

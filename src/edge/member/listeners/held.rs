@@ -4,7 +4,7 @@
 use std::os::fd::OwnedFd;
 use std::sync::{Mutex, PoisonError};
 
-use crate::config::Config;
+use crate::config::ServerConfig;
 use etchd_platform::net::{ListenAddress, Listener};
 use etchd_platform::os::systemd;
 
@@ -13,7 +13,7 @@ static INHERITED: Mutex<Vec<Listener>> = Mutex::new(Vec::new());
 
 /// True if systemd should hold the listeners. With `--socket-reuse-port`, a held one would take connections away
 /// from other processes.
-pub(crate) fn are_wanted(config: &Config) -> bool {
+pub(crate) fn are_wanted(config: &ServerConfig) -> bool {
     systemd::holds_sockets() && !config.addresses.shares_ports
 }
 

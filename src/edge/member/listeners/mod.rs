@@ -12,16 +12,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::unready::StandIn;
-pub(crate) use self::unready::{Awake, Unready, while_unready};
-use crate::config::security::{Generated, Tls};
-use crate::config::{Config, ListenTarget};
+pub(crate) use self::unready::{NoopWaker, UnreadyReason, while_unready};
+use crate::config::security::{GeneratedCertificate, TlsConfig};
+use crate::config::{ServerConfig, ListenTarget};
 use crate::start::{CLIENT_ADDRESS, StartError};
-use etchd_clients::front::Serves;
+use etchd_clients::front::ListenerRole;
 use etchd_platform::log;
 use etchd_platform::net::{self, ListenAddress, ListenError, Listener};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
-use etchd_platform::tls::{self, Settings};
+use etchd_platform::tls::{self, TlsSettings};
 use etchd_state::credentials::jwt::{self, Jwt};
 use etchd_stdx::limits;
 
@@ -32,9 +32,9 @@ const BIND_TIMEOUT: Duration = Duration::from_millis(limits::shard::BIND_RETRY_M
 pub(crate) struct ClientListeners {
     pub listeners: Vec<Listener>,
     /// The settings for TLS with clients, or `None` if clients do not use TLS.
-    server: Option<Arc<tls::Server>>,
+    server: Option<Arc<tls::TlsServer>>,
     /// The settings for TLS with other members, or `None` if there is no certificate.
-    pub members: Option<tls::Members>,
+    pub members: Option<tls::PeerTls>,
     /// The JWT keys, or `None` with simple tokens.
     pub jwt: Option<Arc<Jwt>>,
     pub connections_max: u64,
@@ -44,21 +44,21 @@ pub(crate) struct ClientListeners {
     /// ready.
     pub rejecting: Option<StandIn>,
     /// The reason that both stand-ins report.
-    reason: Unready,
+    reason: UnreadyReason,
 }
 
-fn is_monitoring(serves: Serves) -> bool {
-    serves == Serves::Metrics
+fn is_monitoring(serves: ListenerRole) -> bool {
+    serves == ListenerRole::Metrics
 }
 
 /// The reason reported to monitoring during a normal startup, while clients wait.
-const STARTING: Unready = Unready::Starting("the member is starting");
+const STARTING: UnreadyReason = UnreadyReason::Starting("the member is starting");
 
 impl ClientListeners {
     /// Binds the addresses, reads the certificates and keys, and starts responding to monitoring. Clients are
     /// rejected with the text `rejection` if there is one, and wait otherwise.
     pub(crate) fn open(
-        config: &Config,
+        config: &ServerConfig,
         connections_max: u64,
         rejection: Option<&'static str>,
     ) -> Result<ClientListeners, StartError> {
@@ -77,14 +77,14 @@ impl ClientListeners {
             reason: STARTING,
         };
         match rejection {
-            Some(reason) => listener_set.reject_all(config, Unready::Starting(reason))?,
+            Some(reason) => listener_set.reject_all(config, UnreadyReason::Starting(reason))?,
             None => listener_set.monitoring = StandIn::start(&listener_set, config, STARTING, is_monitoring)?,
         }
         Ok(listener_set)
     }
 
     /// From now on, reports `reason` to clients and monitoring.
-    pub(crate) fn reject_all(&mut self, config: &Config, reason: Unready) -> Result<(), StartError> {
+    pub(crate) fn reject_all(&mut self, config: &ServerConfig, reason: UnreadyReason) -> Result<(), StartError> {
         if std::mem::replace(&mut self.reason, reason) != reason {
             // Stop the old threads first, because they reset the shared sockets to blocking mode on exit.
             (self.monitoring, self.rejecting) = (None, None);
@@ -95,7 +95,7 @@ impl ClientListeners {
     }
 
     /// Starts the TLS handshake threads, if clients use TLS.
-    pub(crate) fn handshakes(&self, config: &Config) -> Result<Option<tls::Secure>, StartError> {
+    pub(crate) fn handshakes(&self, config: &ServerConfig) -> Result<Option<tls::ShardTls>, StartError> {
         let Some(server) = &self.server else { return Ok(None) };
         let threads = config.threads.cores.min(limits::tls::THREADS_MAX);
         let listeners = config.addresses.listen_client.iter().map(|listen| listen.spoken).collect();
@@ -105,7 +105,7 @@ impl ClientListeners {
 
 /// The number of connections that the open file limit allows. Like Go's runtime, this first raises the soft limit
 /// to the hard limit.
-pub fn connections_max(config: &Config) -> Result<u64, StartError> {
+pub fn connections_max(config: &ServerConfig) -> Result<u64, StartError> {
     let limit = system::raised_descriptor_limit().map_err(|error| StartError::Other {
         what: format!("cannot read the open file limit: {error}"),
         advice: "allow the prlimit64 system call".to_owned(),
@@ -169,26 +169,26 @@ fn address_error(failed: ListenError, flags: &'static str) -> StartError {
 
 /// Reads the settings for TLS with clients, if there is a certificate and an address that uses TLS. As with
 /// etcd, the files are not read otherwise.
-fn tls_server(config: &Config) -> Result<Option<Arc<tls::Server>>, StartError> {
-    let is_secure = config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::Security::Plain);
+fn tls_server(config: &ServerConfig) -> Result<Option<Arc<tls::TlsServer>>, StartError> {
+    let is_secure = config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::ListenerSecurity::Plain);
     let Some(clients) = config.security.clients.as_ref().filter(|_| is_secure) else { return Ok(None) };
     tls::check_suites(&clients.settings.suites).map_err(unusable_suites)?;
     generate(clients)?;
-    tls::Server::new(&clients.settings).map(|server| Some(Arc::new(server))).map_err(unusable_files)
+    tls::TlsServer::new(&clients.settings).map(|server| Some(Arc::new(server))).map_err(unusable_files)
 }
 
 /// Reads the settings for TLS with other members. These files must be valid even if no address uses TLS.
-fn tls_members(config: &Config) -> Result<Option<tls::Members>, StartError> {
+fn tls_members(config: &ServerConfig) -> Result<Option<tls::PeerTls>, StartError> {
     let Some(peers) = &config.security.peers else { return Ok(None) };
     tls::check_suites(&peers.settings.suites).map_err(unusable_suites)?;
     generate(peers)?;
-    tls::Members::new(&peers.settings, peers.generated.is_some()).map(Some).map_err(unusable_files)
+    tls::PeerTls::new(&peers.settings, peers.generated.is_some()).map(Some).map_err(unusable_files)
 }
 
 /// Reads the peer TLS settings without generating a certificate. `None` if there are none or they are unusable.
-pub(crate) fn existing_tls_members(config: &Config) -> Option<tls::Members> {
+pub(crate) fn existing_tls_members(config: &ServerConfig) -> Option<tls::PeerTls> {
     let peers = config.security.peers.as_ref()?;
-    tls::Members::new(&peers.settings, peers.generated.is_some()).ok()
+    tls::PeerTls::new(&peers.settings, peers.generated.is_some()).ok()
 }
 
 fn unusable_suites(what: String) -> StartError {
@@ -203,9 +203,9 @@ fn unusable_files(what: String) -> StartError {
 }
 
 /// Generates a self-signed certificate, if auto TLS is enabled.
-fn generate(tls: &Tls) -> Result<(), StartError> {
-    let Some(Generated { hosts, years }) = &tls.generated else { return Ok(()) };
-    let Settings { certificate, key, .. } = &tls.settings;
+fn generate(tls: &TlsConfig) -> Result<(), StartError> {
+    let Some(GeneratedCertificate { hosts, years }) = &tls.generated else { return Ok(()) };
+    let TlsSettings { certificate, key, .. } = &tls.settings;
     let directory = certificate.parent().unwrap_or(certificate).to_owned();
     tls::generate(certificate, key, hosts, *years, Clock.unix_time()).map_err(|error| StartError::Data {
         doing: "generate a certificate in",
@@ -215,7 +215,7 @@ fn generate(tls: &Tls) -> Result<(), StartError> {
 }
 
 /// Loads the JWT keys, if JWTs are configured.
-fn jwt(config: &Config) -> Result<Option<Arc<Jwt>>, StartError> {
+fn jwt(config: &ServerConfig) -> Result<Option<Arc<Jwt>>, StartError> {
     let Some(signed) = &config.credentials.signed else { return Ok(None) };
     let unusable = |what: String| StartError::Other {
         what: format!("--auth-token: {what}"),
@@ -226,7 +226,7 @@ fn jwt(config: &Config) -> Result<Option<Arc<Jwt>>, StartError> {
         let Some(path) = path else { return Ok(Vec::new()) };
         std::fs::read(path).map_err(|error| unusable(format!("{}: {error}", path.display())))
     };
-    let options = jwt::Options {
+    let options = jwt::JwtOptions {
         method: &signed.method,
         public_key: &read(&signed.public_key)?,
         private_key: &read(&signed.private_key)?,
@@ -237,8 +237,8 @@ fn jwt(config: &Config) -> Result<Option<Arc<Jwt>>, StartError> {
 
 /// Reads the certificates and keys as startup does, and reports the result for each. Certificates that startup
 /// would generate are skipped.
-pub(crate) fn check_files(config: &Config, report: &mut dyn FnMut(Result<String, String>)) {
-    let is_there = |tls: &Option<Tls>| tls.as_ref().is_some_and(|tls| tls.generated.is_none());
+pub(crate) fn check_files(config: &ServerConfig, report: &mut dyn FnMut(Result<String, String>)) {
+    let is_there = |tls: &Option<TlsConfig>| tls.as_ref().is_some_and(|tls| tls.generated.is_none());
     let mut check = |what: &str, is_used: Result<bool, StartError>| match is_used {
         Ok(true) => report(Ok(format!("{what} is usable"))),
         Ok(false) => {}
@@ -254,7 +254,7 @@ pub(crate) fn check_files(config: &Config, report: &mut dyn FnMut(Result<String,
 }
 
 /// Checks whether startup could bind its addresses, and reports the result for each.
-pub(crate) fn check_addresses(config: &Config, report: &mut dyn FnMut(Result<String, String>)) {
+pub(crate) fn check_addresses(config: &ServerConfig, report: &mut dyn FnMut(Result<String, String>)) {
     let clients = config.addresses.listen_client.iter().map(|listen| listen.target.clone());
     let peers =
         config.addresses.listen_peers(&config.security).map_err(|error| report(Err(error.to_string())));
@@ -266,7 +266,7 @@ pub(crate) fn check_addresses(config: &Config, report: &mut dyn FnMut(Result<Str
 }
 
 /// The addresses at which clients are served.
-pub(crate) fn client_addresses(config: &Config) -> Vec<ListenAddress> {
+pub(crate) fn client_addresses(config: &ServerConfig) -> Vec<ListenAddress> {
     config.addresses.listen_client.iter().map(|listen| address_of(&listen.target)).collect()
 }
 
@@ -282,15 +282,15 @@ fn address_of(target: &ListenTarget) -> ListenAddress {
 /// connections.
 pub(crate) fn handshakes(
     endpoint: &'static str,
-    server: &Arc<tls::Server>,
+    server: &Arc<tls::TlsServer>,
     threads: usize,
     shards: usize,
-    listeners: Arc<[tls::Security]>,
-) -> Result<tls::Secure, StartError> {
+    listeners: Arc<[tls::ListenerSecurity]>,
+) -> Result<tls::ShardTls, StartError> {
     let threads =
         tls::HandshakeThreads::start(server, threads, shards).map_err(|error| StartError::Other {
             what: format!("cannot start the TLS handshake threads: {error}"),
             advice: "raise the process limit".to_owned(),
         })?;
-    Ok(tls::Secure { endpoint, listeners, threads })
+    Ok(tls::ShardTls { endpoint, listeners, threads })
 }

@@ -12,19 +12,19 @@ use std::thread;
 use std::time::Duration;
 
 use super::ClientListeners;
-use crate::config::Config;
+use crate::config::ServerConfig;
 use crate::start::{CLIENT_ADDRESS, StartError};
-use crate::status::http::{self, Step, decide, fields};
-use crate::status::metrics::Process;
-use etchd_clients::front::{self, Access, Peer, Serves};
+use crate::status::http::{self, HttpStep, decide, fields};
+use crate::status::metrics::ProcessStats;
+use etchd_clients::front::{self, HttpAccessPolicy, RemotePeer, ListenerRole};
 use etchd_clients::gateway;
-use etchd_platform::io::{Wake, Waker};
+use etchd_platform::io::{WakeBackend, Waker};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
 use etchd_platform::tls;
 use etchd_protocol::session::{self, Code, Session, SessionEvent, Transmit};
 use etchd_stdx::limits::shard::{SEND_BYTES_MAX, SEND_PIECES_MAX, UNREADY_CLIENTS_MAX};
-use etchd_stdx::slab::{Key, Slab};
+use etchd_stdx::slab::{SlabKey, Slab};
 use etchd_stdx::time::Monotonic;
 
 /// The time between two polls.
@@ -32,7 +32,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// Why the server does not serve yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unready {
+pub(crate) enum UnreadyReason {
     /// It is starting, with this text for clients.
     Starting(&'static str),
     /// It is repairing corrupt data, which health checks and metrics show.
@@ -45,7 +45,7 @@ pub(crate) enum Unready {
 /// # Errors
 /// Returns an error, without running `work`, if the server can't listen.
 pub(crate) fn while_unready<T>(
-    config: &Config,
+    config: &ServerConfig,
     why: &'static str,
     work: impl FnOnce() -> T,
 ) -> Result<T, StartError> {
@@ -64,12 +64,12 @@ pub(crate) struct StandIn {
 }
 
 /// A listener that the stand-in serves: its index among all listeners, its socket, and its kind of clients.
-type StandInListener = (usize, TcpListener, Serves);
+type StandInListener = (usize, TcpListener, ListenerRole);
 
 /// Which HTTP requests the member serves once it is ready.
 #[derive(Default)]
 struct HttpRules {
-    access: Arc<Access>,
+    access: Arc<HttpAccessPolicy>,
     has_gateway: bool,
 }
 
@@ -77,9 +77,9 @@ impl StandIn {
     /// Responds on the listeners for which `should_serve` returns true. Returns `None` if there are none.
     pub(super) fn start(
         listener_set: &ClientListeners,
-        config: &Config,
-        why: Unready,
-        should_serve: impl Fn(Serves) -> bool,
+        config: &ServerConfig,
+        why: UnreadyReason,
+        should_serve: impl Fn(ListenerRole) -> bool,
     ) -> Result<Option<StandIn>, StartError> {
         let mut listeners: Vec<StandInListener> = Vec::new();
         for (place, (listener, listen)) in
@@ -131,13 +131,13 @@ impl Drop for StandIn {
 /// Responds until the sender of `over` is dropped. Returns the clients that are still connected.
 fn respond(
     listeners: &[StandInListener],
-    secure: Option<tls::Secure>,
+    secure: Option<tls::ShardTls>,
     rules: HttpRules,
-    why: Unready,
+    why: UnreadyReason,
     over: &Receiver<()>,
-) -> Clients {
-    let secure = secure.map(|secure| secure.clients(Waker::new(Arc::new(Awake)))).unwrap_or_default();
-    let mut clients = Clients { clients: Slab::default(), secure, rules };
+) -> EarlyClients {
+    let secure = secure.map(|secure| secure.clients(Waker::new(Arc::new(NoopWaker)))).unwrap_or_default();
+    let mut clients = EarlyClients { clients: Slab::default(), secure, rules };
     while over.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
         let now = Clock.now();
         for (place, listener, serves) in listeners {
@@ -151,36 +151,36 @@ fn respond(
 }
 
 /// A waker that does nothing, because the thread polls anyway.
-pub(crate) struct Awake;
+pub(crate) struct NoopWaker;
 
-impl Wake for Awake {
+impl WakeBackend for NoopWaker {
     fn wake(&self) {}
 }
 
-struct Clients {
-    clients: Slab<Client>,
+struct EarlyClients {
+    clients: Slab<EarlyClient>,
     /// The TLS layer between the sockets and the sessions of clients.
-    secure: tls::Clients,
+    secure: tls::TlsClients,
     rules: HttpRules,
 }
 
-struct Client {
+struct EarlyClient {
     since: Monotonic,
     socket: OwnedFd,
-    serves: Serves,
+    serves: ListenerRole,
     session: Session,
     /// True if the session may send: the connection is plaintext, or its TLS handshake is complete.
     is_open: bool,
     unsent: Vec<u8>,
 }
 
-impl Clients {
-    fn accept(&mut self, socket: OwnedFd, listener: usize, serves: Serves, now: Monotonic) {
+impl EarlyClients {
+    fn accept(&mut self, socket: OwnedFd, listener: usize, serves: ListenerRole, now: Monotonic) {
         let session =
-            Session::new(serves.session(session::Config::new(front::resolve), &Peer::default()), now);
+            Session::new(serves.session(session::SessionConfig::new(front::resolve), &RemotePeer::default()), now);
         let is_open = !self.secure.is_secure(listener);
         let key =
-            self.clients.insert(Client { since: now, socket, serves, session, is_open, unsent: Vec::new() });
+            self.clients.insert(EarlyClient { since: now, socket, serves, session, is_open, unsent: Vec::new() });
         if !is_open {
             self.secure.accept(key, listener, None, now);
         }
@@ -191,7 +191,7 @@ impl Clients {
     }
 
     /// Responds to the clients that are still connected, because a probe counts a closed connection as a failure.
-    fn finish(mut self, why: Unready) {
+    fn finish(mut self, why: UnreadyReason) {
         let until = Clock.now() + LAST_RESPONSES;
         while !self.clients.is_empty() && Clock.now() < until {
             self.turn(why, Clock.now());
@@ -199,14 +199,14 @@ impl Clients {
         }
     }
 
-    fn remove(&mut self, key: Key) {
+    fn remove(&mut self, key: SlabKey) {
         self.secure.forget(key);
         self.clients.remove(key);
     }
 
     /// Reads pending input and sends responses, without blocking.
-    fn turn(&mut self, why: Unready, now: Monotonic) {
-        let keys: Vec<Key> = self.clients.iter().map(|(key, _)| key).collect();
+    fn turn(&mut self, why: UnreadyReason, now: Monotonic) {
+        let keys: Vec<SlabKey> = self.clients.iter().map(|(key, _)| key).collect();
         for key in &keys {
             if self.receive(*key, now).is_err() {
                 self.remove(*key);
@@ -222,7 +222,7 @@ impl Clients {
         self.carry_out(now);
     }
 
-    fn receive(&mut self, key: Key, now: Monotonic) -> io::Result<()> {
+    fn receive(&mut self, key: SlabKey, now: Monotonic) -> io::Result<()> {
         let Some(client) = self.clients.get_mut(key) else { return Ok(()) };
         let mut received = [0; 4_096];
         match system::receive(client.socket.as_fd(), &mut received) {
@@ -243,27 +243,27 @@ impl Clients {
     /// Handles the events of the TLS connections.
     fn carry_out(&mut self, now: Monotonic) {
         while let Some(event) = self.secure.poll() {
-            let (tls::Event::Accepted { key, .. }
-            | tls::Event::Received(key, _)
-            | tls::Event::Ended(key, _)
-            | tls::Event::Sent(key)
-            | tls::Event::Send(key, _)
-            | tls::Event::Pause(key)
-            | tls::Event::Resume(key)
-            | tls::Event::Close(key)) = event;
+            let (tls::TlsEvent::Accepted { key, .. }
+            | tls::TlsEvent::Received(key, _)
+            | tls::TlsEvent::Ended(key, _)
+            | tls::TlsEvent::Sent(key)
+            | tls::TlsEvent::Send(key, _)
+            | tls::TlsEvent::Pause(key)
+            | tls::TlsEvent::Resume(key)
+            | tls::TlsEvent::Close(key)) = event;
             let Some(client) = self.clients.get_mut(key) else { continue };
             match event {
-                tls::Event::Accepted { .. } => client.is_open = true,
-                tls::Event::Received(_, plain) => client.session.handle_bytes(now, &plain),
-                tls::Event::Send(_, records) => client.unsent.extend(records),
-                tls::Event::Sent(_) | tls::Event::Resume(_) => {}
+                tls::TlsEvent::Accepted { .. } => client.is_open = true,
+                tls::TlsEvent::Received(_, plain) => client.session.handle_bytes(now, &plain),
+                tls::TlsEvent::Send(_, records) => client.unsent.extend(records),
+                tls::TlsEvent::Sent(_) | tls::TlsEvent::Resume(_) => {}
                 // No legitimate client sends enough here to cause backpressure.
-                tls::Event::Pause(_) | tls::Event::Ended(..) | tls::Event::Close(_) => self.remove(key),
+                tls::TlsEvent::Pause(_) | tls::TlsEvent::Ended(..) | tls::TlsEvent::Close(_) => self.remove(key),
             }
         }
     }
 
-    fn send(&mut self, key: Key, why: Unready, now: Monotonic) -> io::Result<()> {
+    fn send(&mut self, key: SlabKey, why: UnreadyReason, now: Monotonic) -> io::Result<()> {
         let Some(client) = self.clients.get_mut(key) else { return Ok(()) };
         client.respond_to_all(&self.rules, self.secure.has(key), why, now);
         loop {
@@ -301,8 +301,8 @@ impl Clients {
     }
 }
 
-impl Client {
-    fn respond_to_all(&mut self, rules: &HttpRules, is_encrypted: bool, why: Unready, now: Monotonic) {
+impl EarlyClient {
+    fn respond_to_all(&mut self, rules: &HttpRules, is_encrypted: bool, why: UnreadyReason, now: Monotonic) {
         if self.session.next_timeout().is_some_and(|at| at <= now) {
             self.session.handle_timeout(now);
         }
@@ -321,12 +321,12 @@ impl Client {
         event: SessionEvent,
         rules: &HttpRules,
         is_encrypted: bool,
-        why: Unready,
+        why: UnreadyReason,
         now: Monotonic,
     ) {
         let (why, is_repairing) = match why {
-            Unready::Starting(text) => (text, false),
-            Unready::Repairing => (http::REPAIRING, true),
+            UnreadyReason::Starting(text) => (text, false),
+            UnreadyReason::Repairing => (http::REPAIRING, true),
         };
         let unavailable = || format!("etcdserver: not ready: {why}");
         match event {
@@ -334,23 +334,23 @@ impl Client {
                 self.session.send_status(stream, Code::Unavailable, &unavailable());
             }
             SessionEvent::Http { stream, request } => {
-                let has_gateway = rules.has_gateway && self.serves != Serves::Metrics;
+                let has_gateway = rules.has_gateway && self.serves != ListenerRole::Metrics;
                 let (origin, served) = rules.access.check(&request, self.serves, is_encrypted, has_gateway);
                 let step = match served {
                     // Patroni fails over to another member only on this code.
                     Ok(()) if has_gateway && gateway::is_path(&request.path) => {
-                        Step::Response(http::gateway_error(Code::Unavailable, &unavailable()))
+                        HttpStep::Response(http::gateway_error(Code::Unavailable, &unavailable()))
                     }
                     Ok(()) => {
-                        decide(&request, self.serves, &http::Status { is_repairing, ..Default::default() })
+                        decide(&request, self.serves, &http::MemberStatus { is_repairing, ..Default::default() })
                     }
-                    Err(reason) => Step::Response(http::not_served(reason, &request.method)),
+                    Err(reason) => HttpStep::Response(http::not_served(reason, &request.method)),
                 };
                 let response = match step {
-                    Step::Response(response) => response,
-                    Step::NeedsRead(waiting) => waiting.finish(Err(why)),
-                    Step::NeedsMetrics => http::metrics(Process::text_at_start(is_repairing)),
-                    Step::NeedsVars | Step::NeedsProfile(_) => http::not_ready(why),
+                    HttpStep::Response(response) => response,
+                    HttpStep::NeedsRead(waiting) => waiting.finish(Err(why)),
+                    HttpStep::NeedsMetrics => http::metrics(ProcessStats::text_at_start(is_repairing)),
+                    HttpStep::NeedsVars | HttpStep::NeedsProfile(_) => http::not_ready(why),
                 };
                 let date = http::date(Clock.unix_millis() / 1_000);
                 let fields = fields(&response, &origin, &date);
@@ -387,10 +387,10 @@ mod tests {
         let (working, over) = channel::<()>();
         let thread = thread::spawn(move || {
             respond(
-                &[(0, listener, Serves::Clients)],
+                &[(0, listener, ListenerRole::Clients)],
                 None,
                 HttpRules::default(),
-                Unready::Starting("it imports"),
+                UnreadyReason::Starting("it imports"),
                 &over,
             )
         });
@@ -424,15 +424,15 @@ mod tests {
     #[test]
     fn gateway_requests_get_unavailable_where_the_gateway_is_served() {
         for (serves, has_gateway, code, body) in [
-            (Serves::Clients, true, 503, r#""code":14,"message":"etcdserver: not ready: it imports"}"#),
-            (Serves::Clients, false, 404, "404 page not found\n"),
-            (Serves::Metrics, true, 404, "404 page not found\n"),
+            (ListenerRole::Clients, true, 503, r#""code":14,"message":"etcdserver: not ready: it imports"}"#),
+            (ListenerRole::Clients, false, 404, "404 page not found\n"),
+            (ListenerRole::Metrics, true, 404, "404 page not found\n"),
         ] {
             let (listener, address) = listener();
             let (_working, over) = channel::<()>();
             let rules = HttpRules { has_gateway, ..HttpRules::default() };
             thread::spawn(move || {
-                respond(&[(0, listener, serves)], None, rules, Unready::Starting("it imports"), &over)
+                respond(&[(0, listener, serves)], None, rules, UnreadyReason::Starting("it imports"), &over)
             });
             let mut stream = TcpStream::connect(address).expect("it listens");
             let head = "POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 2";
@@ -451,23 +451,23 @@ mod tests {
         let (certificate, key) = (directory.join("cert.pem"), directory.join("key.pem"));
         tls::generate(&certificate, &key, &["127.0.0.1".to_owned()], 1, Clock.unix_time())
             .expect("makes them");
-        let settings = tls::Settings::new(certificate, key);
-        let server = Arc::new(tls::Server::new(&settings).expect("they are good"));
+        let settings = tls::TlsSettings::new(certificate, key);
+        let server = Arc::new(tls::TlsServer::new(&settings).expect("they are good"));
         let threads = tls::HandshakeThreads::start(&server, 1, 1).expect("a thread");
-        let secure = tls::Secure { endpoint: "client", listeners: [tls::Security::Tls].into(), threads };
+        let secure = tls::ShardTls { endpoint: "client", listeners: [tls::ListenerSecurity::Tls].into(), threads };
         let (listener, address) = listener();
         let (working, over) = channel::<()>();
         let thread = thread::spawn(move || {
             respond(
-                &[(0, listener, Serves::Clients)],
+                &[(0, listener, ListenerRole::Clients)],
                 Some(secure),
                 HttpRules::default(),
-                Unready::Starting("it imports"),
+                UnreadyReason::Starting("it imports"),
                 &over,
             )
         });
 
-        let client = tls::Members::new(&settings, true).expect("they are good");
+        let client = tls::PeerTls::new(&settings, true).expect("they are good");
         let mut tunnel = client.connect(&format!("https://{address}")).expect("a host");
         let mut stream = TcpStream::connect(address).expect("it listens");
         stream.write_all(&tunnel.records(false).expect("it begins")).expect("sends");

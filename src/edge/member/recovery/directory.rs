@@ -7,24 +7,24 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use super::{
-    DataStore, Decision, Diagnosis, Found, Log, RecoverError, RepairStore, create, recover_or_repair,
+    DataStore, RepairDecision, RepairDiagnosis, DataDirContent, RecoveredData, RecoverError, RepairStore, create, recover_or_repair,
 };
-use crate::config::Config;
+use crate::config::ServerConfig;
 use crate::start::{CORRUPTION_ADVICE, ROLLBACK_ADVICE, StartError, WRONG_LIST_ADVICE};
 use bytes::Bytes;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::{self, ConfChange, EntryKind, StartRejected};
 use etchd_consensus::repair::RepairMarker;
-use etchd_consensus::wal::{self, Identity, Rejected};
-use etchd_platform::disk::{DataDirectory, DiskError, Layout, LogFiles, load_workers};
+use etchd_consensus::wal::{self, WalIdentity, WalError};
+use etchd_platform::disk::{DataDirectory, DiskError, DataDirLayout, LogFiles, load_workers};
 use etchd_platform::log;
-use etchd_platform::log::progress::{Progress, Unit};
+use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::huge_pages::STORE_PAGES;
 use etchd_platform::os::{mapped, memory};
 use etchd_sequencer::node::MemoryUse;
-use etchd_state::checkpoint::{CorruptionKind, Manifest, Restore, Restored};
+use etchd_state::checkpoint::{CorruptionKind, Manifest, CheckpointReader, RestoredState};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LogIndex;
@@ -123,7 +123,7 @@ impl DataStore for DataDirectory {
 
     fn read_segments(
         &self,
-        restore: &Restore,
+        restore: &CheckpointReader,
         on_read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Vec<Result<ScannedSegment, CorruptionKind>>, DiskError> {
         self.files().read_segments(restore, on_read)
@@ -185,27 +185,27 @@ impl RepairStore for DataDirectory {
 /// # Errors
 /// Returns the reason why the data can't be used, or why no new member can be created.
 pub fn open(
-    config: &Config,
+    config: &ServerConfig,
     data: &DataDirectory,
-    mut decide: impl FnMut(&Diagnosis) -> Decision,
-) -> Result<(Log, Option<RepairMarker>), StartError> {
+    mut decide: impl FnMut(&RepairDiagnosis) -> RepairDecision,
+) -> Result<(RecoveredData, Option<RepairMarker>), StartError> {
     check_memory(data)?;
-    let (wal_config, mut seeds) = (wal::Config::standard(), Prng::new(Clock.entropy_u64()));
+    let (wal_config, mut seeds) = (wal::WalConfig::standard(), Prng::new(Clock.entropy_u64()));
     // After a wait for the peers, the files are read from the start again.
-    let progress = Mutex::new(Progress::of(Unit::Bytes));
+    let progress = Mutex::new(ProgressDisplay::of(ProgressUnit::Bytes));
     let progress = || progress.lock().unwrap_or_else(PoisonError::into_inner);
     let mut on_progress = |what, done, total| progress().note(what, done, total);
     let found = recover_or_repair(wal_config, data, &mut seeds, &mut on_progress, |diagnosis| {
-        *progress() = Progress::of(Unit::Bytes);
+        *progress() = ProgressDisplay::of(ProgressUnit::Bytes);
         decide(diagnosis)
     });
     progress().end();
     match found.map_err(|error| recover_error(error, data))? {
-        (Found::Log(log), marker) => Ok((*log, marker)),
-        (Found::Nothing(none, restored), _) => {
+        (DataDirContent::Log(log), marker) => Ok((*log, marker)),
+        (DataDirContent::Nothing(none, restored), _) => {
             reject_emptied_log(data, config.storage.no_fsync)?;
             let bootstrap = config.cluster.bootstrap.clone().map_err(StartError::Bootstrap)?;
-            let identity = Identity { cluster_id: bootstrap.cluster_id, member_id: bootstrap.member_id };
+            let identity = WalIdentity { cluster_id: bootstrap.cluster_id, member_id: bootstrap.member_id };
             let salt = Clock.entropy_u64();
             Ok((create(wal_config, data, &none, *restored, salt, identity).map_err(data_error)?, None))
         }
@@ -219,7 +219,7 @@ pub fn open(
 /// The required memory and the limit.
 pub fn check_memory(data: &DataDirectory) -> Result<(), StartError> {
     // Recovery itself reports an unreadable manifest.
-    let read = || Manifest::decode(&data.read(Restore::newest(&data.names().ok()?)?).ok()?).ok();
+    let read = || Manifest::decode(&data.read(CheckpointReader::newest(&data.names().ok()?)?).ok()?).ok();
     let Some(manifest) = read() else { return Ok(()) };
     let memory = memory::measure();
     let used = match memory.budget {
@@ -240,7 +240,7 @@ pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> St
     match error {
         RecoverError::Store(error) => data_error(error),
         RecoverError::UnderRepair => under_repair(data),
-        RecoverError::Rejected(Rejected::OtherVersion { segment, found, known }) => StartError::Other {
+        RecoverError::Rejected(WalError::OtherVersion { segment, found, known }) => StartError::Other {
             what: format!(
                 "{} was written in format {found} by a newer etchd; this version reads format {known}",
                 data.log().segment_path(segment).display()
@@ -264,7 +264,7 @@ fn corruption(error: &RecoverError<DiskError>, data: &DataDirectory) -> (String,
         RecoverError::Store(error @ DiskError::Failed { path, .. }) => {
             (error.to_string(), Some(path.clone()))
         }
-        RecoverError::Rejected(Rejected::Corrupt(corrupt)) => {
+        RecoverError::Rejected(WalError::Corrupt(corrupt)) => {
             in_file(data.log().segment_path(corrupt.segment), &|file| {
                 format!("the WAL is corrupt at {file}, offset {} ({corrupt})", corrupt.offset)
             })
@@ -312,7 +312,7 @@ pub fn under_repair(data: &DataDirectory) -> StartError {
 ///
 /// # Errors
 /// The number of learners and the limit.
-pub fn check_learners(restored: &Restored, learners_max: usize) -> Result<(), StartError> {
+pub fn check_learners(restored: &RestoredState, learners_max: usize) -> Result<(), StartError> {
     let learners = restored.replicated.members.iter().filter(|member| member.is_learner).count();
     if learners <= learners_max {
         return Ok(());
@@ -331,8 +331,8 @@ pub fn check_learners(restored: &Restored, learners_max: usize) -> Result<(), St
 
 /// The members and the removed members after the WAL's entries up to `last`.
 pub(super) fn members_at(
-    restored: &Restored,
-    start: &raft::Start,
+    restored: &RestoredState,
+    start: &raft::StartState,
     last: LogIndex,
 ) -> (Vec<Member>, Vec<u64>) {
     let (mut members, mut removed) =
@@ -352,9 +352,9 @@ pub(super) fn members_at(
 /// # Errors
 /// The member was removed, or never received the entry that adds it.
 pub fn check_own_membership(
-    restored: &Restored,
-    start: &raft::Start,
-    identity: wal::Identity,
+    restored: &RestoredState,
+    start: &raft::StartState,
+    identity: wal::WalIdentity,
 ) -> Result<(), StartError> {
     let (members, removed) = members_at(restored, start, LogIndex(u64::MAX));
     if members.is_empty() || members.iter().any(|member| member.id == identity.member_id) {
@@ -385,10 +385,10 @@ pub fn raft_error(rejected: StartRejected) -> StartError {
 
 /// True if a repair may follow when the WAL directory has no segments. It must not if the WAL may merely be on an
 /// unmounted volume, or if no checkpoint identifies the member.
-pub fn may_replace_log(layout: &Layout, data: &DataDirectory, former: &Path) -> bool {
+pub fn may_replace_log(layout: &DataDirLayout, data: &DataDirectory, former: &Path) -> bool {
     let is_in_place = layout.wal_dir.is_none() && former.ends_with("etchd/log");
     let [marker_in_wal, _] = data.evidence().marker_paths();
-    let has_checkpoint = data.files().names().is_ok_and(|names| Restore::newest(&names).is_some());
+    let has_checkpoint = data.files().names().is_ok_and(|names| CheckpointReader::newest(&names).is_some());
     marker_in_wal.exists() || is_in_place && (has_checkpoint || data.evidence().has_marker())
 }
 

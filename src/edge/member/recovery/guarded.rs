@@ -8,11 +8,11 @@ use std::io::ErrorKind;
 use super::directory::KEY_BYTES_MIN;
 use super::repair::diagnose;
 use super::{DataStore, OnProgress, RecoverError, read, read_within_memory};
-use etchd_consensus::wal::{self, Outcome};
+use etchd_consensus::wal::{self, RecoveryOutcome};
 use etchd_platform::disk::{DataDirectory, DiskError};
 use etchd_platform::os::memory;
 use etchd_sequencer::node::{MemoryUse, START_BYTES_PER_KEY};
-use etchd_state::checkpoint::{CorruptionKind, Restore, Restored};
+use etchd_state::checkpoint::{CorruptionKind, CheckpointReader, RestoredState};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
@@ -34,8 +34,8 @@ const DECODED_FACTOR: u64 = 4;
 pub fn read_if_memory_allows(
     data: &DataDirectory,
     on_progress: OnProgress<'_>,
-) -> Result<Option<(Restored, Outcome)>, RecoverError<DiskError>> {
-    let (config, guarded, hash_seed) = (wal::Config::standard(), Guarded(data), 1);
+) -> Result<Option<(RestoredState, RecoveryOutcome)>, RecoverError<DiskError>> {
+    let (config, guarded, hash_seed) = (wal::WalConfig::standard(), MemoryGuardedStore(data), 1);
     if memory::free_if_shared().is_none() {
         return read(config, data, hash_seed, on_progress).map(Some);
     }
@@ -51,7 +51,7 @@ pub fn read_if_memory_allows(
 
 /// True if a read error is corruption, and the data still lists a peer that could repair it.
 pub fn is_repairable(data: &DataDirectory, error: &RecoverError<DiskError>) -> bool {
-    let diagnosis = diagnose(wal::Config::standard(), data, error, None).ok().flatten();
+    let diagnosis = diagnose(wal::WalConfig::standard(), data, error, None).ok().flatten();
     diagnosis.is_some_and(|diagnosis| diagnosis.marker.if_repairable().is_some())
 }
 
@@ -60,9 +60,9 @@ fn spare_bytes() -> u64 {
 }
 
 /// A read-only data directory whose reads fail with [`ErrorKind::OutOfMemory`] before they take too much.
-struct Guarded<'a>(&'a DataDirectory);
+struct MemoryGuardedStore<'a>(&'a DataDirectory);
 
-impl Guarded<'_> {
+impl MemoryGuardedStore<'_> {
     fn require(&self, bytes: u64) -> Result<(), DiskError> {
         if bytes <= spare_bytes() { Ok(()) } else { self.fail("read", ErrorKind::OutOfMemory) }
     }
@@ -77,7 +77,7 @@ fn file_bytes(path: &std::path::Path) -> u64 {
     path.metadata().map_or(0, |metadata| metadata.len())
 }
 
-impl DataStore for Guarded<'_> {
+impl DataStore for MemoryGuardedStore<'_> {
     type Error = DiskError;
 
     const PAGES: PageSource = DataDirectory::PAGES;
@@ -104,7 +104,7 @@ impl DataStore for Guarded<'_> {
 
     fn read_segments(
         &self,
-        restore: &Restore,
+        restore: &CheckpointReader,
         on_read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Vec<Result<ScannedSegment, CorruptionKind>>, DiskError> {
         let bytes =

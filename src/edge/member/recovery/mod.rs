@@ -17,19 +17,19 @@ pub use self::directory::{
     missing_log_advice, open, raft_error, recover_error, reject_emptied_log, under_repair,
 };
 pub use self::guarded::{is_repairable, read_if_memory_allows};
-use self::payloads::Payloads;
-pub use self::repair::{Decision, Diagnosis, RepairStore, recover_or_repair};
+use self::payloads::PayloadPolicy;
+pub use self::repair::{RepairDecision, RepairDiagnosis, RepairStore, recover_or_repair};
 pub use self::replace::replace_state;
 use crate::start::StartError;
 use bytes::Bytes;
 use etchd_consensus::cluster::{Member, conf_state, context};
 use etchd_consensus::raft::{self, ConfState, Entry, EntryKind, MemberId, Raft, StartRejected};
 use etchd_consensus::wal::{
-    self, EndMark, FreshSegment, Identity, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Rejected,
-    Resume, SegmentBlock, Writer,
+    self, EndMark, FreshSegment, WalIdentity, NoLog, RecoveryOutcome, RecoveredWal, WalRecovery, RecoveryStart, WalError,
+    ResumePoint, SegmentBlock, WalWriter,
 };
 use etchd_sequencer::node::MemoryUse;
-use etchd_state::checkpoint::{CorruptFile, CorruptionKind, Restore, Restored};
+use etchd_state::checkpoint::{CorruptFile, CorruptionKind, CheckpointReader, RestoredState};
 use etchd_stdx::append::{AppendBuf, PageSource};
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_stdx::workers::Workers;
@@ -81,7 +81,7 @@ pub trait DataStore {
     /// be missing. Calls `on_read`, from any thread, with the bytes that this call has read so far.
     fn read_segments(
         &self,
-        restore: &Restore,
+        restore: &CheckpointReader,
         on_read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Vec<Result<ScannedSegment, CorruptionKind>>, Self::Error>;
 
@@ -117,7 +117,7 @@ pub enum RecoverError<E> {
     /// The store failed.
     Store(E),
     /// The WAL was rejected.
-    Rejected(Rejected),
+    Rejected(WalError),
     /// A checkpoint file is corrupt.
     Checkpoint(CorruptFile),
     /// There is a checkpoint, but no WAL.
@@ -136,7 +136,7 @@ impl<E> RecoverError<E> {
     /// True if the data has a format that this release does not know.
     pub fn is_other_version(&self) -> bool {
         match self {
-            RecoverError::Rejected(rejected) => matches!(rejected, Rejected::OtherVersion { .. }),
+            RecoverError::Rejected(rejected) => matches!(rejected, WalError::OtherVersion { .. }),
             RecoverError::Checkpoint(corruption) => corruption.kind.is_other_version(),
             _ => false,
         }
@@ -144,25 +144,25 @@ impl<E> RecoverError<E> {
 }
 
 /// A member's recovered data, ready to resume from.
-pub struct Log {
+pub struct RecoveredData {
     /// The ids of the cluster and the member that the data belongs to.
-    pub identity: Identity,
-    pub(crate) writer: Writer,
-    pub(crate) restored: Restored,
+    pub identity: WalIdentity,
+    pub(crate) writer: WalWriter,
+    pub(crate) restored: RestoredState,
     /// Entries to replay; `None` for a new member.
-    start: Option<raft::Start>,
+    start: Option<raft::StartState>,
     /// The last term and vote of the member.
     hard_state: raft::HardState,
-    /// See [`Recovered::has_suspect_end`].
+    /// See [`RecoveredWal::has_suspect_end`].
     pub has_suspect_end: bool,
 }
 
 /// The content of a data directory.
-pub enum Found {
+pub enum DataDirContent {
     /// Nothing: this is a new member.
-    Nothing(NoLog, Box<Restored>),
+    Nothing(NoLog, Box<RestoredState>),
     /// Existing data, ready to resume from.
-    Log(Box<Log>),
+    Log(Box<RecoveredData>),
 }
 
 /// Builds the state of a checkpoint whose segments are in memory. `hash_seed` keys private hash maps.
@@ -174,7 +174,7 @@ pub fn restore_images<S: DataStore>(
     manifest: &(FileName, Vec<u8>),
     state: &[u8],
     hash_seed: u64,
-) -> Result<Restored, CorruptFile> {
+) -> Result<RestoredState, CorruptFile> {
     let mut restore = begin_restore::<S>(manifest, state, hash_seed)?;
     let (files, workers) = (restore.files(), S::workers(restore.bytes()));
     let scanned = workers.map(images.into_iter().enumerate(), |(nth, image)| restore.scan(nth).finish(image));
@@ -192,7 +192,7 @@ pub fn read_checkpoint<S: DataStore>(
     manifest: FileName,
     hash_seed: u64,
     fits: impl FnOnce(u64, u64) -> bool,
-) -> Result<Option<Restored>, RecoverError<S::Error>> {
+) -> Result<Option<RestoredState>, RecoverError<S::Error>> {
     let restore = read_manifest(store, manifest, hash_seed)?;
     if !fits(restore.bytes(), restore.keys()) {
         return Ok(None);
@@ -205,7 +205,7 @@ fn read_manifest<S: DataStore>(
     store: &S,
     manifest: FileName,
     hash_seed: u64,
-) -> Result<Restore, RecoverError<S::Error>> {
+) -> Result<CheckpointReader, RecoverError<S::Error>> {
     let read = |name| store.read(name).map_err(RecoverError::Store);
     let (manifest, state) = ((manifest, read(manifest)?), read(FileName::State(manifest.number()))?);
     begin_restore::<S>(&manifest, &state, hash_seed).map_err(RecoverError::Checkpoint)
@@ -219,16 +219,16 @@ pub type OnProgress<'a> = &'a mut (dyn FnMut(&'static str, u64, u64) + Send);
 /// # Errors
 /// An I/O error, or the reason why the data cannot be used.
 pub fn read<S: DataStore>(
-    config: wal::Config,
+    config: wal::WalConfig,
     store: &S,
     hash_seed: u64,
     on_progress: OnProgress<'_>,
-) -> Result<(Restored, Outcome), RecoverError<S::Error>> {
+) -> Result<(RestoredState, RecoveryOutcome), RecoverError<S::Error>> {
     reject_repair(store)?;
     read_with(config, store, None, hash_seed, on_progress)
 }
 
-/// Only a server may use the data of a member under repair, because only it respects the repair's `Floor`.
+/// Only a server may use the data of a member under repair, because only it respects the repair's `VoteFloor`.
 fn reject_repair<S: DataStore>(store: &S) -> Result<(), RecoverError<S::Error>> {
     let markers = store.repair_markers().map_err(RecoverError::Store)?;
     if markers.is_empty() { Ok(()) } else { Err(RecoverError::UnderRepair) }
@@ -239,28 +239,28 @@ fn reject_repair<S: DataStore>(store: &S) -> Result<(), RecoverError<S::Error>> 
 /// # Errors
 /// As for [`read`].
 pub fn read_within_memory<S: DataStore>(
-    config: wal::Config,
+    config: wal::WalConfig,
     store: &S,
     hash_seed: u64,
     on_progress: OnProgress<'_>,
-) -> Result<(Restored, Outcome), RecoverError<S::Error>> {
+) -> Result<(RestoredState, RecoveryOutcome), RecoverError<S::Error>> {
     reject_repair(store)?;
     read_with(config, store, store.memory(), hash_seed, on_progress)
 }
 
 /// If `memory` may not fit both the checkpoint and the WAL, entries that the checkpoint covers are dropped.
 fn read_with<S: DataStore>(
-    config: wal::Config,
+    config: wal::WalConfig,
     store: &S,
     memory: Option<MemoryUse>,
     hash_seed: u64,
     on_progress: OnProgress<'_>,
-) -> Result<(Restored, Outcome), RecoverError<S::Error>> {
+) -> Result<(RestoredState, RecoveryOutcome), RecoverError<S::Error>> {
     let names = store.names().map_err(RecoverError::Store)?;
-    let (restored, log) = match Restore::newest(&names) {
+    let (restored, log) = match CheckpointReader::newest(&names) {
         None => {
-            let restored = Restored::empty(hash_seed, S::PAGES, &names);
-            let payloads = Payloads::after(LogIndex(0), replay_budget(memory));
+            let restored = RestoredState::empty(hash_seed, S::PAGES, &names);
+            let payloads = PayloadPolicy::after(LogIndex(0), replay_budget(memory));
             let log = read_log(config, store, restored.log, Some(payloads), on_progress);
             (restored, log)
         }
@@ -273,7 +273,7 @@ fn read_with<S: DataStore>(
             if let Some(memory) = memory.filter(|memory| memory.is_tight_for_start(bytes, restore.keys())) {
                 // Read the WAL first: that briefly needs memory for two segments, which is available only before
                 // the keys are loaded.
-                let payloads = Payloads::after(restore.applied(), memory.replay_budget(restore.keys()));
+                let payloads = PayloadPolicy::after(restore.applied(), memory.replay_budget(restore.keys()));
                 let log = read_log(config, store, start, Some(payloads), &mut |_, _, _| ());
                 (load(store, restore, &names, on_progress)?, log)
             } else {
@@ -303,12 +303,12 @@ fn replay_budget(memory: Option<MemoryUse>) -> u64 {
 
 /// Reads the WAL from `start`. Without `payloads`, all entries are kept in memory.
 fn read_log<S: DataStore>(
-    config: wal::Config,
+    config: wal::WalConfig,
     store: &S,
     start: RecoveryStart,
-    mut payloads: Option<Payloads>,
+    mut payloads: Option<PayloadPolicy>,
     on_progress: OnProgress<'_>,
-) -> Result<Outcome, RecoverError<S::Error>> {
+) -> Result<RecoveryOutcome, RecoverError<S::Error>> {
     // Read the end mark first, because a running member may append meanwhile.
     let mark = store.end_mark();
     let segments = store.segments().map_err(RecoverError::Store)?;
@@ -317,7 +317,7 @@ fn read_log<S: DataStore>(
         let bytes = store.read_head(*number, wal::SEGMENT_HEADER_BYTES).map_err(RecoverError::Store)?;
         blocks.push(SegmentBlock { number: *number, bytes });
     }
-    let mut recovery = Recovery::new(config, start, blocks).map_err(RecoverError::Rejected)?;
+    let mut recovery = WalRecovery::new(config, start, blocks).map_err(RecoverError::Rejected)?;
     let (log_bytes, mut read) = (segments.iter().map(|(_, bytes)| bytes).sum(), 0);
     while let Some(number) = recovery.poll_segment() {
         on_progress("reading the WAL", read, log_bytes);
@@ -338,7 +338,7 @@ fn read_log<S: DataStore>(
         if segments.is_empty() { RecoverError::LogMissing } else { RecoverError::Rejected(rejected) }
     };
     let mut outcome = recovery.finish(mark).map_err(rejection)?;
-    if let (Outcome::Log(log), Some(payloads)) = (&mut outcome, payloads) {
+    if let (RecoveryOutcome::Log(log), Some(payloads)) = (&mut outcome, payloads) {
         log.entries.retain(|entry| payloads.is_wanted(entry.index));
         log.entries.shrink_to_fit();
     }
@@ -346,11 +346,11 @@ fn read_log<S: DataStore>(
 }
 
 /// Returns the WAL if it matches the checkpoint.
-fn fits_checkpoint<E>(outcome: Outcome, restored: &Restored) -> Result<Outcome, RecoverError<E>> {
+fn fits_checkpoint<E>(outcome: RecoveryOutcome, restored: &RestoredState) -> Result<RecoveryOutcome, RecoverError<E>> {
     let Some(identity) = restored.identity else { return Ok(outcome) };
     match &outcome {
-        Outcome::Log(log) if log.identity == identity && log.last.1 >= restored.applied.1 => Ok(outcome),
-        Outcome::Log(_) | Outcome::NoLog(_) => Err(RecoverError::LogMissing),
+        RecoveryOutcome::Log(log) if log.identity == identity && log.last.1 >= restored.applied.1 => Ok(outcome),
+        RecoveryOutcome::Log(_) | RecoveryOutcome::NoLog(_) => Err(RecoverError::LogMissing),
     }
 }
 
@@ -360,26 +360,26 @@ fn fits_checkpoint<E>(outcome: Outcome, restored: &Restored) -> Result<Outcome, 
 /// # Errors
 /// An I/O error, or the reason why the data cannot be used. Nothing was changed then.
 pub fn recover<S: DataStore>(
-    config: wal::Config,
+    config: wal::WalConfig,
     store: &S,
     hash_seed: u64,
     on_progress: OnProgress<'_>,
-) -> Result<Found, RecoverError<S::Error>> {
+) -> Result<DataDirContent, RecoverError<S::Error>> {
     let (restored, outcome) = read_within_memory(config, store, hash_seed, on_progress)?;
     resume(config, store, restored, outcome, on_progress)
 }
 
 /// Prepares the recovered WAL for its next write.
 fn resume<S: DataStore>(
-    config: wal::Config,
+    config: wal::WalConfig,
     store: &S,
-    restored: Restored,
-    outcome: Outcome,
+    restored: RestoredState,
+    outcome: RecoveryOutcome,
     on_progress: OnProgress<'_>,
-) -> Result<Found, RecoverError<S::Error>> {
+) -> Result<DataDirContent, RecoverError<S::Error>> {
     let recovered = match outcome {
-        Outcome::NoLog(none) => return Ok(Found::Nothing(none, Box::new(restored))),
-        Outcome::Log(recovered) => recovered,
+        RecoveryOutcome::NoLog(none) => return Ok(DataDirContent::Nothing(none, Box::new(restored))),
+        RecoveryOutcome::Log(recovered) => recovered,
     };
     if let Some(warning) = recovered.verdict.warning() {
         tracing::warn!("{warning}");
@@ -393,24 +393,24 @@ fn resume<S: DataStore>(
         made => {
             let written = made.and_then(|()| fill_fresh(store, &recovered.fresh));
             written.map_err(RecoverError::Store)?;
-            let writer = Writer::resume(config, recovered.resume.clone());
+            let writer = WalWriter::resume(config, recovered.resume.clone());
             (recovered, writer)
         }
     };
     let start = take_start(&restored, &mut recovered);
-    let Recovered { identity, hard_state, has_suspect_end, .. } = *recovered;
-    Ok(Found::Log(Box::new(Log { identity, writer, restored, start, hard_state, has_suspect_end })))
+    let RecoveredWal { identity, hard_state, has_suspect_end, .. } = *recovered;
+    Ok(DataDirContent::Log(Box::new(RecoveredData { identity, writer, restored, start, hard_state, has_suspect_end })))
 }
 
 /// Takes the WAL's entries, and returns the state that Raft resumes with. Returns `None` for an empty WAL, as left
 /// by a crash between its creation and its first batch.
-pub fn take_start(restored: &Restored, recovered: &mut Recovered) -> Option<raft::Start> {
+pub fn take_start(restored: &RestoredState, recovered: &mut RecoveredWal) -> Option<raft::StartState> {
     let applied = restored.applied.1;
     // The WAL's commit index can lag, because a commit alone triggers no write. Everything in a checkpoint was
     // committed.
     let commit = recovered.hard_state.commit.max(applied);
     let (before, entries) = after_checkpoint(restored, std::mem::take(&mut recovered.entries));
-    (recovered.last.1 != LogIndex(0)).then(|| raft::Start {
+    (recovered.last.1 != LogIndex(0)).then(|| raft::StartState {
         conf_state: conf_state(&restored.replicated.members),
         hard_state: raft::HardState { commit, ..recovered.hard_state },
         before,
@@ -421,7 +421,7 @@ pub fn take_start(restored: &Restored, recovered: &mut Recovered) -> Option<raft
 
 /// Returns the WAL's entries and the position before them. Entries before the segment where reading began may have
 /// been overwritten in that segment, or dropped. In that case only the entries after the checkpoint are returned.
-fn after_checkpoint(restored: &Restored, mut entries: Vec<Entry>) -> ((Term, LogIndex), Vec<Entry>) {
+fn after_checkpoint(restored: &RestoredState, mut entries: Vec<Entry>) -> ((Term, LogIndex), Vec<Entry>) {
     let before = restored.log.before;
     if entries.first().map_or(before.1 >= restored.applied.1, |first| first.index == before.1.next()) {
         return (before, entries);
@@ -432,19 +432,19 @@ fn after_checkpoint(restored: &Restored, mut entries: Vec<Entry>) -> ((Term, Log
 
 /// Continues in the last segment because the disk is full, so that the server can start and data can be deleted.
 fn resume_in_place<S: DataStore>(
-    config: wal::Config,
+    config: wal::WalConfig,
     store: &S,
-    restored: &Restored,
+    restored: &RestoredState,
     on_progress: OnProgress<'_>,
-) -> Result<(Box<Recovered>, Writer), RecoverError<S::Error>> {
+) -> Result<(Box<RecoveredWal>, WalWriter), RecoverError<S::Error>> {
     store.settle_segments().map_err(RecoverError::Store)?;
-    let payloads = Payloads::after(restored.applied.1, replay_budget(store.memory()));
+    let payloads = PayloadPolicy::after(restored.applied.1, replay_budget(store.memory()));
     let outcome =
         fits_checkpoint(read_log(config, store, restored.log, Some(payloads), on_progress)?, restored)?;
-    let Outcome::Log(recovered) = outcome else {
+    let RecoveryOutcome::Log(recovered) = outcome else {
         return Err(RecoverError::LogMissing);
     };
-    let writer = Writer::resume(config, recovered.in_place.clone());
+    let writer = WalWriter::resume(config, recovered.in_place.clone());
     Ok((recovered, writer))
 }
 
@@ -453,8 +453,8 @@ fn begin_restore<S: DataStore>(
     (name, manifest): &(FileName, Vec<u8>),
     state: &[u8],
     hash_seed: u64,
-) -> Result<Restore, CorruptFile> {
-    let mut restore = Restore::new(*name, manifest, hash_seed, S::PAGES)?;
+) -> Result<CheckpointReader, CorruptFile> {
+    let mut restore = CheckpointReader::new(*name, manifest, hash_seed, S::PAGES)?;
     restore.add_state(state)?;
     Ok(restore)
 }
@@ -462,10 +462,10 @@ fn begin_restore<S: DataStore>(
 /// Reads the records of a checkpoint, and builds the state. `names` lists all files in the directory.
 fn load<S: DataStore>(
     store: &S,
-    mut restore: Restore,
+    mut restore: CheckpointReader,
     names: &[FileName],
     on_progress: OnProgress<'_>,
-) -> Result<Restored, RecoverError<S::Error>> {
+) -> Result<RestoredState, RecoverError<S::Error>> {
     let (total, mut done) = (restore.bytes(), 0);
     on_progress("reading the checkpoint", 0, total);
     let step = store.memory().and_then(|memory| memory.start_step(total, restore.keys()));
@@ -487,16 +487,16 @@ fn load<S: DataStore>(
 /// # Errors
 /// An I/O error.
 pub fn create<S: DataStore>(
-    config: wal::Config,
+    config: wal::WalConfig,
     store: &S,
     none: &NoLog,
-    restored: Restored,
+    restored: RestoredState,
     salt: u64,
-    identity: Identity,
-) -> Result<Log, S::Error> {
+    identity: WalIdentity,
+) -> Result<RecoveredData, S::Error> {
     let (fresh, resume) = none.create(&config, salt, identity);
     let writer = write_fresh(config, store, &fresh, resume)?;
-    Ok(Log {
+    Ok(RecoveredData {
         identity,
         writer,
         restored,
@@ -512,10 +512,10 @@ pub fn create<S: DataStore>(
 /// # Errors
 /// An I/O error.
 pub fn create_after<S: DataStore>(
-    config: wal::Config,
+    config: wal::WalConfig,
     store: &S,
     salt: u64,
-    identity: Identity,
+    identity: WalIdentity,
     hard_state: raft::HardState,
     applied: (Term, LogIndex),
     entries: &[Entry],
@@ -526,14 +526,14 @@ pub fn create_after<S: DataStore>(
 
 /// Creates and fills the fresh segment, which must precede any other WAL write.
 pub(crate) fn write_fresh<S: DataStore>(
-    config: wal::Config,
+    config: wal::WalConfig,
     store: &S,
     fresh: &FreshSegment,
-    resume: Resume,
-) -> Result<Writer, S::Error> {
+    resume: ResumePoint,
+) -> Result<WalWriter, S::Error> {
     make_fresh(store, fresh)?;
     fill_fresh(store, fresh)?;
-    Ok(Writer::resume(config, resume))
+    Ok(WalWriter::resume(config, resume))
 }
 
 fn make_fresh<S: DataStore>(store: &S, fresh: &FreshSegment) -> Result<(), S::Error> {
@@ -558,7 +558,7 @@ fn fill_fresh<S: DataStore>(store: &S, fresh: &FreshSegment) -> Result<(), S::Er
     store.write_synced(fresh.number, 0, &fresh.header)
 }
 
-fn has_others(restored: &Restored, start: Option<&raft::Start>) -> bool {
+fn has_others(restored: &RestoredState, start: Option<&raft::StartState>) -> bool {
     let logged = start.iter().flat_map(|start| &start.entries);
     // The WAL also holds entries that the checkpoint already covers.
     let is_change = |entry: &&Entry| entry.kind == EntryKind::ConfChange && entry.index > restored.applied.1;
@@ -567,11 +567,11 @@ fn has_others(restored: &Restored, start: Option<&raft::Start>) -> bool {
 
 /// True if the membership includes other members, and may come from a snapshot that an earlier release installed
 /// incorrectly. A membership built from the WAL alone is always correct.
-pub fn may_have_wrong_members(restored: &Restored, start: Option<&raft::Start>) -> bool {
+pub fn may_have_wrong_members(restored: &RestoredState, start: Option<&raft::StartState>) -> bool {
     restored.identity.is_some() && has_others(restored, start)
 }
 
-impl Log {
+impl RecoveredData {
     /// True if Raft has to be bootstrapped, because the WAL has no entries yet.
     pub fn is_new(&self) -> bool {
         self.start.is_none()
@@ -637,22 +637,22 @@ impl Log {
     /// Returns an error if the WAL and the checkpoint contradict each other, or if there is no voter.
     ///
     /// # Panics
-    /// Panics if the WAL is new (see [`Log::is_new`]).
-    pub fn resume_raft(&mut self, config: raft::Config) -> Result<Raft, StartRejected> {
+    /// Panics if the WAL is new (see [`RecoveredData::is_new`]).
+    pub fn resume_raft(&mut self, config: raft::RaftConfig) -> Result<Raft, StartRejected> {
         let start = self.start.take().expect("a new log has nothing to resume");
         Raft::restart(config, start)
     }
 
     /// Starts Raft for a joining member that has no entries. It may already have voted, and must keep that vote.
-    pub fn join_raft(&self, config: raft::Config) -> Raft {
+    pub fn join_raft(&self, config: raft::RaftConfig) -> Raft {
         let hard_state = raft::HardState { commit: LogIndex(0), ..self.hard_state };
-        let start = raft::Start { hard_state, ..raft::Start::default() };
+        let start = raft::StartState { hard_state, ..raft::StartState::default() };
         Raft::restart(config, start).expect("nothing can't be wrong")
     }
 }
 
 /// Starts Raft for a member of a new cluster.
-pub fn bootstrap_raft(config: raft::Config, members: &[Member]) -> Raft {
+pub fn bootstrap_raft(config: raft::RaftConfig, members: &[Member]) -> Raft {
     let members = members.iter().map(|member| (MemberId(member.id), context::encode(member).into()));
     Raft::bootstrap(config, members.collect())
 }

@@ -11,7 +11,7 @@ use etchd_stdx::limits::log::REPLAY_BLOCK_BYTES;
 use etchd_stdx::types::LogIndex;
 
 /// Which payloads startup keeps, and where.
-pub(super) struct Payloads {
+pub(super) struct PayloadPolicy {
     /// Entries up to this index are verified, but not kept.
     unwanted: LogIndex,
     /// The last entry already assigned to memory or a file.
@@ -20,10 +20,10 @@ pub(super) struct Payloads {
     space: u64,
 }
 
-impl Payloads {
+impl PayloadPolicy {
     /// Keeps the payloads after `unwanted`, with the first `space` bytes in memory.
-    pub(super) fn after(unwanted: LogIndex, space: u64) -> Payloads {
-        Payloads { unwanted, placed: unwanted, space }
+    pub(super) fn after(unwanted: LogIndex, space: u64) -> PayloadPolicy {
+        PayloadPolicy { unwanted, placed: unwanted, space }
     }
 
     pub(super) fn is_wanted(&self, index: LogIndex) -> bool {
@@ -83,7 +83,7 @@ mod tests {
             files.borrow_mut().push(Bytes::copy_from_slice(bytes));
             files.borrow().last().cloned()
         };
-        let mut payloads = Payloads::after(LogIndex(1), 3 * HALF as u64 + 1);
+        let mut payloads = PayloadPolicy::after(LogIndex(1), 3 * HALF as u64 + 1);
         payloads.place(numbered(&mut read[..4]), copy);
         assert!(files.borrow().is_empty());
         payloads.place(numbered(&mut read[..6]), copy);
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn payloads_stay_if_no_file_can_be_made() {
         let mut read = vec![Bytes::from_static(b"one"), Bytes::from_static(b"two")];
-        Payloads::after(LogIndex(0), 1).place(numbered(&mut read), |_| None);
+        PayloadPolicy::after(LogIndex(0), 1).place(numbered(&mut read), |_| None);
         assert_eq!(read, ["one", "two"]);
     }
 }

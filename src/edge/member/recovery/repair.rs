@@ -4,16 +4,16 @@
 //! a peer confirms --> marker --> the data is set aside --> marker --> an empty WAL --> marker --> Raft runs
 //! ```
 //!
-//! Always true: nothing changes before a peer has responded. From then on a marker records the [`Floor`], so the
+//! Always true: nothing changes before a peer has responded. From then on a marker records the [`VoteFloor`], so the
 //! repair resumes after a crash at any step. The server and the simulator use the same steps.
 
-use super::payloads::Payloads;
-use super::{DataStore, Found, OnProgress, RecoverError, create, read_log, read_with, resume};
+use super::payloads::PayloadPolicy;
+use super::{DataStore, DataDirContent, OnProgress, RecoverError, create, read_log, read_with, resume};
 use etchd_consensus::cluster::change::apply_change;
-use etchd_consensus::raft::Floor;
+use etchd_consensus::raft::VoteFloor;
 use etchd_consensus::repair::{RepairMarker, RepairStage};
-use etchd_consensus::wal::{self, Lsn, Outcome, Rejected, Remains};
-use etchd_state::checkpoint::{Manifest, Replicated, Restore, Restored};
+use etchd_consensus::wal::{self, Lsn, RecoveryOutcome, WalError, IntactWalState};
+use etchd_state::checkpoint::{Manifest, ReplicatedState, CheckpointReader, RestoredState};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LogIndex;
 use etchd_store::files::FileName;
@@ -38,15 +38,15 @@ pub trait RepairStore: DataStore {
 
 /// A repair that needs the confirmation of the peers.
 #[derive(Clone, Debug)]
-pub struct Diagnosis {
+pub struct RepairDiagnosis {
     /// The proposed marker. Its members are those that the readable data still lists.
     pub marker: RepairMarker,
     /// True if the corrupt files cannot hide any further member.
     pub has_all_members: bool,
 }
 
-/// What to do about a [`Diagnosis`].
-pub enum Decision {
+/// What to do about a [`RepairDiagnosis`].
+pub enum RepairDecision {
     /// Proceed with this marker from [`RepairMarker::confirm`].
     Repair(RepairMarker),
     /// Read the files again.
@@ -61,14 +61,14 @@ pub enum Decision {
 /// # Errors
 /// An I/O error, or the reason why the data cannot be used.
 pub fn recover_or_repair<S: RepairStore>(
-    config: wal::Config,
+    config: wal::WalConfig,
     store: &S,
     seeds: &mut Prng,
     on_progress: OnProgress<'_>,
-    mut decide: impl FnMut(&Diagnosis) -> Decision,
-) -> Result<(Found, Option<RepairMarker>), RecoverError<S::Error>> {
+    mut decide: impl FnMut(&RepairDiagnosis) -> RepairDecision,
+) -> Result<(DataDirContent, Option<RepairMarker>), RecoverError<S::Error>> {
     let (hash_seed, mut has_reread) = (seeds.next_u64(), false);
-    let of_marker = |marker: &RepairMarker| Diagnosis { marker: marker.clone(), has_all_members: true };
+    let of_marker = |marker: &RepairMarker| RepairDiagnosis { marker: marker.clone(), has_all_members: true };
     loop {
         let copies = store.repair_markers().map_err(RecoverError::Store)?;
         let marker = copies.iter().find_map(|copy| RepairMarker::decode(copy));
@@ -82,16 +82,16 @@ pub fn recover_or_repair<S: RepairStore>(
             (Ok((restored, outcome)), None) => {
                 return Ok((resume(config, store, restored, outcome, on_progress)?, None));
             }
-            (Ok((_, Outcome::NoLog(_))), Some(marker)) if marker.stage == RepairStage::Rebuilding => {
+            (Ok((_, RecoveryOutcome::NoLog(_))), Some(marker)) if marker.stage == RepairStage::Rebuilding => {
                 RecoverError::LogMissing
             }
             (Ok(read), Some(mut marker)) => {
                 // A voter whose term the repair is waiting for may have been removed since.
                 if marker.floor.is_none() {
                     match decide(&of_marker(&marker)) {
-                        Decision::Repair(confirmed) => marker = confirmed,
-                        Decision::Recheck => continue,
-                        Decision::Stop => return Err(RecoverError::UnderRepair),
+                        RepairDecision::Repair(confirmed) => marker = confirmed,
+                        RepairDecision::Recheck => continue,
+                        RepairDecision::Stop => return Err(RecoverError::UnderRepair),
                     }
                 }
                 return rebuild(config, store, read, marker, &copies, seeds.next_u64());
@@ -107,10 +107,10 @@ pub fn recover_or_repair<S: RepairStore>(
             (RecoverError::UnderRepair, Some(marker)) => Some(of_marker(marker)),
             _ => diagnose(config, store, &error, marker.as_ref()).map_err(RecoverError::Store)?,
         };
-        match diagnosis.map_or(Decision::Stop, |diagnosis| decide(&diagnosis)) {
-            Decision::Repair(marker) => discard(store, marker).map_err(RecoverError::Store)?,
-            Decision::Recheck => {}
-            Decision::Stop => return Err(error),
+        match diagnosis.map_or(RepairDecision::Stop, |diagnosis| decide(&diagnosis)) {
+            RepairDecision::Repair(marker) => discard(store, marker).map_err(RecoverError::Store)?,
+            RepairDecision::Recheck => {}
+            RepairDecision::Stop => return Err(error),
         }
     }
 }
@@ -123,17 +123,17 @@ fn discard<S: RepairStore>(store: &S, marker: RepairMarker) -> Result<(), S::Err
 
 /// Resumes with the data that the repair has received so far.
 fn rebuild<S: RepairStore>(
-    config: wal::Config,
+    config: wal::WalConfig,
     store: &S,
-    (restored, outcome): (Restored, Outcome),
+    (restored, outcome): (RestoredState, RecoveryOutcome),
     marker: RepairMarker,
     copies: &[Vec<u8>],
     salt: u64,
-) -> Result<(Found, Option<RepairMarker>), RecoverError<S::Error>> {
+) -> Result<(DataDirContent, Option<RepairMarker>), RecoverError<S::Error>> {
     let log = match resume(config, store, restored, outcome, &mut |_, _, _| ())? {
-        Found::Log(log) if log.identity == marker.identity => *log,
-        Found::Log(_) => return Err(RecoverError::UnderRepair),
-        Found::Nothing(none, restored) => {
+        DataDirContent::Log(log) if log.identity == marker.identity => *log,
+        DataDirContent::Log(_) => return Err(RecoverError::UnderRepair),
+        DataDirContent::Nothing(none, restored) => {
             create(config, store, &none, *restored, salt, marker.identity).map_err(RecoverError::Store)?
         }
     };
@@ -141,20 +141,20 @@ fn rebuild<S: RepairStore>(
     if copies != [marker.encode(), marker.encode()] {
         store.write_marker(&marker).map_err(RecoverError::Store)?;
     }
-    Ok((Found::Log(Box::new(log)), Some(marker)))
+    Ok((DataDirContent::Log(Box::new(log)), Some(marker)))
 }
 
 /// Extracts what the corrupt data still proves. Returns `None` if the error is not corruption, or if the data's
 /// identity is unknown. `earlier` is the marker of a repair that the corruption interrupted.
 pub(super) fn diagnose<S: RepairStore>(
-    config: wal::Config,
+    config: wal::WalConfig,
     store: &S,
     error: &RecoverError<S::Error>,
     earlier: Option<&RepairMarker>,
-) -> Result<Option<Diagnosis>, S::Error> {
+) -> Result<Option<RepairDiagnosis>, S::Error> {
     let trusts_wal = match error {
         RecoverError::Store(error) if !S::is_unreadable(error) => return Ok(None),
-        RecoverError::Rejected(Rejected::Corrupt(wal::Corrupt {
+        RecoverError::Rejected(WalError::Corrupt(wal::CorruptionSite {
             corruption: wal::WalCorruption::ForeignSegment,
             ..
         }))
@@ -166,10 +166,10 @@ pub(super) fn diagnose<S: RepairStore>(
     };
     let mut names = store.names()?;
     names.sort_unstable();
-    let manifest = Restore::newest(&names).and_then(|name| Manifest::decode(&store.read(name).ok()?).ok());
+    let manifest = CheckpointReader::newest(&names).and_then(|name| Manifest::decode(&store.read(name).ok()?).ok());
     let mut states = names.iter().rev().filter(|name| matches!(name, FileName::State(_)));
-    let state = states.find_map(|name| Replicated::decode(&store.read(*name).ok()?).ok());
-    let (mut segments, mut remains) = (store.segments()?, Remains::default());
+    let state = states.find_map(|name| ReplicatedState::decode(&store.read(*name).ok()?).ok());
+    let (mut segments, mut remains) = (store.segments()?, IntactWalState::default());
     segments.sort_unstable();
     for (number, _) in segments {
         remains.add(&config, number, store.read_segment(number).ok().as_deref());
@@ -208,14 +208,14 @@ pub(super) fn diagnose<S: RepairStore>(
         is_mismatch: false,
         stage: RepairStage::MovingData,
     };
-    Ok(Some(Diagnosis { marker, has_all_members }))
+    Ok(Some(RepairDiagnosis { marker, has_all_members }))
 }
 
-/// The [`Floor`] of a WAL that recovery accepts. Unlike [`Remains`], recovery tolerates a torn last write.
-fn floor_of_whole_wal<S: DataStore>(config: wal::Config, store: &S, manifest: &Manifest) -> Option<Floor> {
-    let no_payloads = Payloads::after(LogIndex(u64::MAX), u64::MAX);
+/// The [`VoteFloor`] of a WAL that recovery accepts. Unlike [`IntactWalState`], recovery tolerates a torn last write.
+fn floor_of_whole_wal<S: DataStore>(config: wal::WalConfig, store: &S, manifest: &Manifest) -> Option<VoteFloor> {
+    let no_payloads = PayloadPolicy::after(LogIndex(u64::MAX), u64::MAX);
     match read_log(config, store, manifest.log, Some(no_payloads), &mut |_, _, _| ()).ok()? {
-        Outcome::Log(log) => Some(Floor { term: log.hard_state.term, last: log.last }),
-        Outcome::NoLog(_) => None,
+        RecoveryOutcome::Log(log) => Some(VoteFloor { term: log.hard_state.term, last: log.last }),
+        RecoveryOutcome::NoLog(_) => None,
     }
 }

@@ -2,13 +2,13 @@
 
 use std::error::Error;
 
-use super::{DataStore, Log, make_segment};
-use etchd_consensus::raft::Ticket;
-use etchd_consensus::wal::Writer;
-use etchd_platform::disk::{DataDirectory, DiskError, Throttle};
+use super::{DataStore, RecoveredData, make_segment};
+use etchd_consensus::raft::PersistTicket;
+use etchd_consensus::wal::WalWriter;
+use etchd_platform::disk::{DataDirectory, DiskError, JobThrottle};
 use etchd_state::apply::Applier;
 use etchd_state::apply::replay::replay;
-use etchd_state::checkpoint::{Checkpointer, Restored, Snapshot};
+use etchd_state::checkpoint::{Checkpointer, RestoredState, StateSnapshot};
 use etchd_store::files::FileJob;
 
 /// Applies the whole WAL, lets `edit` change the result, and makes that the member's checkpoint. After a
@@ -21,12 +21,12 @@ use etchd_store::files::FileJob;
 /// A file operation failed, or an entry cannot be applied.
 pub fn replace_state(
     data: &DataDirectory,
-    log: Log,
+    log: RecoveredData,
     lease_ttl_min: i64,
     edit: impl FnOnce(&mut Applier),
 ) -> Result<(), Box<dyn Error>> {
-    let Log { identity, mut writer, restored, start, .. } = log;
-    let Restored { store, replicated, applied, mut checkpointer, .. } = restored;
+    let RecoveredData { identity, mut writer, restored, start, .. } = log;
+    let RestoredState { store, replicated, applied, mut checkpointer, .. } = restored;
     let mut state = Applier::new(store, replicated, lease_ttl_min);
     for entry in start.iter().flat_map(|start| &start.entries).filter(|entry| entry.index > applied.1) {
         replay(&mut state, entry, None).map_err(|error| error.to_string())?;
@@ -40,7 +40,7 @@ pub fn replace_state(
     // An interrupted checkpoint may have left files to remove.
     run_jobs(data, &mut checkpointer)?;
     let (kv, replicated) = (state.store_mut().cut(), state.replicated());
-    checkpointer.begin(Snapshot { identity, applied, kv, replicated, log });
+    checkpointer.begin(StateSnapshot { identity, applied, kv, replicated, log });
     run_jobs(data, &mut checkpointer)?;
 
     // Remove the old segments, or a salvage would rebuild the old state from them if the manifest is ever lost.
@@ -52,9 +52,9 @@ pub fn replace_state(
 }
 
 /// Continues the WAL in a new segment, and returns its number.
-fn begin_segment(data: &DataDirectory, writer: &mut Writer) -> Result<u64, DiskError> {
+fn begin_segment(data: &DataDirectory, writer: &mut WalWriter) -> Result<u64, DiskError> {
     writer.end_segment();
-    writer.append(Ticket(1), None, Vec::new());
+    writer.append(PersistTicket(1), None, Vec::new());
     let (mut batch, mut segment) = (Vec::new(), 0);
     loop {
         if let Some(write) = writer.poll_write(&mut batch) {
@@ -75,7 +75,7 @@ fn run_jobs(data: &DataDirectory, checkpointer: &mut Checkpointer) -> Result<(),
     let files = data.files();
     while let Some(job) = checkpointer.poll_job(true) {
         let result = match job {
-            FileJob::Write { files: batch, .. } => files.write(batch, &Throttle::default()).map(drop),
+            FileJob::Write { files: batch, .. } => files.write(batch, &JobThrottle::default()).map(drop),
             FileJob::Rename { source, target } => files.rename(source, target),
             FileJob::SyncNames => files.sync_names(),
             FileJob::Remove { name, .. } => files.remove(name),

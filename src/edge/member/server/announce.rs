@@ -3,19 +3,19 @@
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::thread::Builder;
 
-use crate::config::{Config, Listen, ListenTarget, PEER_URL_DEFAULT};
-use etchd_clients::front::Serves;
+use crate::config::{ServerConfig, ListenerConfig, ListenTarget, PEER_URL_DEFAULT};
+use etchd_clients::front::ListenerRole;
 use etchd_consensus::cluster::{Member, urls};
-use etchd_consensus::wal::Identity;
+use etchd_consensus::wal::WalIdentity;
 use etchd_platform::log::{self, ROUTINE, SUMMARY};
-use etchd_platform::os::signals::Signal;
-use etchd_platform::reactor::pick::Kind;
+use etchd_platform::os::signals::StopSignal;
+use etchd_platform::reactor::pick::ReactorKind;
 use etchd_platform::tls;
 use etchd_stdx::types::LogIndex;
 use etchd_tool::output::quoted;
 
 /// Logs the version and the main settings, before the disk or the network is used.
-pub(crate) fn start(config: &Config) {
+pub(crate) fn start(config: &ServerConfig) {
     tracing::info!(
         etcd_version = etchd_consensus::cluster::ETCD_VERSION,
         git_sha = super::program::build(),
@@ -26,9 +26,9 @@ pub(crate) fn start(config: &Config) {
         shards_reason = config.threads.shards_reason,
         snapshot_count = config.sequencer.snapshot_count,
         snapshot_catchup_entries = config.sequencer.snapshot_catchup_entries,
-        listen_client_urls = ?urls(config, &[Serves::Clients, Serves::Grpc]),
-        listen_client_http_urls = ?urls(config, &[Serves::Http]),
-        listen_metrics_urls = ?urls(config, &[Serves::Metrics]),
+        listen_client_urls = ?urls(config, &[ListenerRole::Clients, ListenerRole::Grpc]),
+        listen_client_http_urls = ?urls(config, &[ListenerRole::Http]),
+        listen_metrics_urls = ?urls(config, &[ListenerRole::Metrics]),
         advertise_client_urls = ?config.addresses.advertise_client_urls,
         v2_deprecation = "write-only",
         "starting etchd"
@@ -36,13 +36,13 @@ pub(crate) fn start(config: &Config) {
 }
 
 /// The URLs of the client addresses that serve one of these kinds of clients.
-fn urls<'a>(config: &'a Config, serves: &[Serves]) -> Vec<&'a str> {
+fn urls<'a>(config: &'a ServerConfig, serves: &[ListenerRole]) -> Vec<&'a str> {
     let listens = config.addresses.listen_client.iter().filter(|listen| serves.contains(&listen.serves));
     listens.map(|listen| listen.url.as_str()).collect()
 }
 
 /// Logs the I/O backend, and which of its fast paths are in use.
-pub(crate) fn io(kind: Kind, fast_paths: &[(&'static str, bool)]) {
+pub(crate) fn io(kind: ReactorKind, fast_paths: &[(&'static str, bool)]) {
     let named =
         |used| -> Vec<&str> { fast_paths.iter().filter(|path| path.1 == used).map(|path| path.0).collect() };
     tracing::info!(target: ROUTINE, io = kind.name(), in_use = ?named(true), not_in_use = ?named(false), "kernel fast paths");
@@ -50,19 +50,19 @@ pub(crate) fn io(kind: Kind, fast_paths: &[(&'static str, bool)]) {
 
 /// Logs that all addresses are bound. Monitoring is already served at the addresses in `monitoring`, while clients
 /// wait. Scripts wait for the last of these lines.
-pub(crate) fn listening(config: &Config, member_id: u64, monitoring: &[String]) {
+pub(crate) fn listening(config: &ServerConfig, member_id: u64, monitoring: &[String]) {
     monitoring.iter().for_each(|address| tracing::info!(%address, "serving metrics"));
     tracing::info!(
         local_member_id = %format_args!("{member_id:x}"),
         initial_advertise_peer_urls = ?config.addresses.advertise_peer_urls,
         advertise_client_urls = ?config.addresses.advertise_client_urls,
-        listen_metrics_urls = ?urls(config, &[Serves::Metrics]),
+        listen_metrics_urls = ?urls(config, &[ListenerRole::Metrics]),
         "now serving peer/client/metrics"
     );
 }
 
 /// Warns if the data seems to belong to another member. As with etcd, this member continues as that one.
-pub(crate) fn differences(config: &Config, own: &Member) {
+pub(crate) fn differences(config: &ServerConfig, own: &Member) {
     let (own, name, advertised) =
         (own.clone(), config.cluster.name.clone(), config.addresses.advertise_peer_urls.clone());
     // The default means that the operator has not specified a peer URL.
@@ -115,7 +115,7 @@ fn lead_to_same_places(left: &[String], right: &[String]) -> bool {
 }
 
 /// Logs that this member's client URLs have been published to the cluster.
-pub(crate) fn published(config: &Config, identity: &Identity) {
+pub(crate) fn published(config: &ServerConfig, identity: &WalIdentity) {
     tracing::info!(
         local_member_id = %format_args!("{:x}", identity.member_id),
         local_member_attributes =
@@ -126,7 +126,7 @@ pub(crate) fn published(config: &Config, identity: &Identity) {
 }
 
 /// Logs that the member resumes from its WAL. With `is_forced` it drops the other members (`--force-new-cluster`).
-pub(crate) fn restart(identity: &Identity, committed: LogIndex, is_forced: bool) {
+pub(crate) fn restart(identity: &WalIdentity, committed: LogIndex, is_forced: bool) {
     tracing::info!(
         cluster_id = %format_args!("{:x}", identity.cluster_id),
         local_member_id = %format_args!("{:x}", identity.member_id),
@@ -140,44 +140,44 @@ pub(crate) fn restart(identity: &Identity, committed: LogIndex, is_forced: bool)
 ///
 /// `addresses` are the client addresses that are bound, such as `127.0.0.1:2379` or the path of a socket
 /// file. A port of 0 is replaced by the port that the kernel has chosen.
-pub(crate) fn ready(config: &Config, addresses: &[String]) {
-    let listens = config.addresses.listen_client.iter().filter(|listen| listen.serves != Serves::Metrics);
+pub(crate) fn ready(config: &ServerConfig, addresses: &[String]) {
+    let listens = config.addresses.listen_client.iter().filter(|listen| listen.serves != ListenerRole::Metrics);
     for (listen, address) in listens.clone().zip(addresses) {
         let traffic = match listen.serves {
-            Serves::Clients => "grpc+http",
-            Serves::Grpc => "grpc",
-            Serves::Http => "http",
-            Serves::Metrics => continue,
+            ListenerRole::Clients => "grpc+http",
+            ListenerRole::Grpc => "grpc",
+            ListenerRole::Http => "http",
+            ListenerRole::Metrics => continue,
         };
         tracing::info!(address = %address, "ready to serve client requests");
-        if listen.spoken != tls::Security::Tls {
+        if listen.spoken != tls::ListenerSecurity::Tls {
             tracing::info!(
                 traffic,
                 address = %address,
                 "serving client traffic insecurely; this is strongly discouraged!"
             );
         }
-        if listen.spoken != tls::Security::Plain {
+        if listen.spoken != tls::ListenerSecurity::Plain {
             tracing::info!(traffic, address = %address, "serving client traffic securely");
         }
     }
     tracing::info!(target: ROUTINE, "data is in {}", data_dir(config));
 }
 
-fn data_dir(config: &Config) -> String {
+fn data_dir(config: &ServerConfig) -> String {
     let given = &config.storage.layout.data_dir;
     std::path::absolute(given).as_ref().unwrap_or(given).display().to_string()
 }
 
 /// Logs a command with which an operator can try a new cluster. `addresses` are those of [`ready`].
-pub(crate) fn first_command(config: &Config, addresses: &[String]) {
+pub(crate) fn first_command(config: &ServerConfig, addresses: &[String]) {
     if let Some(options) = any_client_options(config, addresses) {
         tracing::info!(target: ROUTINE, "try it: etcdctl {options} put hello world");
     }
 }
 
 /// The addresses that are bound, in the form that [`ready`] describes.
-pub(crate) struct Bound<'a> {
+pub(crate) struct BoundAddresses<'a> {
     pub clients: &'a [String],
     pub peers: &'a [String],
     pub monitoring: &'a [String],
@@ -185,7 +185,7 @@ pub(crate) struct Bound<'a> {
 
 /// On a terminal, shows where the server listens, where its data is, and what to try next. A write is suggested
 /// only for a new cluster.
-pub(crate) fn summary(config: &Config, bound: &Bound<'_>, is_new: bool) {
+pub(crate) fn summary(config: &ServerConfig, bound: &BoundAddresses<'_>, is_new: bool) {
     if !log::is_for_people() {
         return;
     }
@@ -217,21 +217,21 @@ pub(crate) fn summary(config: &Config, bound: &Bound<'_>, is_new: bool) {
 }
 
 /// The options with which etcdctl reaches one of the addresses of [`ready`].
-fn any_client_options(config: &Config, addresses: &[String]) -> Option<String> {
-    let listens = config.addresses.listen_client.iter().filter(|listen| listen.serves != Serves::Metrics);
-    let mut served = listens.zip(addresses).filter(|(listen, _)| listen.serves != Serves::Http);
+fn any_client_options(config: &ServerConfig, addresses: &[String]) -> Option<String> {
+    let listens = config.addresses.listen_client.iter().filter(|listen| listen.serves != ListenerRole::Metrics);
+    let mut served = listens.zip(addresses).filter(|(listen, _)| listen.serves != ListenerRole::Http);
     served.find_map(|(listen, address)| client_options(config, listen, address))
 }
 
 /// The options with which etcdctl reaches an address. `None` if it needs files that this server does not
 /// know.
-fn client_options(config: &Config, listen: &Listen, address: &str) -> Option<String> {
+fn client_options(config: &ServerConfig, listen: &ListenerConfig, address: &str) -> Option<String> {
     if let ListenTarget::Unix(path) = &listen.target {
-        let is_plain = listen.spoken != tls::Security::Tls;
+        let is_plain = listen.spoken != tls::ListenerSecurity::Tls;
         return is_plain.then(|| format!("--endpoints={}", quoted(&format!("unix://{}", path.display()))));
     }
     let address = address.replace("[::]", "127.0.0.1").replace("0.0.0.0", "127.0.0.1");
-    if listen.spoken != tls::Security::Tls {
+    if listen.spoken != tls::ListenerSecurity::Tls {
         return Some(format!("--endpoints={address}"));
     }
     let settings = &config.security.clients.as_ref()?.settings;
@@ -244,7 +244,7 @@ fn client_options(config: &Config, listen: &Listen, address: &str) -> Option<Str
 }
 
 /// Logs that a signal has started a graceful shutdown.
-pub(crate) fn stop(signal: Signal) {
+pub(crate) fn stop(signal: StopSignal) {
     tracing::info!(signal = signal.name(), "received signal; shutting down");
 }
 

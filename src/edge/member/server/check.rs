@@ -11,14 +11,14 @@ use std::path::Path;
 
 use serde_json::{Map, Value as Json, json};
 
-use super::program::{Exit, print};
+use super::program::{ProcessExit, print};
 use super::repair;
-use crate::config::options::{Form, Options};
-use crate::config::{Bootstrap, Config, settings};
-use crate::examine::{Found, UNCHECKED, examine};
+use crate::config::options::{CheckFormat, FlagOptions};
+use crate::config::{BootstrapConfig, ServerConfig, settings};
+use crate::examine::{DataDirFindings, UNCHECKED, examine};
 use crate::import::StartFlags;
 use crate::listeners;
-use crate::tls_preflight::{self, Obstacle, Scope};
+use crate::tls_preflight::{self, TlsProblem, ProblemScope};
 use etchd_platform::disk::{DataDirectory, MEMBER, bytes_below, has_former_layout, is_in_use};
 use etchd_platform::log::LogOutput;
 use etchd_platform::os::system;
@@ -33,7 +33,7 @@ const WARNING: &str = "warning";
 
 /// The findings of a check.
 #[derive(Default)]
-struct Report {
+struct CheckReport {
     /// Each line's subject, such as `data`, and its text.
     lines: Vec<(&'static str, String)>,
     /// Why startup would fail, or leave the member unreachable.
@@ -42,7 +42,7 @@ struct Report {
     after_start: usize,
 }
 
-impl Report {
+impl CheckReport {
     fn add(&mut self, subject: &'static str, text: impl Into<String>) {
         self.lines.push((subject, text.into()));
     }
@@ -56,27 +56,27 @@ impl Report {
 }
 
 /// Runs all checks, and prints the report. The exit code is 0 if there is no problem.
-pub(super) fn check(options: &Options, config: &Config, form: Form) -> Exit {
+pub(super) fn check(options: &FlagOptions, config: &ServerConfig, form: CheckFormat) -> ProcessExit {
     let report = evaluate(config);
     let text = match form {
-        Form::Json => json_of(options, config, &report),
-        Form::Text if std::io::stdout().is_terminal() => wrapped(&text_of(options, &report), 13),
-        Form::Text => text_of(options, &report),
+        CheckFormat::Json => json_of(options, config, &report),
+        CheckFormat::Text if std::io::stdout().is_terminal() => wrapped(&text_of(options, &report), 13),
+        CheckFormat::Text => text_of(options, &report),
     };
     match print(&text) {
-        Exit::Code(0) if !report.problems.is_empty() => Exit::Code(1),
+        ProcessExit::Code(0) if !report.problems.is_empty() => ProcessExit::Code(1),
         other => other,
     }
 }
 
-fn evaluate(config: &Config) -> Report {
+fn evaluate(config: &ServerConfig) -> CheckReport {
     config.storage.memory_bytes.into_iter().for_each(memory::choose);
     if config.storage.memory_lock {
         mapped::turn_off();
     }
-    let mut report = Report::default();
+    let mut report = CheckReport::default();
     let data = check_data(config, &mut report);
-    let is_new = data == Data::New;
+    let is_new = data == StartupAction::New;
     if is_new {
         check_members(config, &mut report);
         let checked =
@@ -110,7 +110,7 @@ fn evaluate(config: &Config) -> Report {
     report
 }
 
-fn text_of(options: &Options, report: &Report) -> String {
+fn text_of(options: &FlagOptions, report: &CheckReport) -> String {
     let mut lines = vec![("flags", settings::given(options))];
     lines.extend(report.lines.iter().cloned());
     lines.extend(report.problems.iter().map(|problem| ("problem", problem.clone())));
@@ -123,7 +123,7 @@ fn text_of(options: &Options, report: &Report) -> String {
     lines.iter().map(|(subject, text)| format!("{subject:<12} {text}\n")).collect()
 }
 
-fn json_of(options: &Options, config: &Config, report: &Report) -> String {
+fn json_of(options: &FlagOptions, config: &ServerConfig, report: &CheckReport) -> String {
     let mut findings = Map::new();
     for (subject, text) in &report.lines {
         if let Json::Array(texts) = findings.entry(*subject).or_insert_with(|| json!([])) {
@@ -147,24 +147,24 @@ fn json_of(options: &Options, config: &Config, report: &Report) -> String {
 
 /// What startup would do with the data directory.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Data {
+enum StartupAction {
     New,
     Takeover,
     Other,
 }
 
-fn check_tls(config: &Config, data: Data, report: &mut Report) {
-    let begins_alone = |bootstrap: &Bootstrap| !bootstrap.joins && bootstrap.members.len() == 1;
+fn check_tls(config: &ServerConfig, data: StartupAction, report: &mut CheckReport) {
+    let begins_alone = |bootstrap: &BootstrapConfig| !bootstrap.joins && bootstrap.members.len() == 1;
     let is_alone = || match data {
-        Data::New => config.cluster.bootstrap.as_ref().is_ok_and(begins_alone),
+        StartupAction::New => config.cluster.bootstrap.as_ref().is_ok_and(begins_alone),
         _ => tls_preflight::is_alone(config),
     };
-    for Obstacle { what, advice, scope } in tls_preflight::takeover_obstacles(config) {
-        if scope == Scope::Peers && is_alone() {
+    for TlsProblem { what, advice, scope } in tls_preflight::takeover_obstacles(config) {
+        if scope == ProblemScope::Peers && is_alone() {
             report.add(WARNING, format!("{what}; {advice}"));
         } else {
             report.problems.push(format!("{what}; {advice}"));
-            report.after_start += usize::from(scope != Scope::Startup && data != Data::Takeover);
+            report.after_start += usize::from(scope != ProblemScope::Startup && data != StartupAction::Takeover);
         }
     }
     for text in tls_preflight::warnings(config) {
@@ -173,39 +173,39 @@ fn check_tls(config: &Config, data: Data, report: &mut Report) {
 }
 
 /// Checks the data directory.
-fn check_data(config: &Config, report: &mut Report) -> Data {
+fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction {
     let (directory, log) = (&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref());
     let data = DataDirectory::unlocked(directory, log);
     let (text, needed, data) =
         match examine(&config.storage.layout, StartFlags::of(config), &mut String::new()) {
-            Ok(Found::Repairable(problem)) if repair::is_allowed(config, &data) => {
+            Ok(DataDirFindings::Repairable(problem)) if repair::is_allowed(config, &data) => {
                 if let Err(error) = repair::check_disk_health(config, &data)
                     && !data.evidence().has_marker()
                 {
                     report.problems.push(format!("{problem}; {error}"));
-                    return Data::Other;
+                    return StartupAction::Other;
                 }
                 report.add(WARNING, problem);
-                ("startup repairs it from the peers".to_owned(), 0, Data::Other)
+                ("startup repairs it from the peers".to_owned(), 0, StartupAction::Other)
             }
-            Ok(Found::Repairable(problem)) | Err(problem) => {
+            Ok(DataDirFindings::Repairable(problem)) | Err(problem) => {
                 report.problems.push(problem);
-                return Data::Other;
+                return StartupAction::Other;
             }
-            Ok(Found::Own(verdict)) => (verdict, 0, Data::Other),
-            Ok(Found::Unchecked) => {
+            Ok(DataDirFindings::Own(verdict)) => (verdict, 0, StartupAction::Other),
+            Ok(DataDirFindings::Unchecked) => {
                 report.add(WARNING, format!("the data was {UNCHECKED}"));
-                ("not checked".to_owned(), 0, Data::Other)
+                ("not checked".to_owned(), 0, StartupAction::Other)
             }
-            Ok(Found::OfEtcd) => {
+            Ok(DataDirFindings::OfEtcd) => {
                 let bytes = bytes_below(&directory.join(MEMBER));
                 let text =
                     format!("etcd data, {} MiB: startup imports it and keeps the original", bytes >> 20);
-                (text, bytes, Data::Takeover)
+                (text, bytes, StartupAction::Takeover)
             }
-            Ok(Found::Nothing) => ("none yet: startup creates a new member".to_owned(), 0, Data::New),
+            Ok(DataDirFindings::Nothing) => ("none yet: startup creates a new member".to_owned(), 0, StartupAction::New),
         };
-    let is_new = data == Data::New;
+    let is_new = data == StartupAction::New;
     report.add("data", format!("{}: {text}", directory.display()));
     if has_former_layout(directory) {
         report.add(
@@ -252,7 +252,7 @@ fn check_disk(place: &Path, needed: u64) -> Result<String, String> {
     Ok(text)
 }
 
-fn check_members(config: &Config, report: &mut Report) {
+fn check_members(config: &ServerConfig, report: &mut CheckReport) {
     match (&config.cluster.bootstrap, &config.cluster.discovery) {
         (Ok(bootstrap), _) => {
             for member in &bootstrap.members {
@@ -281,12 +281,12 @@ mod tests {
     use super::*;
     use crate::config::arguments::from_arguments;
     use crate::import;
-    use etchd_platform::disk::Scratch;
+    use etchd_platform::disk::ScratchDir;
 
     /// The server starts with such a certificate, but no client accepts it.
     #[test]
     fn a_certificate_that_has_ended_is_a_warning() {
-        let scratch = Scratch::new("check-ended");
+        let scratch = ScratchDir::new("check-ended");
         let [certificate, key] = ["own.crt", "own.key"].map(|name| scratch.0.join(name));
         tls::generate(&certificate, &key, &["127.0.0.1".to_owned()], 1, Duration::ZERO)
             .expect("it is written");
@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn members_that_are_dropped_are_a_warning() {
-        let scratch = Scratch::new("check-forced");
+        let scratch = ScratchDir::new("check-forced");
         let warnings = |directory: &str, forced: bool| {
             let flags = format!(
                 "--data-dir={directory} --force-new-cluster={forced} --quota-backend-bytes=1000000 --listen-peer-urls=http://127.0.0.1:0 \
@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn data_of_etcd_that_a_start_would_reject_is_a_problem() {
-        let scratch = Scratch::new("check-etcd");
+        let scratch = ScratchDir::new("check-etcd");
         let directory = import::tests::member(&scratch);
         let problems = |more: &str| {
             let flags = format!(
@@ -346,7 +346,7 @@ mod tests {
 
     #[test]
     fn a_file_is_no_place_for_data() {
-        let scratch = Scratch::new("check-file");
+        let scratch = ScratchDir::new("check-file");
         let file = scratch.0.join("etchd.yaml");
         fs::write(&file, "").expect("it can be written");
         for place in [file.clone(), file.join("data")] {
@@ -356,7 +356,7 @@ mod tests {
 
     #[test]
     fn problems_are_named_and_nothing_changes() {
-        let scratch = Scratch::new("check");
+        let scratch = ScratchDir::new("check");
         let taken = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let taken = taken.local_addr().expect("it is bound");
         let directory = scratch.0.display().to_string();

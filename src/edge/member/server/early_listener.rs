@@ -8,7 +8,7 @@ use std::os::fd::AsFd;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crate::config::Config;
+use crate::config::ServerConfig;
 use crate::listeners;
 use crate::start::{PEER_ADDRESS, StartError};
 use etchd_platform::net::Listener;
@@ -17,7 +17,7 @@ use etchd_platform::os::system;
 use etchd_stdx::time::Monotonic;
 
 /// Binds the peer addresses.
-pub(super) fn bind_peers(config: &Config) -> Result<Vec<Listener>, StartError> {
+pub(super) fn bind_peers(config: &ServerConfig) -> Result<Vec<Listener>, StartError> {
     let targets = config.addresses.listen_peers(&config.security).map_err(StartError::Bootstrap)?;
     listeners::listen(targets.iter().map(|(target, _)| target), PEER_ADDRESS, config.addresses.shares_ports)
 }

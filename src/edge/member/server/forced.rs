@@ -3,21 +3,21 @@
 //! Starting with the flag writes a note file, and starting without it removes the file. While the file exists, the
 //! flag applies only if the other members cannot have a quorum.
 
-use crate::config::Config;
+use crate::config::ServerConfig;
 use crate::mixing::{check_forced_start, responds};
-use crate::recovery::Log;
+use crate::recovery::RecoveredData;
 use crate::start::StartError;
-use etchd_platform::disk::{DataDirectory, Note, has_generation, is_there};
-use etchd_platform::tls::Members;
+use etchd_platform::disk::{DataDirectory, NoteKind, has_generation, is_there};
+use etchd_platform::tls::PeerTls;
 
 /// True if the flag is set, and was also set at the previous startup.
-pub(super) fn is_repeated(config: &Config) -> bool {
+pub(super) fn is_repeated(config: &ServerConfig) -> bool {
     config.cluster.force_new_cluster
-        && is_there(Note::ForcedStart.file(&config.storage.layout.data_dir).path())
+        && is_there(NoteKind::ForcedStart.file(&config.storage.layout.data_dir).path())
 }
 
 /// Checks the first startup after a release that wrote no note file, when the flag may also be a leftover.
-pub(super) fn check_upgrade(config: &Config, log: &Log, secure: Option<&Members>) -> Result<(), StartError> {
+pub(super) fn check_upgrade(config: &ServerConfig, log: &RecoveredData, secure: Option<&PeerTls>) -> Result<(), StartError> {
     let is_known = is_repeated(config) || has_generation(&config.storage.layout.data_dir);
     if is_known || !config.cluster.force_new_cluster {
         return Ok(());
@@ -26,19 +26,19 @@ pub(super) fn check_upgrade(config: &Config, log: &Log, secure: Option<&Members>
 }
 
 /// Removes the note file when starting without the flag, even if the member never becomes ready.
-pub(super) fn forget(config: &Config) -> Result<(), StartError> {
-    let note = Note::ForcedStart.file(&config.storage.layout.data_dir);
+pub(super) fn forget(config: &ServerConfig) -> Result<(), StartError> {
+    let note = NoteKind::ForcedStart.file(&config.storage.layout.data_dir);
     note.remove().map_err(|error| StartError::Data { doing: "remove", path: note.path().to_owned(), error })
 }
 
 /// True if the member elects itself without first listening for a leader. A possibly leftover flag does so only if
 /// there are other members to drop, because the disk may be an old copy.
-pub(super) fn skips_listening(config: &Config, log: &Log) -> bool {
+pub(super) fn skips_listening(config: &ServerConfig, log: &RecoveredData) -> bool {
     config.cluster.force_new_cluster && !log.is_new() && (log.has_others() || !is_repeated(config))
 }
 
 /// Marks the data as restored if this startup is forced. Returns true if the data counts as restored.
-pub(super) fn settle_restored(config: &Config, data: &DataDirectory) -> bool {
+pub(super) fn settle_restored(config: &ServerConfig, data: &DataDirectory) -> bool {
     let is_recorded = is_there(data.restored_note().path());
     // A member on a full disk has to start, so that data can be deleted.
     if config.cluster.force_new_cluster
@@ -52,8 +52,8 @@ pub(super) fn settle_restored(config: &Config, data: &DataDirectory) -> bool {
 }
 
 /// Writes the note file, after the other members are removed and before a client can add one.
-pub(super) fn record(config: &Config) {
-    let note = Note::ForcedStart.file(&config.storage.layout.data_dir);
+pub(super) fn record(config: &ServerConfig) {
+    let note = NoteKind::ForcedStart.file(&config.storage.layout.data_dir);
     // A member on a full disk has to start, so that data can be deleted.
     if !is_there(note.path())
         && let Err(error) = note.write("")
@@ -64,7 +64,7 @@ pub(super) fn record(config: &Config) {
 }
 
 /// True if the flag is a leftover that this startup must ignore.
-pub(super) fn is_left_over(config: &Config, log: &Log, secure: Option<&Members>) -> bool {
+pub(super) fn is_left_over(config: &ServerConfig, log: &RecoveredData, secure: Option<&PeerTls>) -> bool {
     if !is_repeated(config) {
         return false;
     }

@@ -7,22 +7,22 @@ use std::time::Duration;
 
 use serde_json::Value as Json;
 
-use crate::config::discovery::Source;
-use crate::config::security::Tls;
-use crate::config::{Bootstrap, Config, first_address, have_same_urls};
+use crate::config::discovery::DiscoverySource;
+use crate::config::security::TlsConfig;
+use crate::config::{BootstrapConfig, ServerConfig, first_address, have_same_urls};
 use crate::discovery;
 use crate::listeners::ClientListeners;
 use crate::mixing;
 use crate::peer_client::{SHORT_TIMEOUT, get, not_a_member, request};
 use crate::start::StartError;
 use etchd_consensus::cluster::context::decode_list;
-use etchd_consensus::cluster::joining::{Incompatible, Versions, check_versions};
+use etchd_consensus::cluster::joining::{JoinError, MemberVersions, check_versions};
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, Member, urls};
 use etchd_platform::disk::may_have_data;
-use etchd_platform::log::progress::Waiting;
+use etchd_platform::log::progress::StartupNotifier;
 use etchd_platform::os::clock::Clock;
-use etchd_platform::tls::{Failure, Members};
-use etchd_protocol::wire::http1::Response;
+use etchd_platform::tls::{TlsFailure, PeerTls};
+use etchd_protocol::wire::http1::ResponseHead;
 
 /// The timeout for a request to a member, as in etcd.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,7 +35,7 @@ const ELECTIONS_AWAITED: u32 = 6;
 ///
 /// # Errors
 /// See [`mixing::check_join`].
-pub(super) fn check_etcd_members(config: &Config, secure: Option<&Members>) -> Result<(), StartError> {
+pub(super) fn check_etcd_members(config: &ServerConfig, secure: Option<&PeerTls>) -> Result<(), StartError> {
     let Ok(bootstrap) = &config.cluster.bootstrap else { return Ok(()) };
     if !bootstrap.joins || may_have_data(&config.storage.layout.data_dir) {
         return Ok(());
@@ -54,14 +54,14 @@ pub(super) fn check_etcd_members(config: &Config, secure: Option<&Members>) -> R
 /// # Errors
 /// Returns an error if they cannot be found, or do not accept this member.
 pub(super) fn discover_members(
-    config: &mut Config,
+    config: &mut ServerConfig,
     listeners: &mut ClientListeners,
 ) -> Result<(), StartError> {
-    let _waiting = Waiting::begin("discovering the other members");
+    let _waiting = StartupNotifier::begin("discovering the other members");
     if let Some(discovery) = &config.cluster.discovery {
         let found = discovery::find(discovery)?;
-        let is_trusted = |peers: &Tls| peers.settings.authorities.is_some();
-        if let Source::Records { domain, .. } = &discovery.source
+        let is_trusted = |peers: &TlsConfig| peers.settings.authorities.is_some();
+        if let DiscoverySource::Records { domain, .. } = &discovery.source
             && let Some(members) = &mut listeners.members
             && !config.security.peers.as_ref().is_some_and(is_trusted)
             && found.members.iter().flat_map(|member| &member.peer_urls).any(|url| urls::is_secure(url))
@@ -92,7 +92,7 @@ pub(super) fn discover_members(
 ///
 /// # Errors
 /// Returns an error if another member knows this one.
-fn check_new(bootstrap: &Bootstrap, secure: Option<&Members>) -> Result<(), StartError> {
+fn check_new(bootstrap: &BootstrapConfig, secure: Option<&PeerTls>) -> Result<(), StartError> {
     let found =
         urls_of_others(bootstrap).iter().find_map(|url| request_members(url, secure, SHORT_TIMEOUT).ok());
     if found.is_some_and(|(_, members)| has_started(bootstrap.member_id, &members)) {
@@ -111,7 +111,7 @@ fn check_new(bootstrap: &Bootstrap, secure: Option<&Members>) -> Result<(), Star
 ///
 /// # Errors
 /// Returns an error if no other member leads within `ELECTIONS_AWAITED` election timeouts.
-fn check_return(found: &Bootstrap, secure: Option<&Members>, election: Duration) -> Result<(), StartError> {
+fn check_return(found: &BootstrapConfig, secure: Option<&PeerTls>, election: Duration) -> Result<(), StartError> {
     // Only the leader responds with "lease not found". An empty request refers to lease 0, which never exists.
     let leads = |url: &&String| {
         let response = request("POST", url, "/leases", secure, SHORT_TIMEOUT);
@@ -146,7 +146,7 @@ fn bootstrapped(member_id: u64, advice: &str) -> StartError {
     rejected(&format!("member {member_id:x} has already been bootstrapped"), advice)
 }
 
-fn urls_of_others(bootstrap: &Bootstrap) -> Vec<&String> {
+fn urls_of_others(bootstrap: &BootstrapConfig) -> Vec<&String> {
     let others = bootstrap.members.iter().filter(|member| member.id != bootstrap.member_id);
     let mut urls: Vec<&String> = others.flat_map(|member| &member.peer_urls).collect();
     urls.sort_unstable();
@@ -158,7 +158,7 @@ fn urls_of_others(bootstrap: &Bootstrap) -> Vec<&String> {
 ///
 /// # Errors
 /// Returns an error if no peer responds, or if their members differ from those in `--initial-cluster`.
-fn find_cluster(bootstrap: Bootstrap, secure: Option<&Members>) -> Result<Bootstrap, StartError> {
+fn find_cluster(bootstrap: BootstrapConfig, secure: Option<&PeerTls>) -> Result<BootstrapConfig, StartError> {
     let (mut mismatch, mut advice) = (None, None);
     // Try them all, because a peer may not know of this member yet.
     for url in urls_of_others(&bootstrap) {
@@ -177,7 +177,7 @@ fn find_cluster(bootstrap: Bootstrap, secure: Option<&Members>) -> Result<Bootst
         match find_own(&bootstrap, &members) {
             Ok(member_id) => {
                 check_compatible(member_id, &members, secure)?;
-                return Ok(Bootstrap { cluster_id, member_id, members, ..bootstrap });
+                return Ok(BootstrapConfig { cluster_id, member_id, members, ..bootstrap });
             }
             Err(what) => mismatch = Some(rejected(what, ADVICE)),
         }
@@ -194,7 +194,7 @@ fn find_cluster(bootstrap: Bootstrap, secure: Option<&Members>) -> Result<Bootst
 ///
 /// # Errors
 /// Returns an error if this server is not compatible with the cluster.
-fn check_compatible(member_id: u64, members: &[Member], secure: Option<&Members>) -> Result<(), StartError> {
+fn check_compatible(member_id: u64, members: &[Member], secure: Option<&PeerTls>) -> Result<(), StartError> {
     let others = members.iter().filter(|member| member.id != member_id);
     let request = |member: &Member, path| {
         let mut responses = member.peer_urls.iter().filter_map(|url| get(url, path, secure, TIMEOUT).ok());
@@ -203,11 +203,11 @@ fn check_compatible(member_id: u64, members: &[Member], secure: Option<&Members>
     let responses: Vec<Json> = others.clone().filter_map(|member| request(member, "/version")).collect();
     let versions = responses.iter().map(|response| {
         let text = |name| response.get(name).and_then(Json::as_str).unwrap_or_default();
-        Versions { server: text("etcdserver"), cluster: text("etcdcluster") }
+        MemberVersions { server: text("etcdserver"), cluster: text("etcdcluster") }
     });
     let is_downgraded = || others.clone().find_map(|member| request(member, "/downgrade/enabled")?.as_bool());
     let checked = match check_versions(ETCD_CLUSTER_VERSION, versions) {
-        Ok(()) if is_downgraded() == Some(true) => Err(Incompatible::Downgrading),
+        Ok(()) if is_downgraded() == Some(true) => Err(JoinError::Downgrading),
         checked => checked,
     };
     checked
@@ -215,7 +215,7 @@ fn check_compatible(member_id: u64, members: &[Member], secure: Option<&Members>
 }
 
 /// This member's ID in `members`, provided that they match `--initial-cluster`.
-fn find_own(named: &Bootstrap, members: &[Member]) -> Result<u64, &'static str> {
+fn find_own(named: &BootstrapConfig, members: &[Member]) -> Result<u64, &'static str> {
     let is_same = |named: &Member, known: &Member| have_same_urls(named, known, &first_address);
     if members.len() != named.members.len() {
         return Err("error validating peerURLs: member count is unequal");
@@ -236,14 +236,14 @@ fn rejected(what: &str, advice: &str) -> StartError {
 /// Requests the cluster ID and the member list from a member.
 pub(super) fn request_members(
     url: &str,
-    secure: Option<&Members>,
+    secure: Option<&PeerTls>,
     timeout: Duration,
-) -> Result<(u64, Vec<Member>), Failure> {
+) -> Result<(u64, Vec<Member>), TlsFailure> {
     let (response, members) = get(url, "/members", secure, timeout)?;
     decode_cluster(&response, &members).ok_or_else(not_a_member)
 }
 
-fn decode_cluster(response: &Response, members: &[u8]) -> Option<(u64, Vec<Member>)> {
+fn decode_cluster(response: &ResponseHead, members: &[u8]) -> Option<(u64, Vec<Member>)> {
     let cluster = std::str::from_utf8(response.field("x-etcd-cluster-id")?).ok()?;
     let cluster = u64::from_str_radix(cluster, 16).ok()?;
     Some((cluster, decode_list(members)?))

@@ -30,44 +30,44 @@ use std::time::Duration;
 
 use self::early_listener::{EarlyListener, bind_peers};
 use self::join::discover_members;
-pub use self::program::{EXIT_LOG_FAILED, Exit, run, run_with};
+pub use self::program::{EXIT_LOG_FAILED, ProcessExit, run, run_with};
 use self::threads::CoreThreads;
-use crate::config::flags::{GATES, Gate};
+use crate::config::flags::{GATES, FeatureGate};
 use crate::config::threads::receive_buffers_max;
-use crate::config::{Config, Listen};
+use crate::config::{ServerConfig, ListenerConfig};
 use crate::housekeeping::Housekeeping;
 use crate::housekeeping::quota::QuotaNote;
 use crate::import;
 use crate::listeners::{self, ClientListeners, connections_max};
-use crate::recovery::{self, Log, data_error, log_is_gone, raft_error};
-use crate::shard::assemble::{Wiring, assemble};
-use crate::shard::{Links, Loop, Stopped};
-use crate::start::{CORRUPTION_ADVICE, StartError, Stop, WRONG_LIST_ADVICE};
+use crate::recovery::{self, RecoveredData, data_error, log_is_gone, raft_error};
+use crate::shard::assemble::{CoreWiring, assemble};
+use crate::shard::{PeerLinks, EventLoop, LoopExit};
+use crate::start::{CORRUPTION_ADVICE, StartError, StopReason, WRONG_LIST_ADVICE};
 use crate::status::http::NO_DATA;
-use crate::status::metrics::Feature;
+use crate::status::metrics::FeatureMetric;
 use crate::traces;
-use etchd_clients::front::{self, Serves};
+use etchd_clients::front::{self, ListenerRole};
 use etchd_consensus::cluster::ETCD_VERSION;
 use etchd_consensus::peers;
 use etchd_consensus::raft::{self, MemberId, Raft};
 use etchd_consensus::repair::RepairMarker;
-use etchd_consensus::wal::Identity;
-use etchd_platform::disk::{DataDirectory, Mirror, advance_generation, is_in_use, write_placeholder};
+use etchd_consensus::wal::WalIdentity;
+use etchd_platform::disk::{DataDirectory, WalMirror, advance_generation, is_in_use, write_placeholder};
 use etchd_platform::io::Waker;
-use etchd_platform::log::progress::{Progress, Unit, Waiting};
+use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit, StartupNotifier};
 use etchd_platform::net::{ListenAddress, Listener};
 use etchd_platform::os::background;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::mapped;
 use etchd_platform::os::memory;
 use etchd_platform::os::restart;
-use etchd_platform::os::signals::{self, Signals};
+use etchd_platform::os::signals::{self, StopSignals};
 use etchd_platform::os::system;
 use etchd_platform::profile;
-use etchd_platform::reactor::epoll::Epoll;
+use etchd_platform::reactor::epoll::EpollReactor;
 use etchd_platform::reactor::host::{HostIo, HostOptions};
-use etchd_platform::reactor::pick::{self, Kind, Preference};
-use etchd_platform::reactor::ring::{Features, Ring};
+use etchd_platform::reactor::pick::{self, ReactorKind, ReactorPreference};
+use etchd_platform::reactor::ring::{RingFeatures, RingReactor};
 use etchd_platform::tls;
 use etchd_protocol::session;
 use etchd_sequencer::etcd::received::SharedOutputs;
@@ -83,8 +83,8 @@ use etchd_stdx::types::LogIndex;
 const TURN_NANOSECONDS: u64 = 100_000;
 
 /// The process-wide settings, determined before the data directory is opened.
-struct Process {
-    config: Config,
+struct ProcessSettings {
+    config: ServerConfig,
     connections_max: u64,
     /// The CPUs to pin the cores' threads to, or empty without pinning.
     cpus: Vec<usize>,
@@ -94,7 +94,7 @@ struct Process {
 ///
 /// # Errors
 /// Why it did not start.
-pub fn serve(config: Config) -> Result<Stop, StartError> {
+pub fn serve(config: ServerConfig) -> Result<StopReason, StartError> {
     // This raises the open file limit, so it must precede anything that opens files.
     let connections_max = connections_max(&config)?;
     set_up_memory(&config);
@@ -129,18 +129,18 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
         import::has_received(&config).then(|| ClientListeners::open(&config, connections_max, Some(NO_DATA)));
     let listeners = listeners.transpose()?;
     import::prepare_data_dir(&config, listeners.is_some())?;
-    let stop = choose_io_and_serve(&Process { config, connections_max, cpus }, listeners)?;
+    let stop = choose_io_and_serve(&ProcessSettings { config, connections_max, cpus }, listeners)?;
     traces::finish();
     Ok(stop)
 }
 
 /// Waits, as etcd does, until no other server holds the data directory. With `--socket-reuse-port`, a successor is
 /// deliberately started before its predecessor stops.
-fn await_predecessor(config: &Config) {
+fn await_predecessor(config: &ServerConfig) {
     const WHAT: &str = "waiting for the server that is using the data directory to exit";
     if is_in_use(&config.storage.layout.data_dir) {
         tracing::warn!(data_dir = %config.storage.layout.data_dir.display(), "{WHAT}");
-        let _waiting = Waiting::begin(WHAT);
+        let _waiting = StartupNotifier::begin(WHAT);
         // This does not spin, because each check briefly waits for the lock.
         while is_in_use(&config.storage.layout.data_dir) {}
     }
@@ -148,23 +148,23 @@ fn await_predecessor(config: &Config) {
 
 /// Selects the I/O backend and serves with it, falling back to epoll if allowed.
 fn choose_io_and_serve(
-    process: &Process,
+    process: &ProcessSettings,
     mut listeners: Option<ClientListeners>,
-) -> Result<Stop, StartError> {
+) -> Result<StopReason, StartError> {
     let preference = process.config.threads.io;
     let choice =
-        pick::choose(preference, Features::probe).map_err(|error| StartError::SetUp(Kind::Uring, error))?;
+        pick::choose(preference, RingFeatures::probe).map_err(|error| StartError::SetUp(ReactorKind::Uring, error))?;
     if let Some(warning) = &choice.warning {
         tracing::warn!("{warning}");
     }
-    if choice.kind == Kind::Epoll {
-        return serve_by::<Epoll>(Kind::Epoll, process, &mut listeners);
+    if choice.kind == ReactorKind::Epoll {
+        return serve_by::<EpollReactor>(ReactorKind::Epoll, process, &mut listeners);
     }
-    match serve_by::<Ring>(Kind::Uring, process, &mut listeners) {
+    match serve_by::<RingReactor>(ReactorKind::Uring, process, &mut listeners) {
         // Resource limits may allow the probe's ring, but not one per core or everything registered with them.
-        Err(StartError::SetUp(_, error)) if preference == Preference::Auto => {
+        Err(StartError::SetUp(_, error)) if preference == ReactorPreference::Auto => {
             tracing::warn!("{}", pick::falls_back(&error));
-            serve_by::<Epoll>(Kind::Epoll, process, &mut listeners)
+            serve_by::<EpollReactor>(ReactorKind::Epoll, process, &mut listeners)
         }
         other => other,
     }
@@ -172,11 +172,11 @@ fn choose_io_and_serve(
 
 /// Serves with one I/O backend. `listeners` is consumed only once the backend has been set up.
 fn serve_by<I: HostIo>(
-    kind: Kind,
-    process: &Process,
+    kind: ReactorKind,
+    process: &ProcessSettings,
     listeners: &mut Option<ClientListeners>,
-) -> Result<Stop, StartError> {
-    let Process { connections_max, cpus, .. } = process;
+) -> Result<StopReason, StartError> {
+    let ProcessSettings { connections_max, cpus, .. } = process;
     let mut config = process.config.clone();
     let opened = match listeners.take() {
         Some(opened) => opened,
@@ -186,7 +186,7 @@ fn serve_by<I: HostIo>(
     join::check_etcd_members(&config, opened.members.as_ref())?;
     let mut data = open_data(&config)?;
     let outputs = SharedOutputs::default();
-    data.set_installer(Arc::new(import::Installer::new(&data, outputs.clone())));
+    data.set_installer(Arc::new(import::SnapshotInstaller::new(&data, outputs.clone())));
     let has_none = data.log().segments().map_err(data_error)?.is_empty();
     if has_none {
         match data.former_log().map_err(data_error)? {
@@ -224,7 +224,7 @@ fn serve_by<I: HostIo>(
         note_checked_members(&data);
     }
     if config.storage.mirror_wal {
-        let mirror = Mirror::open(&config.storage.layout.data_dir, log.identity, log.last_index());
+        let mirror = WalMirror::open(&config.storage.layout.data_dir, log.identity, log.last_index());
         data.set_mirror(mirror.map_err(data_error)?);
     }
     // This must precede starting the other threads, because they inherit it.
@@ -243,7 +243,7 @@ fn serve_by<I: HostIo>(
 }
 
 /// The CPUs to pin the threads to. Empty without `--pin`, or if there are fewer CPUs than shards.
-fn cpus(config: &Config) -> Vec<usize> {
+fn cpus(config: &ServerConfig) -> Vec<usize> {
     if !config.threads.pin {
         return Vec::new();
     }
@@ -266,7 +266,7 @@ fn pin_error(error: std::io::Error) -> StartError {
     }
 }
 
-fn open_data(config: &Config) -> Result<DataDirectory, StartError> {
+fn open_data(config: &ServerConfig) -> Result<DataDirectory, StartError> {
     let data = DataDirectory::open(&config.storage.disk()).map_err(data_error)?;
     let data_dir = &config.storage.layout.data_dir;
     if !config.storage.mirror_wal
@@ -283,19 +283,19 @@ fn open_data(config: &Config) -> Result<DataDirectory, StartError> {
 }
 
 /// Advances the generation, so that every earlier copy of the data directory is recognizable as outdated.
-fn note_generation(config: &Config) {
+fn note_generation(config: &ServerConfig) {
     if let Err(error) = advance_generation(&config.storage.layout, Clock.unix_millis()) {
         tracing::warn!(%error, "failed to update the generation of the data directory");
     }
 }
 
 /// True if the member drops its previous peers (`--force-new-cluster`).
-fn leaves_others(config: &Config, log: &Log) -> bool {
+fn leaves_others(config: &ServerConfig, log: &RecoveredData) -> bool {
     config.cluster.force_new_cluster && !log.is_new() && log.has_others()
 }
 
 /// An unlocked handle to the data directory, for use after the first core has taken the locked one.
-fn files(config: &Config) -> DataDirectory {
+fn files(config: &ServerConfig) -> DataDirectory {
     DataDirectory::unlocked(&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref())
 }
 
@@ -309,17 +309,17 @@ fn note_checked_members(data: &DataDirectory) {
 
 /// Resumes Raft from the WAL, or starts it for a new member. `listened` is how long no peer has connected.
 fn start_raft(
-    config: &Config,
-    log: &mut Log,
+    config: &ServerConfig,
+    log: &mut RecoveredData,
     marker: Option<&RepairMarker>,
     listened: Duration,
 ) -> Result<Raft, StartError> {
     let is_local = log.is_new() && marker.is_none() && config.addresses.has_only_local_peers();
     let saved =
         if is_local { config.sequencer.election.saturating_sub(raft::LOCAL_PEERS_WAIT) } else { listened };
-    let standard = raft::Config {
+    let standard = raft::RaftConfig {
         listened_ticks: saved.div_duration_f64(config.sequencer.heartbeat) as u32,
-        ..raft::Config::standard(MemberId(log.identity.member_id), Clock.entropy_u64())
+        ..raft::RaftConfig::standard(MemberId(log.identity.member_id), Clock.entropy_u64())
     };
     if config.cluster.force_new_cluster {
         log.check_own_membership()?;
@@ -332,7 +332,7 @@ fn start_raft(
     let forces_sole_vote = forced::skips_listening(config, log);
     let repair = marker.map(RepairMarker::for_raft);
     let raft_config =
-        config.sequencer.raft(raft::Config { doubts_members, forces_sole_vote, repair, ..standard });
+        config.sequencer.raft(raft::RaftConfig { doubts_members, forces_sole_vote, repair, ..standard });
     if is_forced {
         log.leave_others();
     }
@@ -354,18 +354,18 @@ fn start_raft(
 
 /// Sets up the peer connections. A single member needs them too, because another one may join.
 fn links(
-    config: &Config,
-    log: &Log,
+    config: &ServerConfig,
+    log: &RecoveredData,
     marker: Option<&RepairMarker>,
-    secure: Option<tls::Members>,
+    secure: Option<tls::PeerTls>,
     jwt: Option<Arc<Jwt>>,
     waker: Waker,
     outputs: SharedOutputs,
-) -> Result<Links, StartError> {
+) -> Result<PeerLinks, StartError> {
     let bootstrap = config.cluster.bootstrap.as_ref().ok();
     let targets = config.addresses.listen_peers(&config.security).map_err(StartError::Bootstrap)?;
     let spoken = targets.iter().map(|(_, spoken)| *spoken).collect();
-    let peers = peers::Config {
+    let peers = peers::PeerConfig {
         member: MemberId(log.identity.member_id),
         cluster: log.identity.cluster_id,
         version: ETCD_VERSION.to_owned(),
@@ -379,9 +379,9 @@ fn links(
             listeners::handshakes("peer", secure.server(), limits::tls::MEMBER_THREADS, 1, spoken)?
                 .clients(waker)
         }
-        None => tls::Clients::default(),
+        None => tls::TlsClients::default(),
     };
-    let mut links = Links::new(peers, secure, accepted, jwt, outputs);
+    let mut links = PeerLinks::new(peers, secure, accepted, jwt, outputs);
     // Only a new member has fetched its peers' IDs. IDs derived from the flags may match no member, and would be
     // dialled forever.
     if let Some(marker) = marker {
@@ -393,14 +393,14 @@ fn links(
 }
 
 fn run_member<I: HostIo>(
-    config: Config,
-    (mut log, marker, early): (Log, Option<RepairMarker>, Option<EarlyListener>),
+    config: ServerConfig,
+    (mut log, marker, early): (RecoveredData, Option<RepairMarker>, Option<EarlyListener>),
     io: I,
     threads: CoreThreads,
     listener_set: ClientListeners,
     outputs: SharedOutputs,
-    process: &Process,
-) -> Result<Stop, StartError> {
+    process: &ProcessSettings,
+) -> Result<StopReason, StartError> {
     let cpu = process.cpus.first().copied();
     let secure = listener_set.handshakes(&config)?;
     let ClientListeners { mut listeners, members, jwt, connections_max, monitoring, rejecting, .. } =
@@ -419,19 +419,19 @@ fn run_member<I: HostIo>(
     let ids = RequestIds::new(identity.member_id, Clock.unix_millis());
     let mut seeds = Prng::new(Clock.entropy_u64());
     let quota = QuotaNote::new(&config);
-    let settings = node::Settings { quota_bytes: quota.at_start(), ..config.settings() };
+    let settings = node::RuntimeSettings { quota_bytes: quota.at_start(), ..config.settings() };
     let housekeeping = Housekeeping::new(&config, log.restored.store.revision());
-    let node_config = config.sequencer.node(node::Config {
+    let node_config = config.sequencer.node(node::NodeConfig {
         name: config.cluster.name.clone(),
         client_urls: config.addresses.advertise_client_urls.clone(),
         settings,
         token_ttl: config.credentials.token_ttl,
-        ..node::Config::standard(identity.member_id)
+        ..node::NodeConfig::standard(identity.member_id)
     });
     let front_config = front_config(&config, identity, ids, jwt, &mut seeds);
     let feature =
-        |(gate, is_on): (&Gate, &bool)| Feature { name: gate.name, stage: gate.stage_name(), is_on: *is_on };
-    let wiring = Wiring {
+        |(gate, is_on): (&FeatureGate, &bool)| FeatureMetric { name: gate.name, stage: gate.stage_name(), is_on: *is_on };
+    let wiring = CoreWiring {
         cores: config.threads.shards,
         connections_max,
         secure,
@@ -462,7 +462,7 @@ fn run_member<I: HostIo>(
     core.io().listen(peer_listeners);
     // As in etcd, monitoring is served from now on. Clients are served once the member has replayed its WAL and
     // published itself.
-    let is_monitoring = |listen: &&Listen| listen.serves == Serves::Metrics;
+    let is_monitoring = |listen: &&ListenerConfig| listen.serves == ListenerRole::Metrics;
     let client_listeners =
         listeners.split_off(config.addresses.listen_client.iter().filter(is_monitoring).count());
     drop(monitoring);
@@ -492,7 +492,7 @@ fn run_member<I: HostIo>(
         what: error.to_string(),
         advice: "free up system resources".into(),
     };
-    let mut signals = Signals::install().map_err(failed)?;
+    let mut signals = StopSignals::install().map_err(failed)?;
     let waker = core.io().waker();
     signals.on_signal(move || waker.wake()).map_err(failed)?;
     // Pin last, so that the threads started above do not inherit the affinity.
@@ -503,14 +503,14 @@ fn run_member<I: HostIo>(
     }
     program::announce_to_init();
     let bound =
-        announce::Bound { clients: &client_addresses, peers: &peer_addresses, monitoring: &monitored };
+        announce::BoundAddresses { clients: &client_addresses, peers: &peer_addresses, monitoring: &monitored };
     announce::summary(&config, &bound, begins_cluster);
     let stopped = core.run();
-    if matches!(stopped, Stopped::Requested) {
+    if matches!(stopped, LoopExit::Requested) {
         // This covers the copies that were made while the member ran.
         note_generation(&config);
     }
-    if matches!(stopped, Stopped::Requested)
+    if matches!(stopped, LoopExit::Requested)
         && core.sequencer().keeps_listeners
         && core.sequencer().node.status().stops_alone()
     {
@@ -523,12 +523,12 @@ fn run_member<I: HostIo>(
 /// Runs the member until it has replayed its WAL and published its client URLs. Returns the reason if the event
 /// loop stops earlier.
 fn become_ready<I: HostIo>(
-    config: &Config,
-    identity: Identity,
-    core: &mut Loop<I>,
-) -> Result<Option<Stopped>, StartError> {
+    config: &ServerConfig,
+    identity: WalIdentity,
+    core: &mut EventLoop<I>,
+) -> Result<Option<LoopExit>, StartError> {
     let mut busy = true;
-    let mut progress = Progress::of(Unit::Entries);
+    let mut progress = ProgressDisplay::of(ProgressUnit::Entries);
     let (first, _) = core.sequencer().node.status().replayed();
     let mut is_compared = false;
     while !core.sequencer().node.status().is_ready() {
@@ -571,7 +571,7 @@ fn become_ready<I: HostIo>(
         busy = match core.turn(busy) {
             Ok(busy) => busy,
             // As in etcd, startup fails. Later attempts usually fail too.
-            Err(Stopped::Removed) => {
+            Err(LoopExit::Removed) => {
                 return Err(StartError::Other {
                     what: REMOVED.to_owned(),
                     advice: REMOVED_ADVICE.to_owned(),
@@ -585,8 +585,8 @@ fn become_ready<I: HostIo>(
 }
 
 /// The certificates that a server with this configuration uses.
-fn used_certificates(config: &Config) -> impl Iterator<Item = tls::Used<'_>> {
-    let is_secure = config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::Security::Plain);
+fn used_certificates(config: &ServerConfig) -> impl Iterator<Item = tls::CertificatesInUse<'_>> {
+    let is_secure = config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::ListenerSecurity::Plain);
     let clients =
         if is_secure { config.security.clients.as_ref().map(|clients| ("", clients)) } else { None };
     let peers = config.security.peers.as_ref().map(|peers| ("peer-", peers));
@@ -611,14 +611,14 @@ const REMOVED_ADVICE: &str = "remove this member's data directory; to rejoin, ad
                               configuration file if you use one";
 
 /// Decides how the process exits after its first core has stopped.
-fn ended<I: HostIo>(config: &Config, stopped: Stopped, mut core: Loop<I>) -> Stop {
+fn ended<I: HostIo>(config: &ServerConfig, stopped: LoopExit, mut core: EventLoop<I>) -> StopReason {
     if let Some(marker) = core.sequencer().node.repair_marker() {
         if let Err(error) = repair::request(config, &files(config), &marker) {
-            return Stop::Failed { what: error.to_string(), advice: error.advice() };
+            return StopReason::Failed { what: error.to_string(), advice: error.advice() };
         }
         restart::set_has_peers(true);
         restart::for_repair(&marker.reason);
-    } else if let Stopped::Fatal(FatalError::Corrupt { name, corruption }) = &stopped {
+    } else if let LoopExit::Fatal(FatalError::Corrupt { name, corruption }) = &stopped {
         restart::for_repair(&format!("the checkpoint is corrupt at {name}: {corruption}"));
     }
     if core.sequencer().node.status().is_installing() {
@@ -626,18 +626,18 @@ fn ended<I: HostIo>(config: &Config, stopped: Stopped, mut core: Loop<I>) -> Sto
         std::mem::forget(core);
     }
     match stopped {
-        Stopped::Requested => signals::received().map_or(Stop::Finished, Stop::Signal),
-        Stopped::Removed => {
+        LoopExit::Requested => signals::received().map_or(StopReason::Finished, StopReason::Signal),
+        LoopExit::Removed => {
             tracing::error!(error = REMOVED, what_to_do = REMOVED_ADVICE, "server error");
-            Stop::Finished
+            StopReason::Finished
         }
-        Stopped::Fatal(invalid) => fatal_stop(&invalid),
-        Stopped::LogFailed(error) => Stop::LogFailed {
+        LoopExit::Fatal(invalid) => fatal_stop(&invalid),
+        LoopExit::LogFailed(error) => StopReason::LogFailed {
             what: format!("a write to the data directory failed: {error}"),
             advice: "no write was acknowledged after the failure; check the disk, then restart the server"
                 .to_owned(),
         },
-        Stopped::InstallFailed(error) => Stop::LogFailed {
+        LoopExit::InstallFailed(error) => StopReason::LogFailed {
             what: format!("failed to install a snapshot from a peer: {error}"),
             advice: "check the disk and its free space, then restart the server, which resumes the install"
                 .to_owned(),
@@ -646,7 +646,7 @@ fn ended<I: HostIo>(config: &Config, stopped: Stopped, mut core: Loop<I>) -> Sto
 }
 
 /// Applies `--memory-bytes` and `--memory-mlock` to the process.
-fn set_up_memory(config: &Config) {
+fn set_up_memory(config: &ServerConfig) {
     config.storage.memory_bytes.into_iter().for_each(memory::choose);
     mapped::prepare();
     match config.storage.memory_lock.then(system::lock_memory) {
@@ -664,13 +664,13 @@ fn set_up_memory(config: &Config) {
     }
 }
 
-/// Converts a fatal error to a [`Stop`]. The message includes etcd's wording if there is any, because operators
+/// Converts a fatal error to a [`StopReason`]. The message includes etcd's wording if there is any, because operators
 /// search for it.
-fn fatal_stop(invalid: &FatalError) -> Stop {
+fn fatal_stop(invalid: &FatalError) -> StopReason {
     let (what, advice) = match invalid {
         FatalError::Corrupt { name, corruption } => {
             let what = format!("the checkpoint is corrupt at {name}: {corruption}");
-            return Stop::LogFailed { what, advice: CORRUPTION_ADVICE.to_owned() };
+            return StopReason::LogFailed { what, advice: CORRUPTION_ADVICE.to_owned() };
         }
         FatalError::HashMismatch { revision } => {
             (format!("a majority of the voters has another hash at revision {revision}"), CORRUPTION_ADVICE.to_owned())
@@ -712,19 +712,19 @@ fn fatal_stop(invalid: &FatalError) -> Stop {
             ),
         ),
     };
-    Stop::Failed { what, advice }
+    StopReason::Failed { what, advice }
 }
 
 fn front_config(
-    config: &Config,
-    identity: Identity,
+    config: &ServerConfig,
+    identity: WalIdentity,
     ids: RequestIds,
     jwt: Option<Arc<Jwt>>,
     seeds: &mut Prng,
-) -> front::Config {
-    let standard = front::Config::standard(identity.cluster_id, identity.member_id, ids, seeds);
-    config.requests.front(front::Config {
-        session: session::Config {
+) -> front::FrontConfig {
+    let standard = front::FrontConfig::standard(identity.cluster_id, identity.member_id, ids, seeds);
+    config.requests.front(front::FrontConfig {
+        session: session::SessionConfig {
             rejection: etchd_clients::gateway::rejection,
             is_traced: config.traces.is_some(),
             ..standard.session

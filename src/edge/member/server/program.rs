@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use super::{announce, check};
-use crate::config::options::{self, Command, Files, Notice, Options, OptionsError};
-use crate::config::{self, Config, Host, commands};
+use crate::config::options::{self, RequestedCommand, ConfigFiles, ConfigNotice, FlagOptions, OptionsError};
+use crate::config::{self, ServerConfig, HostFacts, commands};
 use crate::listeners;
-use crate::start::{StartError, Stop};
+use crate::start::{StartError, StopReason};
 use etchd_consensus::cluster::ETCD_VERSION;
 use etchd_platform::disk::may_have_data;
 use etchd_platform::log::{self, FATAL, REJECTION};
@@ -23,11 +23,11 @@ pub const EXIT_LOG_FAILED: i32 = etchd_platform::os::mapped::EXIT_DISK_FAILED;
 
 /// How the process has to end after [`run_with`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exit {
+pub enum ProcessExit {
     /// The process exits with this code.
     Code(i32),
     /// The process terminates with this signal.
-    Signal(signals::Signal),
+    Signal(signals::StopSignal),
 }
 
 /// The commit that the program is built from. Tests run without one.
@@ -51,7 +51,7 @@ pub(super) fn build() -> String {
 pub fn run(
     arguments: Vec<OsString>,
     commit: &'static str,
-    serve: impl FnOnce(Config) -> Result<Stop, StartError>,
+    serve: impl FnOnce(ServerConfig) -> Result<StopReason, StartError>,
 ) -> i32 {
     COMMIT.get_or_init(|| commit);
     system::map_blocks_from(MAPPED_BLOCK_BYTES_MIN);
@@ -60,18 +60,18 @@ pub fn run(
     // Log lines that an output does not accept now are lost.
     log::flush();
     match exit {
-        Exit::Code(code) => code,
-        Exit::Signal(signal) => signals::end_by(signal),
+        ProcessExit::Code(code) => code,
+        ProcessExit::Signal(signal) => signals::end_by(signal),
     }
 }
 
 /// Runs the program with a given environment. `serve` gets the configuration once logging is set up. When it is
-/// ready, it must call `announce::ready`, [`signals::Signals::install`] and `announce_to_init`.
+/// ready, it must call `announce::ready`, [`signals::StopSignals::install`] and `announce_to_init`.
 pub fn run_with(
     arguments: Vec<OsString>,
     environment: Vec<(OsString, OsString)>,
-    serve: impl FnOnce(Config) -> Result<Stop, StartError>,
-) -> Exit {
+    serve: impl FnOnce(ServerConfig) -> Result<StopReason, StartError>,
+) -> ProcessExit {
     // Take the held sockets first, so that clients do not wait on a server whose flags are invalid.
     let held = systemd::take_held();
     NAME.get_or_init(|| {
@@ -88,8 +88,8 @@ pub fn run_with(
         .into_iter()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())))
         .collect();
-    let mut given = Options::default();
-    let command = options::parse_into(&mut given, &arguments, &environment, &Files::of_this_machine());
+    let mut given = FlagOptions::default();
+    let command = options::parse_into(&mut given, &arguments, &environment, &ConfigFiles::of_this_machine());
     // Keep etcd's log format if the program is invoked as `etcd`, logs to a pipe, or has any logging setting.
     if Path::new(name()).ends_with("etchd")
         && std::io::stderr().is_terminal()
@@ -98,12 +98,12 @@ pub fn run_with(
         log::write_for_people();
     }
     match command {
-        Ok(Command::Version) => print(&version()),
-        Ok(Command::Help) => print(&format!("{}{}", commands::usage(), options::help())),
+        Ok(RequestedCommand::Version) => print(&version()),
+        Ok(RequestedCommand::Help) => print(&format!("{}{}", commands::usage(), options::help())),
         Err(OptionsError::Usage(text)) => usage(&text),
         Err(OptionsError::Rejected(texts, notices)) => {
             log::set_up_early();
-            notices.iter().for_each(Notice::log);
+            notices.iter().for_each(ConfigNotice::log);
             reject(texts.iter(), None)
         }
         Err(OptionsError::Word { text, hint }) => {
@@ -112,24 +112,24 @@ pub fn run_with(
         }
         Err(OptionsError::Conflict { variable, notices }) => {
             log::set_up_early();
-            notices.iter().for_each(Notice::log);
+            notices.iter().for_each(ConfigNotice::log);
             tracing::error!(
                 target: FATAL,
                 environment_variable = %variable,
                 "conflicting environment variable is shadowed by corresponding command-line flag (either unset \
                  environment variable or disable flag))"
             );
-            Exit::Code(1)
+            ProcessExit::Code(1)
         }
-        Ok(Command::Serve(options, notices)) => start(&options, notices, |config| {
+        Ok(RequestedCommand::Serve(options, notices)) => start(&options, notices, |config| {
             listeners::held::inherit(held, &listeners::client_addresses(&config));
             serve(config)
         }),
-        Ok(Command::Check(options, mut notices, form)) => {
+        Ok(RequestedCommand::Check(options, mut notices, form)) => {
             log::set_up_early();
             match configure(&options, &mut notices) {
                 Ok(config) => {
-                    notices.iter().for_each(Notice::log);
+                    notices.iter().for_each(ConfigNotice::log);
                     check::check(&options, &config, form)
                 }
                 Err(exit) => exit,
@@ -139,9 +139,9 @@ pub fn run_with(
 }
 
 /// Builds the configuration, and logs the errors if the options are invalid.
-fn configure(options: &Options, notices: &mut Vec<Notice>) -> Result<Config, Exit> {
+fn configure(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> Result<ServerConfig, ProcessExit> {
     system::look_names_up_without_modules();
-    match Config::new(options, &Host::of_this_machine()) {
+    match ServerConfig::new(options, &HostFacts::of_this_machine()) {
         Ok((config, more)) => {
             notices.extend(more);
             config.addresses.peer_source.into_iter().for_each(etchd_platform::net::set_peer_source);
@@ -149,17 +149,17 @@ fn configure(options: &Options, notices: &mut Vec<Notice>) -> Result<Config, Exi
         }
         Err(errors) => {
             log::set_up_early();
-            notices.iter().for_each(Notice::log);
+            notices.iter().for_each(ConfigNotice::log);
             Err(reject(errors.iter(), None))
         }
     }
 }
 
 fn start(
-    options: &Options,
-    mut notices: Vec<Notice>,
-    serve: impl FnOnce(Config) -> Result<Stop, StartError>,
-) -> Exit {
+    options: &FlagOptions,
+    mut notices: Vec<ConfigNotice>,
+    serve: impl FnOnce(ServerConfig) -> Result<StopReason, StartError>,
+) -> ProcessExit {
     signals::exit_as_server();
     let config = match configure(options, &mut notices) {
         Ok(config) => config,
@@ -167,27 +167,27 @@ fn start(
     };
     if let Err(error) = log::set_up(&config.log) {
         log::set_up_early();
-        notices.iter().for_each(Notice::log);
+        notices.iter().for_each(ConfigNotice::log);
         return reject([error].iter(), None);
     }
-    notices.iter().for_each(Notice::log);
+    notices.iter().for_each(ConfigNotice::log);
     announce::start(&config);
     let data_dir = config.storage.layout.data_dir.clone();
     match serve(config) {
-        Ok(Stop::Finished) => Exit::Code(0),
-        Ok(Stop::Signal(signal)) => Exit::Signal(signal),
-        Ok(Stop::LogFailed { what, advice }) => {
+        Ok(StopReason::Finished) => ProcessExit::Code(0),
+        Ok(StopReason::Signal(signal)) => ProcessExit::Signal(signal),
+        Ok(StopReason::LogFailed { what, advice }) => {
             tracing::error!(target: FATAL, error = %what, what_to_do = %advice, "server failed");
-            Exit::Code(EXIT_LOG_FAILED)
+            ProcessExit::Code(EXIT_LOG_FAILED)
         }
-        Ok(Stop::Failed { what, advice }) => {
+        Ok(StopReason::Failed { what, advice }) => {
             tracing::error!(target: REJECTION, error = %what, what_to_do = %advice, "server failed");
-            Exit::Code(1)
+            ProcessExit::Code(1)
         }
         Err(error) => {
             // A member that started empty may have stored data since.
             error.log(may_have_data(&data_dir));
-            Exit::Code(1)
+            ProcessExit::Code(1)
         }
     }
 }
@@ -201,7 +201,7 @@ pub(crate) fn announce_to_init() {
     }
 }
 
-fn reject(texts: impl Iterator<Item = impl std::fmt::Display>, what_to_do: Option<&str>) -> Exit {
+fn reject(texts: impl Iterator<Item = impl std::fmt::Display>, what_to_do: Option<&str>) -> ProcessExit {
     for error in texts {
         if log::is_for_people() {
             tracing::error!(what_to_do, "{error}");
@@ -209,14 +209,14 @@ fn reject(texts: impl Iterator<Item = impl std::fmt::Display>, what_to_do: Optio
             tracing::warn!(%error, what_to_do, "failed to verify flags");
         }
     }
-    Exit::Code(1)
+    ProcessExit::Code(1)
 }
 
 /// Reports a usage error. The flags are not listed, because they would push the error off the screen.
-fn usage(text: &str) -> Exit {
+fn usage(text: &str) -> ProcessExit {
     let text = format!("{text}\nUsage: etchd [flags]; etchd --help lists the flags and the commands.\n");
     print_error(&if log::is_for_people() { wrapped(&format!("error: {text}"), 2) } else { text });
-    Exit::Code(2)
+    ProcessExit::Code(2)
 }
 
 /// Writes to standard error. A failure cannot be reported anywhere, so the exit code has to suffice.
@@ -224,11 +224,11 @@ fn print_error(text: &str) {
     drop(std::io::stderr().write_all(text.as_bytes()));
 }
 
-pub(super) fn print(text: &str) -> Exit {
+pub(super) fn print(text: &str) -> ProcessExit {
     let mut output = std::io::stdout().lock();
     // If standard output is closed, only the exit code reports that.
     let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
-    Exit::Code(if written.is_ok() { 0 } else { 1 })
+    ProcessExit::Code(if written.is_ok() { 0 } else { 1 })
 }
 
 /// The output of `--version`: etcd's four lines, of which scripts read the first. etchd's commit replaces etcd's.

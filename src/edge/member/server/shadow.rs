@@ -2,20 +2,20 @@
 
 use std::io;
 
-use crate::config::Config;
+use crate::config::ServerConfig;
 use crate::start::StartError;
-use etchd_platform::disk::{Note, NoteFile};
+use etchd_platform::disk::{NoteKind, NoteFile};
 use etchd_platform::os::clock::Clock;
 use etchd_sequencer::node::ShadowConfig;
-use etchd_state::shadow::Verdict;
+use etchd_state::shadow::ShadowVerdict;
 
 /// The comparison schedule and the stored verdict, if the member is a shadow.
 ///
 /// # Errors
 /// The verdict can't be read.
-pub(super) fn start(config: &Config) -> Result<Option<(ShadowConfig, Verdict)>, StartError> {
+pub(super) fn start(config: &ServerConfig) -> Result<Option<(ShadowConfig, ShadowVerdict)>, StartError> {
     let Some((delay, present_interval)) = config.sequencer.shadow else { return Ok(None) };
-    let verdict = read(&Note::Verdict.file(&config.storage.layout.data_dir))?;
+    let verdict = read(&NoteKind::Verdict.file(&config.storage.layout.data_dir))?;
     tracing::info!(
         "this member is a shadow: it compares its data with the other members' data and changes nothing"
     );
@@ -29,9 +29,9 @@ pub(super) fn start(config: &Config) -> Result<Option<(ShadowConfig, Verdict)>, 
     Ok(Some((ShadowConfig { delay, present_interval, began: (Clock.now(), Clock.unix_time()) }, verdict)))
 }
 
-fn read(file: &NoteFile) -> Result<Verdict, StartError> {
-    let Some(text) = file.read().map_err(failed("read", file))? else { return Ok(Verdict::default()) };
-    Verdict::parse(&text).ok_or_else(|| StartError::Other {
+fn read(file: &NoteFile) -> Result<ShadowVerdict, StartError> {
+    let Some(text) = file.read().map_err(failed("read", file))? else { return Ok(ShadowVerdict::default()) };
+    ShadowVerdict::parse(&text).ok_or_else(|| StartError::Other {
         what: format!(
             "the shadow's verdict file {:?} is corrupt or was written by a later release",
             file.path()

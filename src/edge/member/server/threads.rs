@@ -7,30 +7,30 @@ use std::os::fd::OwnedFd;
 use std::sync::mpsc;
 use std::thread;
 
-use crate::config::threads::{Threads, receive_buffers_max};
-use crate::shard::{CoreParts, Loop};
+use crate::config::threads::{ThreadConfig, receive_buffers_max};
+use crate::shard::{CoreParts, EventLoop};
 use crate::start::StartError;
 use etchd_platform::io::{SetupError, Waker};
 use etchd_platform::os::{memory, system};
 use etchd_platform::reactor::host::{HostIo, HostOptions};
-use etchd_platform::reactor::pick::Kind;
+use etchd_platform::reactor::pick::ReactorKind;
 
 /// The threads of the other cores, waiting for their parts.
 pub(crate) struct CoreThreads {
-    others: Vec<Other>,
+    others: Vec<CoreThread>,
 }
 
-struct Other {
+struct CoreThread {
     waker: Waker,
     parts: mpsc::Sender<(CoreParts<OwnedFd>, Vec<Waker>)>,
 }
 
-enum Ready {
+enum CoreSetup {
     Yes(Waker),
-    No(Failed),
+    No(CoreSetupError),
 }
 
-enum Failed {
+enum CoreSetupError {
     Pin(std::io::Error),
     SetUp(SetupError),
 }
@@ -53,8 +53,8 @@ impl CoreThreads {
     /// # Errors
     /// Why a thread could not be set up.
     pub(crate) fn start<I: HostIo>(
-        kind: Kind,
-        threads: &Threads,
+        kind: ReactorKind,
+        threads: &ThreadConfig,
         cpus: &[usize],
     ) -> Result<CoreThreads, StartError> {
         let cores = threads.shards;
@@ -71,16 +71,16 @@ impl CoreThreads {
                 advice: "lower --shards, or raise the process limit".to_owned(),
             })?;
             match ready.recv().expect("a thread says whether it is ready") {
-                Ready::Yes(waker) => others.push(Other { waker, parts }),
-                Ready::No(Failed::Pin(error)) => return Err(super::pin_error(error)),
-                Ready::No(Failed::SetUp(error)) => return Err(StartError::SetUp(kind, error)),
+                CoreSetup::Yes(waker) => others.push(CoreThread { waker, parts }),
+                CoreSetup::No(CoreSetupError::Pin(error)) => return Err(super::pin_error(error)),
+                CoreSetup::No(CoreSetupError::SetUp(error)) => return Err(StartError::SetUp(kind, error)),
             }
         }
         Ok(CoreThreads { others })
     }
 
     /// Passes each core its parts. Returns the loop of the first core.
-    pub(crate) fn assign<I: HostIo>(self, io: I, parts: Vec<CoreParts<OwnedFd>>) -> Loop<I> {
+    pub(crate) fn assign<I: HostIo>(self, io: I, parts: Vec<CoreParts<OwnedFd>>) -> EventLoop<I> {
         let wakers = std::iter::once(io.waker()).chain(self.others.iter().map(|other| other.waker.clone()));
         let wakers: Vec<Waker> = wakers.collect();
         let mut parts = parts.into_iter();
@@ -88,15 +88,15 @@ impl CoreThreads {
         for (other, parts) in self.others.iter().zip(parts) {
             other.parts.send((parts, wakers.clone())).expect("the thread waits for its parts");
         }
-        Loop::new(io, first, wakers)
+        EventLoop::new(io, first, wakers)
     }
 }
 
-fn set_up<I: HostIo>(cpu: Option<usize>, receive_buffers: u16) -> Result<I, Failed> {
+fn set_up<I: HostIo>(cpu: Option<usize>, receive_buffers: u16) -> Result<I, CoreSetupError> {
     let options = HostOptions { receive_buffers, ..HostOptions::new(Vec::new(), None) };
-    let io = I::set_up(options).map_err(Failed::SetUp)?;
+    let io = I::set_up(options).map_err(CoreSetupError::SetUp)?;
     // Pin after the setup, so that threads started by it do not inherit the affinity.
-    cpu.map_or(Ok(()), |cpu| system::run_thread_on(&[cpu])).map_err(Failed::Pin)?;
+    cpu.map_or(Ok(()), |cpu| system::run_thread_on(&[cpu])).map_err(CoreSetupError::Pin)?;
     Ok(io)
 }
 
@@ -104,17 +104,17 @@ fn set_up<I: HostIo>(cpu: Option<usize>, receive_buffers: u16) -> Result<I, Fail
 fn run_core<I: HostIo>(
     cpu: Option<usize>,
     receive_buffers: u16,
-    say: &mpsc::Sender<Ready>,
+    say: &mpsc::Sender<CoreSetup>,
     received: &mpsc::Receiver<(CoreParts<OwnedFd>, Vec<Waker>)>,
 ) {
     let _ends = EndsWithItsThread;
     let io = match set_up::<I>(cpu, receive_buffers) {
         Ok(io) => io,
-        Err(failed) => return say.send(Ready::No(failed)).expect("the first core waits"),
+        Err(failed) => return say.send(CoreSetup::No(failed)).expect("the first core waits"),
     };
-    say.send(Ready::Yes(io.waker())).expect("the first core waits");
+    say.send(CoreSetup::Yes(io.waker())).expect("the first core waits");
     // The channel is closed if startup failed.
     let Ok((parts, wakers)) = received.recv() else { return };
     // Other cores stop only at the first core's request.
-    let _stopped = Loop::new(io, parts, wakers).run();
+    let _stopped = EventLoop::new(io, parts, wakers).run();
 }

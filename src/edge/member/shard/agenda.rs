@@ -10,7 +10,7 @@ use etchd_platform::io::{Completion, ConnId};
 
 /// The parts that have something to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Agenda {
+pub(super) struct TurnAgenda {
     pub(super) shard: bool,
     /// The whole sequencer, with its links.
     pub(super) sequencer: bool,
@@ -18,32 +18,32 @@ pub(super) struct Agenda {
     pub(super) links: bool,
 }
 
-impl Agenda {
-    pub(super) const ALL: Agenda = Agenda { shard: true, sequencer: true, links: true };
-    const NONE: Agenda = Agenda { shard: false, sequencer: false, links: false };
+impl TurnAgenda {
+    pub(super) const ALL: TurnAgenda = TurnAgenda { shard: true, sequencer: true, links: true };
+    const NONE: TurnAgenda = TurnAgenda { shard: false, sequencer: false, links: false };
 
     /// The parts that these completions concern. `is_link` is true for a peer connection. Rare events concern all
     /// parts, and so does a wait that ended without a completion.
-    pub(super) fn of<S>(completions: &[Completion<S>], is_link: impl Fn(ConnId) -> bool) -> Agenda {
+    pub(super) fn of<S>(completions: &[Completion<S>], is_link: impl Fn(ConnId) -> bool) -> TurnAgenda {
         let of_one = |completion: &Completion<S>| match completion {
             Completion::Received { conn, .. } | Completion::Sent { conn } if !is_link(*conn) => {
-                Agenda { shard: true, ..Agenda::NONE }
+                TurnAgenda { shard: true, ..TurnAgenda::NONE }
             }
-            Completion::Sent { .. } => Agenda { links: true, ..Agenda::NONE },
+            Completion::Sent { .. } => TurnAgenda { links: true, ..TurnAgenda::NONE },
             Completion::Received { .. } | Completion::LogWritten { .. } => {
-                Agenda { sequencer: true, ..Agenda::NONE }
+                TurnAgenda { sequencer: true, ..TurnAgenda::NONE }
             }
-            _ => Agenda::ALL,
+            _ => TurnAgenda::ALL,
         };
-        completions.iter().map(of_one).reduce(BitOr::bitor).unwrap_or(Agenda::ALL)
+        completions.iter().map(of_one).reduce(BitOr::bitor).unwrap_or(TurnAgenda::ALL)
     }
 }
 
-impl BitOr for Agenda {
-    type Output = Agenda;
+impl BitOr for TurnAgenda {
+    type Output = TurnAgenda;
 
-    fn bitor(self, other: Agenda) -> Agenda {
-        Agenda {
+    fn bitor(self, other: TurnAgenda) -> TurnAgenda {
+        TurnAgenda {
             shard: self.shard | other.shard,
             sequencer: self.sequencer | other.sequencer,
             links: self.links | other.links,
@@ -60,12 +60,12 @@ mod tests {
     fn each_completion_adds_its_part_and_a_wake_adds_all() {
         let mut connections = Slab::default();
         let [client, link] = [(); 2].map(|()| ConnId(connections.insert(())));
-        let of = |completions: &[Completion<()>]| Agenda::of(completions, |conn| conn == link);
+        let of = |completions: &[Completion<()>]| TurnAgenda::of(completions, |conn| conn == link);
         let sent = |conn| Completion::Sent { conn };
-        assert_eq!(of(&[sent(client)]), Agenda { shard: true, ..Agenda::NONE });
-        assert_eq!(of(&[sent(link)]), Agenda { links: true, ..Agenda::NONE });
-        assert_eq!(of(&[sent(link), sent(client)]), Agenda { sequencer: false, ..Agenda::ALL });
-        assert_eq!(of(&[sent(link), Completion::Woken]), Agenda::ALL);
-        assert_eq!(of(&[]), Agenda::ALL);
+        assert_eq!(of(&[sent(client)]), TurnAgenda { shard: true, ..TurnAgenda::NONE });
+        assert_eq!(of(&[sent(link)]), TurnAgenda { links: true, ..TurnAgenda::NONE });
+        assert_eq!(of(&[sent(link), sent(client)]), TurnAgenda { sequencer: false, ..TurnAgenda::ALL });
+        assert_eq!(of(&[sent(link), Completion::Woken]), TurnAgenda::ALL);
+        assert_eq!(of(&[]), TurnAgenda::ALL);
     }
 }

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use super::control::{self, Gathering};
-use super::first::{Condition, FirstCore};
-use super::http::Http;
-use super::placement::{self, Acceptor, FIRST};
+use super::control::{self, CounterCollector};
+use super::first::{ExternalPredicate, FirstCore};
+use super::http::HttpRequests;
+use super::placement::{self, ShardPicker, FIRST};
 use super::reports::ForeignClients;
-use super::{Links, Role, Sequencer, Shard, ShardSlot};
-use crate::recovery::Log;
-use crate::status::metrics::Feature;
-use etchd_clients::front::{self, Front};
+use super::{PeerLinks, CoreRole, SequencerDriver, Shard, ShardSlot};
+use crate::recovery::RecoveredData;
+use crate::status::metrics::FeatureMetric;
+use etchd_clients::front::{self, ClientFrontend};
 use etchd_consensus::raft::Raft;
-use etchd_platform::os::memory::Gauge;
+use etchd_platform::os::memory::MemoryGauge;
 use etchd_platform::tls;
-use etchd_sequencer::node::{self, Node};
+use etchd_sequencer::node::{self, SequencerNode};
 use etchd_state::usage::UsageStats;
 use etchd_stdx::limits;
 use etchd_stdx::mesh::{mailbox, published};
@@ -25,16 +25,16 @@ pub struct CoreParts<S> {
     pub(super) core: usize,
     /// Only for a core that serves clients.
     pub(super) shard: Option<Shard>,
-    pub(super) role: Role<S>,
+    pub(super) role: CoreRole<S>,
     /// Only if clients can use TLS.
-    pub(super) secure: Option<tls::Secure>,
+    pub(super) secure: Option<tls::ShardTls>,
     pub(super) usage_stats: Arc<UsageStats>,
     pub(super) polls: bool,
 }
 
 /// What connects a member's cores with each other and with the program around them.
 #[derive(Default)]
-pub struct Wiring {
+pub struct CoreWiring {
     /// The number of cores, at least 1.
     pub cores: usize,
     /// True if the loops poll instead of sleeping.
@@ -44,15 +44,15 @@ pub struct Wiring {
     /// The maximum number of client connections across all cores.
     pub connections_max: u64,
     /// Only if clients can use TLS.
-    pub secure: Option<tls::Secure>,
+    pub secure: Option<tls::ShardTls>,
     /// The connections to other members. A member that will always be alone has none.
-    pub links: Option<Links>,
+    pub links: Option<PeerLinks>,
     /// How many of the first core's listeners are peer listeners, which come first.
     pub peer_listeners: usize,
     /// Checked each time the first core is woken. Returning true starts the shutdown.
-    pub has_to_stop: Option<Condition>,
+    pub has_to_stop: Option<ExternalPredicate>,
     /// The feature gates, for the metrics.
-    pub features: Vec<Feature>,
+    pub features: Vec<FeatureMetric>,
     /// The certificates' expiry times, for the metrics.
     pub certificate_ends: Arc<tls::CertificateEnds>,
 }
@@ -60,14 +60,14 @@ pub struct Wiring {
 /// Builds the parts of all cores, the first core's first. `front` is the first core's configuration. The other
 /// cores get different seeds.
 pub fn assemble<S: Send>(
-    log: Log,
+    log: RecoveredData,
     raft: Raft,
-    node: node::Config,
-    front: front::Config,
-    wiring: Wiring,
+    node: node::NodeConfig,
+    front: front::FrontConfig,
+    wiring: CoreWiring,
 ) -> Vec<CoreParts<S>> {
-    let Wiring { cores, connections_max, .. } = wiring;
-    let mut node = Node::new(node, raft, log.writer, front.ids.share(cores, cores + 1), log.restored);
+    let CoreWiring { cores, connections_max, .. } = wiring;
+    let mut node = SequencerNode::new(node, raft, log.writer, front.ids.share(cores, cores + 1), log.restored);
     // There is one epoch slot for each core, and one for the metrics of the first core.
     let (publisher, mut readers) = published(node.view(), cores + 1);
     let metrics_views = readers.pop().expect("one more than cores was made");
@@ -92,7 +92,7 @@ pub fn assemble<S: Send>(
         let serving = (0..cores).filter(|core| placement::serves(*core, cores)).count();
         front.shards = serving;
         front.connections_max = usize::try_from(connections_max).unwrap_or(usize::MAX) / serving;
-        let (front, http) = (Front::new(front), Http::default());
+        let (front, http) = (ClientFrontend::new(front), HttpRequests::default());
         let foreign = ForeignClients::default();
         shards.push(Shard {
             front,
@@ -105,30 +105,30 @@ pub fn assemble<S: Send>(
             adopted: 0,
             http,
             foreign,
-            memory: wiring.measures_memory.then(Gauge::default),
+            memory: wiring.measures_memory.then(MemoryGauge::default),
         });
     }
     let (lines, channels): (_, Vec<_>) = (1..cores).map(|_| control::line()).unzip();
     let first = FirstCore {
-        sequencer: Sequencer::new(
+        sequencer: SequencerDriver::new(
             node,
             wiring.links,
-            wiring.measures_memory.then(Gauge::default),
+            wiring.measures_memory.then(MemoryGauge::default),
             publisher,
             request_receivers,
             reply_senders,
         ),
         views: metrics_views,
-        acceptor: Acceptor::new(&slots, connections_max),
+        acceptor: ShardPicker::new(&slots, connections_max),
         peer_listeners: wiring.peer_listeners,
         lines,
-        gathering: Gathering::default(),
+        gathering: CounterCollector::default(),
         slots,
         has_to_stop: wiring.has_to_stop,
         features: wiring.features,
         certificate_ends: wiring.certificate_ends,
     };
-    let roles = std::iter::once(Role::First(Box::new(first))).chain(channels.into_iter().map(Role::Other));
+    let roles = std::iter::once(CoreRole::First(Box::new(first))).chain(channels.into_iter().map(CoreRole::Other));
     let parts = |(core, (shard, role))| {
         let shard = placement::serves(core, cores).then_some(shard);
         CoreParts {

@@ -8,9 +8,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::status::metrics::{ShardCounts, Sources};
+use crate::status::metrics::{ShardCounts, MetricSources};
 use etchd_stdx::limits;
-use etchd_stdx::mesh::{Receiver, Sender, mailbox};
+use etchd_stdx::mesh::{MailboxReceiver, MailboxSender, mailbox};
 
 /// A message from the first core to another one.
 pub(crate) enum ToOther<S> {
@@ -24,14 +24,14 @@ pub(crate) enum ToOther<S> {
     /// Requests the core's counters.
     Report,
     /// The metrics data that the core requested.
-    Metrics(Arc<Sources>),
+    Metrics(Arc<MetricSources>),
     /// Requests that the core drain its clients and stop.
-    Stop(Stop),
+    Stop(StopMode),
 }
 
 /// How the cores stop.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Stop {
+pub(crate) struct StopMode {
     /// The grace period, after which the remaining connections are closed.
     pub within: Duration,
     /// True if the cluster has no other member.
@@ -53,9 +53,9 @@ const RESERVED: usize = 4;
 
 /// Another core's end of its line to the first one.
 pub(crate) struct ControlChannel<S> {
-    sender: Sender<ToFirst>,
+    sender: MailboxSender<ToFirst>,
     /// The messages from the first core.
-    pub receiver: Receiver<ToOther<S>>,
+    pub receiver: MailboxReceiver<ToOther<S>>,
 }
 
 impl<S> ControlChannel<S> {
@@ -66,9 +66,9 @@ impl<S> ControlChannel<S> {
 }
 
 /// The first core's end of a line to another core.
-pub(crate) struct Line<S> {
-    sender: Sender<ToOther<S>>,
-    receiver: Receiver<ToFirst>,
+pub(crate) struct CoreChannel<S> {
+    sender: MailboxSender<ToOther<S>>,
+    receiver: MailboxReceiver<ToFirst>,
     /// True while a request for the other core's counters is outstanding.
     owes: bool,
     /// The core's final counters, once it has drained. It no longer replies then.
@@ -76,14 +76,14 @@ pub(crate) struct Line<S> {
 }
 
 /// Creates both ends of a line.
-pub(crate) fn line<S: Send>() -> (Line<S>, ControlChannel<S>) {
+pub(crate) fn line<S: Send>() -> (CoreChannel<S>, ControlChannel<S>) {
     let (to_other, from_first) = mailbox(limits::shard::CONNECTIONS_ON_THEIR_WAY_MAX + RESERVED);
     let (to_first, from_other) = mailbox(RESERVED);
-    let line = Line { sender: to_other, receiver: from_other, owes: false, last: None };
+    let line = CoreChannel { sender: to_other, receiver: from_other, owes: false, last: None };
     (line, ControlChannel { sender: to_first, receiver: from_first })
 }
 
-impl<S> Line<S> {
+impl<S> CoreChannel<S> {
     /// The next message from the other core.
     pub(crate) fn receive(&mut self) -> Option<ToFirst> {
         self.receiver.receive()
@@ -118,7 +118,7 @@ impl<S> Line<S> {
 
 /// Collects the counters of all cores for a metrics scrape.
 #[derive(Default)]
-pub(crate) struct Gathering {
+pub(crate) struct CounterCollector {
     /// The cores that are waiting for the current round.
     waiting: Vec<usize>,
     /// The cores that requested metrics after the round began. It may miss their earlier activity, so they wait
@@ -129,21 +129,21 @@ pub(crate) struct Gathering {
     sum: Option<ShardCounts>,
 }
 
-impl Gathering {
+impl CounterCollector {
     /// Records that a core wants metrics.
     pub(crate) fn want(&mut self, core: usize) {
         self.requested.push(core);
     }
 
     /// True if a new round has to begin. The first core's counters then have to be passed to
-    /// [`Gathering::begin`].
+    /// [`CounterCollector::begin`].
     pub(crate) fn is_due(&self) -> bool {
         self.waiting.is_empty() && !self.requested.is_empty()
     }
 
     /// Begins a round by requesting counters from all running cores. Returns, for each line, whether its core must
     /// be woken.
-    pub(crate) fn begin<S>(&mut self, own: ShardCounts, lines: &mut [Line<S>]) -> Vec<bool> {
+    pub(crate) fn begin<S>(&mut self, own: ShardCounts, lines: &mut [CoreChannel<S>]) -> Vec<bool> {
         assert!(self.is_due());
         self.waiting = std::mem::take(&mut self.requested);
         let mut sum = own;
@@ -155,14 +155,14 @@ impl Gathering {
     }
 
     /// Adds the counters that another core has sent.
-    pub(crate) fn add<S>(&mut self, line: &mut Line<S>, counts: &ShardCounts) {
+    pub(crate) fn add<S>(&mut self, line: &mut CoreChannel<S>, counts: &ShardCounts) {
         assert!(std::mem::take(&mut line.owes), "a report was asked for");
         self.sum.as_mut().expect("a round is under way").add(counts);
         self.missing -= 1;
     }
 
     /// Records that another core has stopped. Its final counters serve as the reply to any outstanding request.
-    pub(crate) fn drained<S>(&mut self, line: &mut Line<S>, last: Box<ShardCounts>) {
+    pub(crate) fn drained<S>(&mut self, line: &mut CoreChannel<S>, last: Box<ShardCounts>) {
         if line.owes {
             self.add(line, &last);
         }
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn a_request_during_a_round_waits_for_the_next() {
-        let mut gathering = Gathering::default();
+        let mut gathering = CounterCollector::default();
         assert!(!gathering.is_due() && gathering.finish().is_none());
         gathering.want(1);
         assert!(gathering.is_due());
@@ -209,7 +209,7 @@ mod tests {
             counts.held_bytes = 7;
             counts
         };
-        let (mut gathering, mut lines) = (Gathering::default(), lines(3));
+        let (mut gathering, mut lines) = (CounterCollector::default(), lines(3));
         gathering.drained(&mut lines[0], Box::new(counts()));
         gathering.want(0);
         assert_eq!(gathering.begin(counts(), &mut lines), [false, true, true]);
@@ -221,7 +221,7 @@ mod tests {
         assert!(lines[0].is_drained() && !lines[1].is_drained() && lines[2].is_drained());
     }
 
-    fn lines(others: usize) -> Vec<Line<u32>> {
+    fn lines(others: usize) -> Vec<CoreChannel<u32>> {
         (0..others).map(|_| line().0).collect()
     }
 
@@ -232,6 +232,6 @@ mod tests {
         assert_eq!(taken, limits::shard::CONNECTIONS_ON_THEIR_WAY_MAX);
         line.send(ToOther::Report);
         line.send(ToOther::Report);
-        line.send(ToOther::Stop(Stop::default()));
+        line.send(ToOther::Stop(StopMode::default()));
     }
 }

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::control::{Gathering, Line, ToFirst, ToOther};
-use super::placement::{Acceptor, FIRST};
-use super::{Links, Sequencer, ShardSlot};
-use crate::status::metrics::{Feature, ShardCounts, Sources};
+use super::control::{CounterCollector, CoreChannel, ToFirst, ToOther};
+use super::placement::{ShardPicker, FIRST};
+use super::{PeerLinks, SequencerDriver, ShardSlot};
+use crate::status::metrics::{FeatureMetric, ShardCounts, MetricSources};
 use etchd_platform::tls;
-use etchd_sequencer::node::{Event, View};
+use etchd_sequencer::node::{NodeEvent, View};
 use etchd_stdx::limits;
-use etchd_stdx::mesh::Reader;
+use etchd_stdx::mesh::EpochReader;
 use etchd_stdx::time::Monotonic;
 
 /// The extra time that leases get after a late turn, in which to read the keepalives queued in sockets.
@@ -21,24 +21,24 @@ const CATCH_UP_MILLISECONDS: u64 = 100;
 const BLOCKED_NANOSECONDS_MIN: u64 = 10_000_000;
 
 /// A predicate that the surrounding program supplies to the first core.
-pub type Condition = Box<dyn FnMut() -> bool + Send>;
+pub type ExternalPredicate = Box<dyn FnMut() -> bool + Send>;
 
 /// The parts that only the first core has.
 pub struct FirstCore<S> {
     /// The sequencer, with the links to other members.
-    pub sequencer: Sequencer,
+    pub sequencer: SequencerDriver,
     /// The published view, for the metrics.
-    pub views: Reader<View>,
-    pub(super) acceptor: Acceptor,
+    pub views: EpochReader<View>,
+    pub(super) acceptor: ShardPicker,
     /// How many of the listeners are peer listeners, which come first.
     pub(super) peer_listeners: usize,
     /// A line to each other core.
-    pub(super) lines: Vec<Line<S>>,
-    pub(super) gathering: Gathering,
+    pub(super) lines: Vec<CoreChannel<S>>,
+    pub(super) gathering: CounterCollector,
     /// The slots of all shards.
     pub(super) slots: Arc<[ShardSlot]>,
-    pub(super) has_to_stop: Option<Condition>,
-    pub(super) features: Vec<Feature>,
+    pub(super) has_to_stop: Option<ExternalPredicate>,
+    pub(super) features: Vec<FeatureMetric>,
     pub(super) certificate_ends: Arc<tls::CertificateEnds>,
 }
 
@@ -51,7 +51,7 @@ impl<S> FirstCore<S> {
         to_wake: &mut [bool],
         now: Monotonic,
     ) -> Option<S> {
-        let links = self.sequencer.links.as_ref().map_or(0, Links::connections);
+        let links = self.sequencer.links.as_ref().map_or(0, PeerLinks::connections);
         match self.acceptor.choose(links, now)? {
             FIRST => return Some(socket),
             core if self.lines[core - 1].send_connection(socket, listener) => to_wake[core] = true,
@@ -74,7 +74,7 @@ impl<S> FirstCore<S> {
     }
 
     /// Requests that the other cores drain their clients and stop.
-    pub(super) fn stop_others(&mut self, stop: super::control::Stop, to_wake: &mut [bool]) {
+    pub(super) fn stop_others(&mut self, stop: super::control::StopMode, to_wake: &mut [bool]) {
         self.lines.iter_mut().for_each(|line| line.send(ToOther::Stop(stop)));
         to_wake[1..].fill(true);
     }
@@ -85,7 +85,7 @@ impl<S> FirstCore<S> {
         &mut self,
         own: impl FnOnce() -> ShardCounts,
         to_wake: &mut [bool],
-    ) -> Option<Arc<Sources>> {
+    ) -> Option<Arc<MetricSources>> {
         if self.gathering.is_due() {
             let requested = self.gathering.begin(own(), &mut self.lines);
             to_wake[1..].iter_mut().zip(requested).for_each(|(wake, requested)| *wake |= requested);
@@ -106,15 +106,15 @@ impl<S> FirstCore<S> {
             blocked = blocked.max(late + Duration::from_millis(CATCH_UP_MILLISECONDS));
         }
         if blocked >= Duration::from_nanos(BLOCKED_NANOSECONDS_MIN) {
-            self.sequencer.node.handle_event(Event::Blocked(blocked), now);
+            self.sequencer.node.handle_event(NodeEvent::Blocked(blocked), now);
         }
     }
 
     /// Copies the data for a scrape. `shards` is the sum of all cores' counters.
-    pub(super) fn sources(&mut self, shards: ShardCounts) -> Sources {
-        let Sequencer { node, links, disk, .. } = &self.sequencer;
+    pub(super) fn sources(&mut self, shards: ShardCounts) -> MetricSources {
+        let SequencerDriver { node, links, disk, .. } = &self.sequencer;
         let view = self.views.enter().load().clone();
-        Sources {
+        MetricSources {
             data_age: view.fresh_at.map(|at| node.status().now().since(at)),
             member_id: node.identity().member_id,
             features: self.features.clone(),
@@ -125,7 +125,7 @@ impl<S> FirstCore<S> {
             is_installing: node.status().is_installing(),
             raft: node.status().raft_status(),
             disk: disk.clone(),
-            peers: links.as_ref().map(Links::counts).unwrap_or_default(),
+            peers: links.as_ref().map(PeerLinks::counts).unwrap_or_default(),
         }
     }
 }

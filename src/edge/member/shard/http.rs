@@ -4,38 +4,38 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::reports;
-use super::scrape::{Form, Scrape, accepts_gzip};
+use super::scrape::{ScrapeFormat, PendingScrape, accepts_gzip};
 use crate::status::debug;
-use crate::status::http::{self, HealthCounters, Response, Step, Waiting, decide, fields};
-use crate::status::metrics::{ShardCounts, Sources};
-use etchd_clients::front::{AllowedOrigin, Front, HttpOrigin, NotServed, Serves};
+use crate::status::http::{self, HealthCounters, EndpointResponse, HttpStep, WaitingRequest, decide, fields};
+use crate::status::metrics::{ShardCounts, MetricSources};
+use etchd_clients::front::{AllowedOrigin, ClientFrontend, HttpOrigin, NotServed, ListenerRole};
 use etchd_platform::io::Waker;
 use etchd_platform::os::clock::Clock;
-use etchd_platform::profile::Recording;
-use etchd_protocol::session::{Bound, HttpRequest};
-use etchd_sequencer::node::{Install, View};
+use etchd_platform::profile::ProfileRecording;
+use etchd_protocol::session::{ClientLimit, HttpRequest};
+use etchd_sequencer::node::{InstallPhase, View};
 use etchd_state::apply::alarms::kind;
 use etchd_state::usage::UsageStats;
 use etchd_stdx::time::Monotonic;
 
 /// The HTTP requests of a core, and the results of its health checks.
 #[derive(Default)]
-pub(crate) struct Http {
+pub(crate) struct HttpRequests {
     health: HealthCounters,
     /// Requests for metrics or variables that are waiting for the next gathering round.
-    wanting: Vec<(PendingHttpRequest, Form)>,
+    wanting: Vec<(PendingHttpRequest, ScrapeFormat)>,
     /// Requests that the current round will serve.
-    requested: Vec<(PendingHttpRequest, Form)>,
+    requested: Vec<(PendingHttpRequest, ScrapeFormat)>,
     /// The responses to those requests, while they are being rendered.
-    scrape: Option<Scrape>,
+    scrape: Option<PendingScrape>,
     /// Requests that wait for a CPU profile.
-    profiles: Vec<(PendingHttpRequest, Recording)>,
+    profiles: Vec<(PendingHttpRequest, ProfileRecording)>,
     /// Wakes the loop when a profile or a scrape is ready. It is set before the first request.
     pub(super) waker: Option<Waker>,
     /// The member's usage statistics. It is set before the first request.
     pub(super) usage_stats: Arc<UsageStats>,
     /// Requests that wait for ReadIndex, in order.
-    reading: VecDeque<(PendingHttpRequest, Waiting)>,
+    reading: VecDeque<(PendingHttpRequest, WaitingRequest)>,
 }
 
 /// A request that is waiting for its response.
@@ -44,12 +44,12 @@ struct PendingHttpRequest {
     origin: AllowedOrigin,
 }
 
-impl Http {
+impl HttpRequests {
     /// Handles the shard's HTTP requests. Those that need metrics, a profile or a read index are queued.
-    pub(super) fn respond(&mut self, front: &mut Front, view: &View, now: Monotonic) {
+    pub(super) fn respond(&mut self, front: &mut ClientFrontend, view: &View, now: Monotonic) {
         while let Some((from, request)) = front.poll_http() {
             let (origin, served) = front.check_http(&request, &from);
-            if served.is_ok() && from.serves != Serves::Metrics && front.is_for_gateway(&request) {
+            if served.is_ok() && from.serves != ListenerRole::Metrics && front.is_for_gateway(&request) {
                 let cors =
                     http::cors_fields(&origin).into_iter().map(|(name, value)| (name, value.to_owned()));
                 let date = [("Date", http::date(Clock.unix_millis() / 1_000))];
@@ -63,19 +63,19 @@ impl Http {
                     if let NotServed::Host(host) = &reason {
                         reports::log_unknown_host(host, now);
                     }
-                    Step::Response(http::not_served(reason, &request.method))
+                    HttpStep::Response(http::not_served(reason, &request.method))
                 }
             };
             match step {
-                Step::Response(response) => self.send(front, &requester, now, &response),
-                Step::NeedsMetrics if request.field("accept-encoding").is_some_and(accepts_gzip) => {
-                    self.wanting.push((requester, Form::CompressedMetrics));
+                HttpStep::Response(response) => self.send(front, &requester, now, &response),
+                HttpStep::NeedsMetrics if request.field("accept-encoding").is_some_and(accepts_gzip) => {
+                    self.wanting.push((requester, ScrapeFormat::CompressedMetrics));
                 }
-                Step::NeedsMetrics => self.wanting.push((requester, Form::Metrics)),
-                Step::NeedsVars => self.wanting.push((requester, Form::Vars)),
-                Step::NeedsProfile(time) => {
+                HttpStep::NeedsMetrics => self.wanting.push((requester, ScrapeFormat::Metrics)),
+                HttpStep::NeedsVars => self.wanting.push((requester, ScrapeFormat::Vars)),
+                HttpStep::NeedsProfile(time) => {
                     let waker = self.waker.clone();
-                    match Recording::begin(time, move || waker.iter().for_each(Waker::wake)) {
+                    match ProfileRecording::begin(time, move || waker.iter().for_each(Waker::wake)) {
                         Ok(recording) => self.profiles.push((requester, recording)),
                         Err(error) => {
                             self.send(front, &requester, now, &debug::profile(Err(error.to_string())));
@@ -83,13 +83,13 @@ impl Http {
                     }
                 }
                 // The state of a member without peers is always current.
-                Step::NeedsRead(waiting) if view.local_read_ok => {
+                HttpStep::NeedsRead(waiting) if view.local_read_ok => {
                     self.send(front, &requester, now, &waiting.finish(Ok(())));
                 }
-                Step::NeedsRead(waiting) if view.install == Install::NoData => {
+                HttpStep::NeedsRead(waiting) if view.install == InstallPhase::NoData => {
                     self.send(front, &requester, now, &waiting.finish(Err(http::NO_DATA)));
                 }
-                Step::NeedsRead(waiting) => {
+                HttpStep::NeedsRead(waiting) => {
                     front.begin_read_index();
                     self.reading.push_back((requester, waiting));
                 }
@@ -98,7 +98,7 @@ impl Http {
         if !self.profiles.is_empty() {
             self.give_profiles(front, now);
         }
-        if let Some(responses) = self.scrape.as_ref().and_then(Scrape::poll) {
+        if let Some(responses) = self.scrape.as_ref().and_then(PendingScrape::poll) {
             self.scrape = None;
             self.requested
                 .drain(..)
@@ -114,7 +114,7 @@ impl Http {
 
     /// Sends the finished profiles, and ends those whose clients have disconnected. As in Go, a client that has
     /// only half-closed the connection gets what was recorded until then.
-    fn give_profiles(&mut self, front: &mut Front, now: Monotonic) {
+    fn give_profiles(&mut self, front: &mut ClientFrontend, now: Monotonic) {
         self.profiles.retain_mut(|(requester, recording)| {
             if !front.is_awaited(requester.from) {
                 recording.end_early();
@@ -125,17 +125,17 @@ impl Http {
         });
     }
 
-    fn send(&mut self, front: &mut Front, to: &PendingHttpRequest, now: Monotonic, response: &Response) {
+    fn send(&mut self, front: &mut ClientFrontend, to: &PendingHttpRequest, now: Monotonic, response: &EndpointResponse) {
         self.health.record(response);
         send(front, to, now, response);
     }
 
-    /// True if [`Http::take_want`] would return true.
+    /// True if [`HttpRequests::take_want`] would return true.
     pub(super) fn has_want(&self) -> bool {
         self.requested.is_empty() && !self.wanting.is_empty()
     }
 
-    /// True if metrics must be gathered now. [`Http::render`] has to follow.
+    /// True if metrics must be gathered now. [`HttpRequests::render`] has to follow.
     pub(super) fn take_want(&mut self) -> bool {
         let is_due = self.has_want();
         if is_due {
@@ -149,16 +149,16 @@ impl Http {
     }
 
     /// Starts rendering the gathered metrics and variables. They are sent in a later turn.
-    pub(super) fn render(&mut self, sources: Arc<Sources>, now: Monotonic) {
+    pub(super) fn render(&mut self, sources: Arc<MetricSources>, now: Monotonic) {
         let has_names = self.requested.iter().all(|(requester, _)| requester.from.may_see_usage);
         let forms = self.requested.iter().map(|(_, form)| *form).collect();
         let waker = self.waker.clone().expect("it is set before the first request");
         self.scrape =
-            Some(Scrape::begin(sources, Arc::clone(&self.usage_stats), has_names, forms, waker, now));
+            Some(PendingScrape::begin(sources, Arc::clone(&self.usage_stats), has_names, forms, waker, now));
     }
 
     /// The counters of this core.
-    pub(super) fn counts(&self, front: &Front) -> ShardCounts {
+    pub(super) fn counts(&self, front: &ClientFrontend) -> ShardCounts {
         let (counters, gauges) = (front.counters(), front.gauges());
         let (received_bytes, sent_bytes) = counters.traffic();
         ShardCounts {
@@ -172,7 +172,7 @@ impl Http {
             held_bytes: gauges.held_bytes,
             outstanding: gauges.outstanding,
             proposals_failed: counters.proposals_failed(),
-            over_limits: counters.over_limits + counters.bounds_reached()[Bound::ClientBytes as usize],
+            over_limits: counters.over_limits + counters.bounds_reached()[ClientLimit::ClientBytes as usize],
             paused: gauges.paused,
             watch: gauges.watch,
             health: self.health.clone(),
@@ -181,14 +181,14 @@ impl Http {
     }
 }
 
-fn respond(request: &HttpRequest, serves: Serves, view: &View) -> Step {
-    let status = http::Status {
+fn respond(request: &HttpRequest, serves: ListenerRole, view: &View) -> HttpStep {
+    let status = http::MemberStatus {
         cluster_version: view.cluster_version.as_deref().map(str::to_owned),
         // Only their kinds are used.
-        alarms: view.shown_alarms(0, kind::NONE).iter().map(|alarm| http::Alarm::of(alarm.alarm)).collect(),
+        alarms: view.shown_alarms(0, kind::NONE).iter().map(|alarm| http::ActiveAlarm::of(alarm.alarm)).collect(),
         has_leader: view.leader != 0,
         is_learner: view.rejects_clients(),
-        has_no_data: view.install == Install::NoData,
+        has_no_data: view.install == InstallPhase::NoData,
         is_stale_learner: view.fresh_at.is_some() && view.is_left_behind,
         is_superseded: view.is_superseded,
         is_repairing: view.is_repairing,
@@ -196,7 +196,7 @@ fn respond(request: &HttpRequest, serves: Serves, view: &View) -> Step {
     decide(request, serves, &status)
 }
 
-fn send(front: &mut Front, to: &PendingHttpRequest, now: Monotonic, response: &Response) {
+fn send(front: &mut ClientFrontend, to: &PendingHttpRequest, now: Monotonic, response: &EndpointResponse) {
     let date = http::date(Clock.unix_millis() / 1_000);
     let fields = fields(response, &to.origin, &date);
     // For a HEAD request, the session sends only the length of the body.

@@ -11,23 +11,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::reachability::Reachability;
+use super::reachability::PeerReachability;
 use super::reports;
-use super::snapshots::Snapshots;
-use crate::status::metrics::Peer;
+use super::snapshots::SnapshotTransfers;
+use crate::status::metrics::PeerMetrics;
 use etchd_consensus::cluster::{Member, urls};
 use etchd_consensus::peers::{
-    self, ConnectionId, Contact, DialFailed, Effect, PeerQuery, PeerRequest, PeerResponse, Peers, QueryId,
+    self, ConnectionId, MemberContact, DialFailed, PeerEffect, PeerQuery, PeerRequest, PeerResponse, PeerTransport, QueryId,
 };
 use etchd_consensus::raft::{MemberId, Message, MessageKind};
-use etchd_consensus::wal::Identity;
+use etchd_consensus::wal::WalIdentity;
 use etchd_platform::io::{ConnId, DialError, FileError, Io, SendPieces};
-use etchd_platform::log::repeats::Repeats;
-use etchd_platform::tls::{Clients, Event, Failure, Members, Received, Tunnel};
+use etchd_platform::log::repeats::RepeatedWarnings;
+use etchd_platform::tls::{TlsClients, TlsEvent, TlsFailure, PeerTls, TunnelInput, PeerTunnel};
 use etchd_sequencer::etcd::received::SharedOutputs;
-use etchd_sequencer::node::{Event as NodeEvent, Node, QueryOrigin};
+use etchd_sequencer::node::{NodeEvent, SequencerNode, QueryOrigin};
 use etchd_state::credentials::jwt::Jwt;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
 
@@ -35,55 +35,55 @@ use etchd_store::files::{FileJob, JobToken};
 const LEAVING: Duration = Duration::from_secs(1);
 
 /// The connections between this member and all others.
-pub struct Links {
-    peers: Peers,
+pub struct PeerLinks {
+    peers: PeerTransport,
     /// The URLs of outgoing connections, until their handshakes complete.
     dials: BTreeMap<ConnectionId, String>,
     /// The sockets of connections by their ids in `peers`, and the ids by socket.
     sockets: BTreeMap<ConnectionId, ConnId>,
-    names: BTreeMap<Key, ConnectionId>,
+    names: BTreeMap<SlabKey, ConnectionId>,
     /// The queries to other members that are in flight.
     requested: BTreeMap<QueryId, (MemberId, QueryOrigin)>,
     /// The node's outgoing messages.
     messages: Vec<Message>,
     /// Incoming TLS connections, with the rules for accepting them.
-    accepted: Clients,
+    accepted: TlsClients,
     /// `None` if there is no certificate.
-    secure: Option<Members>,
+    secure: Option<PeerTls>,
     /// Verifies the JWTs that other members forward. `None` with simple tokens.
     jwt: Option<Arc<Jwt>>,
     /// Outgoing TLS connections.
-    tunnels: BTreeMap<Key, Tunnel>,
+    tunnels: BTreeMap<SlabKey, PeerTunnel>,
     /// Failed TLS connections, which are closed once their alert has been sent.
-    rejected: BTreeSet<Key>,
+    rejected: BTreeSet<SlabKey>,
     /// Counts failed TLS connections, so that the log does not repeat each one.
-    failures: Repeats,
-    reachability: Reachability,
-    identity: Identity,
-    pub(super) snapshots: Snapshots,
+    failures: RepeatedWarnings,
+    reachability: PeerReachability,
+    identity: WalIdentity,
+    pub(super) snapshots: SnapshotTransfers,
     /// The members that `peers` knows.
     members: Arc<Vec<Member>>,
     /// Members that were removed recently, with the time until which they are still sent messages.
-    leaving: Vec<(Monotonic, Contact)>,
+    leaving: Vec<(Monotonic, MemberContact)>,
     pieces: SendPieces,
 }
 
 /// The other members report that this one was removed from the cluster.
-pub(super) struct Removed;
+pub(super) struct RemovedFromCluster;
 
-impl Links {
+impl PeerLinks {
     /// `secure` is for outgoing TLS connections, and `accepted` for incoming ones. `outputs` receives the results
     /// of the jobs that install a snapshot.
     pub fn new(
-        config: peers::Config,
-        secure: Option<Members>,
-        accepted: Clients,
+        config: peers::PeerConfig,
+        secure: Option<PeerTls>,
+        accepted: TlsClients,
         jwt: Option<Arc<Jwt>>,
         outputs: SharedOutputs,
-    ) -> Links {
-        let identity = Identity { cluster_id: config.cluster, member_id: config.member.0 };
-        Links {
-            peers: Peers::new(config),
+    ) -> PeerLinks {
+        let identity = WalIdentity { cluster_id: config.cluster, member_id: config.member.0 };
+        PeerLinks {
+            peers: PeerTransport::new(config),
             dials: BTreeMap::new(),
             sockets: BTreeMap::new(),
             names: BTreeMap::new(),
@@ -94,10 +94,10 @@ impl Links {
             jwt,
             tunnels: BTreeMap::new(),
             rejected: BTreeSet::new(),
-            failures: Repeats::default(),
-            reachability: Reachability::default(),
+            failures: RepeatedWarnings::default(),
+            reachability: PeerReachability::default(),
             identity,
-            snapshots: Snapshots::new(outputs),
+            snapshots: SnapshotTransfers::new(outputs),
             members: Arc::default(),
             leaving: Vec::new(),
             pieces: SendPieces::default(),
@@ -127,28 +127,28 @@ impl Links {
     fn carry_out_accepted(&mut self, io: &mut impl Io, now: Monotonic) {
         while let Some(event) = self.accepted.poll() {
             match event {
-                Event::Accepted { key, .. } => {
+                TlsEvent::Accepted { key, .. } => {
                     let connection = self.peers.handle_accepted(now);
                     self.name(ConnId(key), connection);
                 }
-                Event::Received(key, plain) => {
+                TlsEvent::Received(key, plain) => {
                     if let Some(connection) = self.names.get(&key) {
                         self.peers.handle_bytes(now, *connection, &plain);
                     }
                     self.accepted.recycle(plain);
                 }
-                Event::Ended(key, _) if self.names.contains_key(&key) => self.fail(io, ConnId(key), now),
-                Event::Sent(key) => {
+                TlsEvent::Ended(key, _) if self.names.contains_key(&key) => self.fail(io, ConnId(key), now),
+                TlsEvent::Sent(key) => {
                     if let Some(connection) = self.names.get(&key) {
                         self.peers.handle_written(now, *connection);
                     }
                 }
-                Event::Send(key, records) => send(&mut self.pieces, io, ConnId(key), Some(records)),
-                Event::Pause(key) => io.pause_receive(ConnId(key)),
-                Event::Resume(key) => io.resume_receive(ConnId(key)),
-                Event::Close(key) => io.close(ConnId(key)),
+                TlsEvent::Send(key, records) => send(&mut self.pieces, io, ConnId(key), Some(records)),
+                TlsEvent::Pause(key) => io.pause_receive(ConnId(key)),
+                TlsEvent::Resume(key) => io.resume_receive(ConnId(key)),
+                TlsEvent::Close(key) => io.close(ConnId(key)),
                 // The connection has just been closed here.
-                Event::Ended(..) => {}
+                TlsEvent::Ended(..) => {}
             }
         }
     }
@@ -172,7 +172,7 @@ impl Links {
             return self.peers.handle_bytes(now, connection, bytes);
         };
         match tunnel.receive(bytes) {
-            Ok(Received { plain, has_opened, is_over, records }) => {
+            Ok(TunnelInput { plain, has_opened, is_over, records }) => {
                 send(&mut self.pieces, io, conn, records);
                 if has_opened {
                     self.dials.remove(&connection);
@@ -186,7 +186,7 @@ impl Links {
                     self.fail(io, conn, now);
                 }
             }
-            Err(Failure { error, advice }) => {
+            Err(TlsFailure { error, advice }) => {
                 self.reachability.ended(connection, &error, &self.members, now);
                 let remote_addr = io.peer_address(conn).map(|remote| remote.to_string()).unwrap_or_default();
                 // Rate-limit the warning, because the connection is retried several times a second.
@@ -259,7 +259,7 @@ impl Links {
         connection
     }
 
-    /// Queues a message of the node, which the next [`Links::turn`] sends.
+    /// Queues a message of the node, which the next [`PeerLinks::turn`] sends.
     pub(super) fn send(&mut self, message: Message) {
         self.messages.push(message);
     }
@@ -336,7 +336,7 @@ impl Links {
     /// Handles the end of a step in storing a received snapshot.
     pub(super) fn received(
         &mut self,
-        node: &mut Node,
+        node: &mut SequencerNode,
         result: Result<(), FileError>,
         now: Monotonic,
     ) -> std::io::Result<()> {
@@ -344,14 +344,14 @@ impl Links {
     }
 
     /// The per-peer counters.
-    pub(super) fn counts(&self) -> Vec<Peer> {
+    pub(super) fn counts(&self) -> Vec<PeerMetrics> {
         let peers = self.peers.counts();
-        peers.map(|(id, counts, is_active)| Peer { id: id.0, is_active, counts: counts.clone() }).collect()
+        peers.map(|(id, counts, is_active)| PeerMetrics { id: id.0, is_active, counts: counts.clone() }).collect()
     }
 
     /// The lengths of the queues to and from other members.
     #[cfg(any(test, feature = "testing"))]
-    pub fn queues(&self) -> peers::Queues {
+    pub fn queues(&self) -> peers::PeerQueues {
         self.peers.queues()
     }
 
@@ -373,9 +373,9 @@ impl Links {
     pub(super) fn turn(
         &mut self,
         io: &mut impl Io,
-        node: &mut Node,
+        node: &mut SequencerNode,
         now: Monotonic,
-    ) -> Result<bool, Removed> {
+    ) -> Result<bool, RemovedFromCluster> {
         self.follow_members(node, now);
         if self.peers.take_changed() {
             self.notify_of_members(node, now);
@@ -398,7 +398,7 @@ impl Links {
 
     /// Reports to a follower how many bytes the stream to its leader can take. Returns true if proposals were
     /// waiting for that budget.
-    fn report_forwarding_budget(&self, node: &mut Node, now: Monotonic) -> bool {
+    fn report_forwarding_budget(&self, node: &mut SequencerNode, now: Monotonic) -> bool {
         let Some(leader) = node.status().leader() else { return false };
         if node.status().leads() {
             return false;
@@ -409,7 +409,7 @@ impl Links {
     }
 
     /// Starts connecting to new members, and disconnects from removed ones after [`LEAVING`].
-    fn follow_members(&mut self, node: &Node, now: Monotonic) {
+    fn follow_members(&mut self, node: &SequencerNode, now: Monotonic) {
         let has_left = self.leaving.first().is_some_and(|(until, _)| *until <= now);
         // A member that only the snapshot lists may need this one's vote.
         let announced = self.snapshots.members.as_ref().filter(|_| node.status().is_installing());
@@ -424,7 +424,7 @@ impl Links {
         let gone = before.iter().filter(|member| removed.contains(&MemberId(member.id)));
         self.leaving.extend(gone.map(|member| (now + LEAVING, contact(member))));
         let leaving = self.leaving.iter().map(|(_, contact)| contact.clone());
-        let mut contacts: Vec<Contact> = self.members.iter().map(contact).chain(leaving).collect();
+        let mut contacts: Vec<MemberContact> = self.members.iter().map(contact).chain(leaving).collect();
         // An etcd's Raft configuration can have a member that its member list lacks.
         contacts.retain(|contact| !contact.urls.is_empty());
         removed.retain(|id| !contacts.iter().any(|contact| contact.id == *id));
@@ -432,7 +432,7 @@ impl Links {
     }
 
     /// Notifies the node of the connected members, and of the other voters' capabilities.
-    fn notify_of_members(&self, node: &mut Node, now: Monotonic) {
+    fn notify_of_members(&self, node: &mut SequencerNode, now: Monotonic) {
         let ids = self.members.iter().map(|member| MemberId(member.id));
         let connected = ids.filter_map(|id| Some((id, self.peers.connected_since(id)?))).collect();
         node.handle_event(NodeEvent::Connected(connected), now);
@@ -443,11 +443,11 @@ impl Links {
         node.handle_event(NodeEvent::Voters(capabilities.collect()), now);
     }
 
-    fn carry_out(&mut self, io: &mut impl Io, node: &mut Node, now: Monotonic) -> Result<bool, Removed> {
+    fn carry_out(&mut self, io: &mut impl Io, node: &mut SequencerNode, now: Monotonic) -> Result<bool, RemovedFromCluster> {
         let mut has_updates = false;
         while let Some(effect) = self.peers.poll_effect(now) {
             match effect {
-                Effect::Dial { connection, url } => {
+                PeerEffect::Dial { connection, url } => {
                     if let Some(secure) = &mut self.secure
                         && urls::is_secure(&url)
                     {
@@ -457,8 +457,8 @@ impl Links {
                     self.reachability.dialled(connection, url.clone());
                     self.dials.insert(connection, url);
                 }
-                Effect::Write { connection, pieces } => self.write(io, connection, pieces, now),
-                Effect::Close(connection) => {
+                PeerEffect::Write { connection, pieces } => self.write(io, connection, pieces, now),
+                PeerEffect::Close(connection) => {
                     let is_dialled = self.dials.remove(&connection).is_some();
                     let socket = self.sockets.get(&connection).copied();
                     let error = match socket {
@@ -473,12 +473,12 @@ impl Links {
                         io.cancel_dial(connection.0);
                     }
                 }
-                Effect::LimitUnacknowledged(connection, time) => {
+                PeerEffect::LimitUnacknowledged(connection, time) => {
                     self.with_socket(connection, |conn| io.limit_unacknowledged(conn, time));
                 }
-                Effect::Pause(connection) => self.with_socket(connection, |conn| io.pause_receive(conn)),
-                Effect::Resume(connection) => self.with_socket(connection, |conn| io.resume_receive(conn)),
-                Effect::Deliver(message) => {
+                PeerEffect::Pause(connection) => self.with_socket(connection, |conn| io.pause_receive(conn)),
+                PeerEffect::Resume(connection) => self.with_socket(connection, |conn| io.resume_receive(conn)),
+                PeerEffect::Deliver(message) => {
                     has_updates = true;
                     let (from, kind) = (message.from, message.kind);
                     if let Err(rejected) = node.handle_message(message) {
@@ -490,17 +490,17 @@ impl Links {
                         );
                     }
                 }
-                Effect::Unreachable(member) => {
+                PeerEffect::Unreachable(member) => {
                     has_updates = true;
                     node.handle_event(NodeEvent::Unreachable(member), now);
                 }
-                Effect::Gone(member) => {
+                PeerEffect::Gone(member) => {
                     has_updates = true;
                     node.handle_event(NodeEvent::Gone(member), now);
                 }
-                Effect::UnknownPeer(peer) => node.handle_event(NodeEvent::UnknownPeer(peer), now),
-                Effect::Removed => return Err(Removed),
-                Effect::Requested { request, query } => {
+                PeerEffect::UnknownPeer(peer) => node.handle_event(NodeEvent::UnknownPeer(peer), now),
+                PeerEffect::Removed => return Err(RemovedFromCluster),
+                PeerEffect::Requested { request, query } => {
                     let response = match query {
                         PeerQuery::Clock => Some(PeerResponse::Clock(io.unix_time())),
                         query => {
@@ -517,14 +517,14 @@ impl Links {
                     has_updates |= response.is_none();
                     response.iter().for_each(|response| self.peers.respond(now, request, response));
                 }
-                Effect::Responded { query, reply } => {
+                PeerEffect::Responded { query, reply } => {
                     has_updates = true;
                     if let Some((member, requester)) = self.requested.remove(&query) {
                         node.handle_event(NodeEvent::Responded { member, requester, response: reply }, now);
                     }
                 }
-                Effect::Probed(probe) => self.peers.compare_clock(now, probe, io.unix_time()),
-                Effect::Snapshot(event) => {
+                PeerEffect::Probed(probe) => self.peers.compare_clock(now, probe, io.unix_time()),
+                PeerEffect::Snapshot(event) => {
                     has_updates |= self.snapshots.handle(event, &mut self.peers, node, now)
                 }
             }
@@ -565,7 +565,7 @@ impl Links {
         }
     }
 
-    /// When [`Links::turn`] must next be called.
+    /// When [`PeerLinks::turn`] must next be called.
     pub(super) fn next_timeout(&self) -> Monotonic {
         let left = self.leaving.first().map(|(until, _)| *until);
         [left, self.accepted.next_timeout()]
@@ -587,6 +587,6 @@ fn send(
     }
 }
 
-fn contact(member: &Member) -> Contact {
-    Contact { id: MemberId(member.id), urls: member.peer_urls.clone() }
+fn contact(member: &Member) -> MemberContact {
+    MemberContact { id: MemberId(member.id), urls: member.peer_urls.clone() }
 }

@@ -9,7 +9,7 @@ use etchd_state::usage::{LogLoad, UsageStats};
 use etchd_stdx::time::Monotonic;
 
 /// The totals of a core at its last report.
-pub(super) struct Load {
+pub(super) struct CoreLoad {
     pub(super) usage_stats: Arc<UsageStats>,
     reported_at: Monotonic,
     /// The CPU time, or `None` before the first report. That report is immediate and counts no CPU time, so that
@@ -18,9 +18,9 @@ pub(super) struct Load {
     log: LogLoad,
 }
 
-impl Load {
-    pub(super) fn new(usage_stats: Arc<UsageStats>) -> Load {
-        Load { usage_stats, reported_at: Monotonic(0), cpu: None, log: LogLoad::default() }
+impl CoreLoad {
+    pub(super) fn new(usage_stats: Arc<UsageStats>) -> CoreLoad {
+        CoreLoad { usage_stats, reported_at: Monotonic(0), cpu: None, log: LogLoad::default() }
     }
 
     pub(super) fn is_due(&self, now: Monotonic) -> bool {

@@ -51,30 +51,30 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use assemble::CoreParts;
-pub use first::{Condition, FirstCore};
-pub use links::Links;
-pub use sequencer::Sequencer;
+pub use first::{ExternalPredicate, FirstCore};
+pub use links::PeerLinks;
+pub use sequencer::SequencerDriver;
 pub use slot::ShardSlot;
 
-use self::agenda::Agenda;
-use self::control::{ControlChannel, Line, Stop, ToFirst, ToOther};
-use self::http::Http;
-use self::load::Load;
+use self::agenda::TurnAgenda;
+use self::control::{ControlChannel, CoreChannel, StopMode, ToFirst, ToOther};
+use self::http::HttpRequests;
+use self::load::CoreLoad;
 use self::placement::FIRST;
 use self::reports::ForeignClients;
 use crate::status::metrics::ShardCounts;
 use crate::traces;
-use etchd_clients::front::{Front, Outgoing, Peer, Records};
+use etchd_clients::front::{ClientFrontend, ConnectionAction, RemotePeer, RequestRecords};
 use etchd_platform::io::{Completion, ConnId, Io, SendPieces, Waker};
-use etchd_platform::os::memory::Gauge;
+use etchd_platform::os::memory::MemoryGauge;
 use etchd_platform::os::{background, heap, system};
 use etchd_platform::tls;
-use etchd_protocol::session::{Bound, Part, Piece, SharedBytes, Transmit};
-use etchd_sequencer::node::{Event, FatalError, FromSequencer, ToSequencer, View};
-use etchd_state::usage::Period;
+use etchd_protocol::session::{ClientLimit, TransmitPart, ResponsePiece, SharedBytes, Transmit};
+use etchd_sequencer::node::{NodeEvent, FatalError, FromSequencer, ToSequencer, View};
+use etchd_state::usage::PeriodCounters;
 use etchd_stdx::histogram::Histogram;
 use etchd_stdx::limits;
-use etchd_stdx::mesh::{Reader, Receiver, Sender};
+use etchd_stdx::mesh::{EpochReader, MailboxReceiver, MailboxSender};
 use etchd_stdx::time::Monotonic;
 
 /// How many sends to clients may precede a commit's announcement to the peers. More would delay the other members'
@@ -84,13 +84,13 @@ const SENDS_BEFORE_COMMITS: usize = 2;
 /// A shard: its clients, and its connection to the sequencer.
 pub struct Shard {
     /// The clients of this shard.
-    pub front: Front,
+    pub front: ClientFrontend,
     /// The published view, with the epoch slot of this shard.
-    pub views: Reader<View>,
+    pub views: EpochReader<View>,
     /// Requests to the sequencer. Its capacity covers all of the shard's credits.
-    requests: Sender<ToSequencer>,
+    requests: MailboxSender<ToSequencer>,
     /// Replies from the sequencer. Its capacity covers all of the shard's credits.
-    replies: Receiver<FromSequencer>,
+    replies: MailboxReceiver<FromSequencer>,
     /// The slot in which this shard announces its state.
     slot: ShardSlot,
     /// The slots of all shards.
@@ -99,21 +99,21 @@ pub struct Shard {
     watches: usize,
     /// The number of connections that were ever adopted.
     adopted: u64,
-    http: Http,
+    http: HttpRequests,
     foreign: ForeignClients,
-    /// Measures the memory, as [`Wiring::measures_memory`](assemble::Wiring::measures_memory) says.
-    memory: Option<Gauge>,
+    /// Measures the memory, as [`CoreWiring::measures_memory`](assemble::CoreWiring::measures_memory) says.
+    memory: Option<MemoryGauge>,
 }
 
 /// Whether this is the first core or another one.
-enum Role<S> {
+enum CoreRole<S> {
     First(Box<FirstCore<S>>),
     Other(ControlChannel<S>),
 }
 
-impl<S> Role<S> {
+impl<S> CoreRole<S> {
     fn first(&mut self) -> &mut FirstCore<S> {
-        let Role::First(first) = self else {
+        let CoreRole::First(first) = self else {
             unreachable!("only the first core has listeners, files and links")
         };
         first
@@ -122,7 +122,7 @@ impl<S> Role<S> {
 
 /// Why an event loop has ended.
 #[derive(Debug)]
-pub enum Stopped {
+pub enum LoopExit {
     /// A stop was requested, and its clients are drained.
     Requested,
     /// The other members report that this one was removed from the cluster.
@@ -136,14 +136,14 @@ pub enum Stopped {
 }
 
 /// The event loop of one core, with a shard, the sequencer, or both.
-pub struct Loop<I: Io> {
+pub struct EventLoop<I: Io> {
     io: I,
     core: usize,
     /// `None` for a first core that only runs the sequencer.
     shard: Option<Shard>,
-    role: Role<I::Socket>,
+    role: CoreRole<I::Socket>,
     /// The TLS layer between the sockets and the sessions of this core's clients.
-    secure: tls::Clients,
+    secure: tls::TlsClients,
     /// The wakers of all cores, and whether each core must be woken. This core's own flag lets its shard and its
     /// sequencer schedule each other.
     wakers: Vec<Waker>,
@@ -156,7 +156,7 @@ pub struct Loop<I: Io> {
     /// The times at which the shard and the sequencer need a turn, if nothing else happens.
     shard_due: Option<Monotonic>,
     sequencer_due: Option<Monotonic>,
-    load: Load,
+    load: CoreLoad,
     /// The time from the end of each wait to the end of its turn.
     turn_seconds: Histogram,
     /// True if the loop polls instead of sleeping.
@@ -166,9 +166,9 @@ pub struct Loop<I: Io> {
 /// The grace period in which clients can close their connections at shutdown.
 const DRAIN: Duration = Duration::from_secs(limits::http2::DRAIN_SECONDS);
 
-impl<I: Io> Loop<I> {
+impl<I: Io> EventLoop<I> {
     /// Creates a core's loop. `wakers` are those of all cores, including this one.
-    pub fn new(io: I, parts: CoreParts<I::Socket>, wakers: Vec<Waker>) -> Loop<I> {
+    pub fn new(io: I, parts: CoreParts<I::Socket>, wakers: Vec<Waker>) -> EventLoop<I> {
         let CoreParts { core, mut shard, role, secure, usage_stats, polls } = parts;
         if let Some(shard) = &mut shard {
             shard.http.waker = Some(io.waker());
@@ -176,7 +176,7 @@ impl<I: Io> Loop<I> {
         }
         let secure = secure.map(|secure| secure.clients(io.waker())).unwrap_or_default();
         let transmit = Transmit::new(limits::shard::SEND_BYTES_MAX, limits::shard::SEND_PIECES_MAX);
-        Loop {
+        EventLoop {
             io,
             core,
             shard,
@@ -190,7 +190,7 @@ impl<I: Io> Loop<I> {
             stop_by: None,
             shard_due: None,
             sequencer_due: None,
-            load: Load::new(usage_stats),
+            load: CoreLoad::new(usage_stats),
             turn_seconds: ShardCounts::none().turn_seconds,
             polls,
         }
@@ -202,13 +202,13 @@ impl<I: Io> Loop<I> {
     }
 
     /// The sequencer. Only for the first core.
-    pub fn sequencer(&mut self) -> &mut Sequencer {
+    pub fn sequencer(&mut self) -> &mut SequencerDriver {
         &mut self.role.first().sequencer
     }
 
     /// The newest view. Only for the first core.
     #[cfg(any(test, feature = "internals"))]
-    pub fn views(&mut self) -> &mut Reader<View> {
+    pub fn views(&mut self) -> &mut EpochReader<View> {
         &mut self.role.first().views
     }
 
@@ -226,7 +226,7 @@ impl<I: Io> Loop<I> {
     }
 
     /// Runs until a stop is requested or the member fails.
-    pub fn run(&mut self) -> Stopped {
+    pub fn run(&mut self) -> LoopExit {
         let mut busy = true;
         let turns = || loop {
             match self.turn(busy) {
@@ -242,7 +242,7 @@ impl<I: Io> Loop<I> {
     ///
     /// # Errors
     /// Returns the reason if the loop ends.
-    pub fn turn(&mut self, busy: bool) -> Result<bool, Stopped> {
+    pub fn turn(&mut self, busy: bool) -> Result<bool, LoopExit> {
         let timeout = if busy { Some(Duration::ZERO) } else { self.until_next_timeout() };
         let mut completions = std::mem::take(&mut self.completions);
         let due = timeout.map(|timeout| self.io.now() + timeout);
@@ -254,15 +254,15 @@ impl<I: Io> Loop<I> {
         let now = self.io.now();
         let is_due = due.is_some_and(|due| due <= now) || self.load.is_due(now) || self.stop_by.is_some();
         let mut agenda =
-            if is_due { Agenda::ALL } else { Agenda::of(&completions, |conn| self.is_links(conn)) };
+            if is_due { TurnAgenda::ALL } else { TurnAgenda::of(&completions, |conn| self.is_links(conn)) };
         if agenda.shard {
             self.read_machine(now);
         }
-        if let Role::First(first) = &mut self.role {
+        if let CoreRole::First(first) = &mut self.role {
             first
                 .sequencer
                 .node
-                .handle_event(Event::KeepAlivesHeld(self.load.usage_stats.holds_keepalives()), now);
+                .handle_event(NodeEvent::KeepAlivesHeld(self.load.usage_stats.holds_keepalives()), now);
             first.report_if_blocked(self.io.blocked(), due.map_or(Duration::ZERO, |due| now.since(due)), now);
         }
         for completion in completions.drain(..) {
@@ -294,7 +294,7 @@ impl<I: Io> Loop<I> {
             busy |= self.end_turn_of_shard(now);
         }
         if self.is_drained(now) {
-            return Err(Stopped::Requested);
+            return Err(LoopExit::Requested);
         }
         busy |= self.end_turn_of_first()?;
         self.wake_others();
@@ -310,7 +310,7 @@ impl<I: Io> Loop<I> {
         shard.front.read_machine(
             || io.unix_time().as_secs(),
             || io.cpu_time(),
-            || io.processor_waits(),
+            || io.run_queue_waits(),
             || shard.memory.as_mut().map_or(u64::MAX, |gauge| gauge.response_budget(now)),
             now,
         );
@@ -335,28 +335,28 @@ impl<I: Io> Loop<I> {
     }
 
     /// Ends the loop if the member has to stop. Returns true if the first core has more work ready.
-    fn end_turn_of_first(&mut self) -> Result<bool, Stopped> {
-        let Role::First(first) = &mut self.role else { return Ok(false) };
+    fn end_turn_of_first(&mut self) -> Result<bool, LoopExit> {
+        let CoreRole::First(first) = &mut self.role else { return Ok(false) };
         if first.sequencer.is_removed {
-            return Err(Stopped::Removed);
+            return Err(LoopExit::Removed);
         }
         if let Some(invalid) = first.sequencer.node.status().fatal_error() {
-            return Err(Stopped::Fatal(invalid.clone()));
+            return Err(LoopExit::Fatal(invalid.clone()));
         }
         Ok(first.sequencer.has_requests())
     }
 
     /// Updates the deadlines of the parts that ran in this turn.
-    fn note_timeouts(&mut self, agenda: Agenda, now: Monotonic) {
+    fn note_timeouts(&mut self, agenda: TurnAgenda, now: Monotonic) {
         if agenda.shard {
             let front = self.shard.as_ref().and_then(|shard| shard.front.next_timeout());
             self.shard_due = [front, self.secure.next_timeout()].into_iter().flatten().min();
         }
-        if let Role::First(first) = &self.role
+        if let CoreRole::First(first) = &self.role
             && (agenda.sequencer || agenda.links)
         {
             let node = if agenda.sequencer { first.sequencer.next_timeout(now) } else { self.sequencer_due };
-            let links = first.sequencer.links.as_ref().map(Links::next_timeout);
+            let links = first.sequencer.links.as_ref().map(PeerLinks::next_timeout);
             self.sequencer_due = [node, links].into_iter().flatten().min();
         }
     }
@@ -367,7 +367,7 @@ impl<I: Io> Loop<I> {
         Some(next.since(self.io.now()))
     }
 
-    fn feed(&mut self, completion: Completion<I::Socket>, now: Monotonic) -> Result<(), Stopped> {
+    fn feed(&mut self, completion: Completion<I::Socket>, now: Monotonic) -> Result<(), LoopExit> {
         match completion {
             Completion::Incoming { socket, listener } => self.accept(socket, listener, now),
             Completion::Received { conn, mut bytes } if self.is_links(conn) => {
@@ -413,13 +413,13 @@ impl<I: Io> Loop<I> {
                 self.sequencer().file_done(token, result, now)?;
             }
             Completion::CredentialDone { token, result } => {
-                let done = |front: &mut Front, view: &View| {
+                let done = |front: &mut ClientFrontend, view: &View| {
                     front.handle_credential_done(token, result, view, now);
                 };
                 self.serving().with_front(done);
             }
             Completion::Woken => {
-                if let (Role::First(first), None) = (&mut self.role, self.stop_by)
+                if let (CoreRole::First(first), None) = (&mut self.role, self.stop_by)
                     && first.has_to_stop.as_mut().is_some_and(|has_to_stop| has_to_stop())
                 {
                     let is_alone = first.sequencer.node.status().stops_alone();
@@ -429,7 +429,7 @@ impl<I: Io> Loop<I> {
                     } else {
                         self.io.stop_accepting();
                     }
-                    self.begin_to_stop(now, Stop { within: DRAIN, is_alone });
+                    self.begin_to_stop(now, StopMode { within: DRAIN, is_alone });
                 }
             }
         }
@@ -438,10 +438,10 @@ impl<I: Io> Loop<I> {
 
     /// True for connections to and from other members.
     fn is_links(&self, conn: ConnId) -> bool {
-        matches!(&self.role, Role::First(first) if first.sequencer.links.as_ref().is_some_and(|links| links.has(conn)))
+        matches!(&self.role, CoreRole::First(first) if first.sequencer.links.as_ref().is_some_and(|links| links.has(conn)))
     }
 
-    fn with_links(&mut self, act: impl FnOnce(&mut Links, &mut I)) {
+    fn with_links(&mut self, act: impl FnOnce(&mut PeerLinks, &mut I)) {
         act(self.role.first().sequencer.links(), &mut self.io);
     }
 
@@ -472,10 +472,10 @@ impl<I: Io> Loop<I> {
     }
 
     /// What the front has to know about a client.
-    fn peer(&mut self, conn: ConnId, common_name: Option<Arc<str>>, is_encrypted: bool) -> Peer {
+    fn peer(&mut self, conn: ConnId, common_name: Option<Arc<str>>, is_encrypted: bool) -> RemotePeer {
         let server = if traces::is_started() { self.io.local_address(conn) } else { None };
         let is_local = self.io.is_local(conn);
-        Peer {
+        RemotePeer {
             common_name,
             address: self.io.peer_address(conn).map(|address| address.ip().to_canonical().to_string().into()),
             is_local,
@@ -485,13 +485,13 @@ impl<I: Io> Loop<I> {
     }
 
     /// Starts draining the clients of all cores.
-    fn begin_to_stop(&mut self, now: Monotonic, stop: Stop) {
+    fn begin_to_stop(&mut self, now: Monotonic, stop: StopMode) {
         self.stop_by = Some(now + stop.within);
         if let Some(shard) = &mut self.shard {
             shard.front.drain(stop.is_alone, now);
         }
-        if let Role::First(first) = &mut self.role {
-            first.sequencer.node.handle_event(Event::Stopping, now);
+        if let CoreRole::First(first) = &mut self.role {
+            first.sequencer.node.handle_event(NodeEvent::Stopping, now);
             first.stop_others(stop, &mut self.to_wake);
         }
     }
@@ -500,8 +500,8 @@ impl<I: Io> Loop<I> {
     fn take_messages(&mut self, now: Monotonic) {
         loop {
             let message = match &mut self.role {
-                Role::First(first) => return first.receive(),
-                Role::Other(channel) => channel.receiver.receive(),
+                CoreRole::First(first) => return first.receive(),
+                CoreRole::Other(channel) => channel.receiver.receive(),
             };
             match message {
                 None => return,
@@ -517,7 +517,7 @@ impl<I: Io> Loop<I> {
     }
 
     fn send_to_first(&mut self, message: ToFirst) {
-        let Role::Other(channel) = &mut self.role else {
+        let CoreRole::Other(channel) = &mut self.role else {
             unreachable!("the first core tells itself nothing")
         };
         channel.send(message);
@@ -526,11 +526,11 @@ impl<I: Io> Loop<I> {
 
     /// Adds this core's load to the member's usage statistics.
     fn report_usage(&mut self, now: Monotonic) {
-        let disk = if let Role::First(first) = &self.role { Some(&first.sequencer.disk) } else { None };
+        let disk = if let CoreRole::First(first) = &self.role { Some(&first.sequencer.disk) } else { None };
         let (core, (cpu, log)) = (self.core, self.load.take(self.io.cpu_time(), disk, now));
         match &mut self.shard {
             Some(shard) => shard.with_front(|front, view| front.report_usage(core, cpu, log, view, now)),
-            None => _ = self.load.usage_stats.add(core, cpu, Period::of_log(log), &[], now),
+            None => _ = self.load.usage_stats.add(core, cpu, PeriodCounters::of_log(log), &[], now),
         }
     }
 
@@ -552,8 +552,8 @@ impl<I: Io> Loop<I> {
         }
     }
 
-    fn turn_sequencer(&mut self, agenda: Agenda, now: Monotonic) -> bool {
-        let Role::First(first) = &mut self.role else { return false };
+    fn turn_sequencer(&mut self, agenda: TurnAgenda, now: Monotonic) -> bool {
+        let CoreRole::First(first) = &mut self.role else { return false };
         if agenda.sequencer {
             first.sequencer.turn(&mut self.io, now, &first.slots, &mut self.to_wake)
         } else {
@@ -576,7 +576,7 @@ impl<I: Io> Loop<I> {
     /// Announces a commit to the peers after the first client responses have been sent, because each send takes
     /// tens of microseconds on a CPU that has just woken. Returns true if the sequencer has more work.
     fn announce_commits(&mut self, now: Monotonic) -> bool {
-        let Role::First(first) = &mut self.role else { return false };
+        let CoreRole::First(first) = &mut self.role else { return false };
         if !std::mem::take(&mut first.sequencer.owes_commits) {
             return false;
         }
@@ -589,7 +589,7 @@ impl<I: Io> Loop<I> {
     /// Metrics are sums over all cores. A core requests them from the first core, which queries the others.
     fn gather_metrics(&mut self, now: Monotonic) {
         let wants = self.shard.as_mut().is_some_and(|shard| shard.http.take_want());
-        let Role::First(first) = &mut self.role else {
+        let CoreRole::First(first) = &mut self.role else {
             return if wants {
                 self.send_to_first(ToFirst::WantMetrics)
             };
@@ -615,7 +615,7 @@ impl<I: Io> Loop<I> {
         self.submit_sends(0);
         self.io.submit();
         let shard = self.serving();
-        shard.with_front(Front::read);
+        shard.with_front(ClientFrontend::read);
         shard.front.is_reading()
     }
 
@@ -625,27 +625,27 @@ impl<I: Io> Loop<I> {
         self.submit_some_sends(usize::MAX, budget)
     }
 
-    /// Like [`Loop::submit_sends`], for at most `count` sends.
+    /// Like [`EventLoop::submit_sends`], for at most `count` sends.
     fn submit_some_sends(&mut self, count: usize, mut budget: usize) -> bool {
         let Some(shard) = &mut self.shard else { return false };
         for _ in 0..count {
             let Some(outgoing) = shard.front.poll_outgoing(&mut self.transmit, &mut budget) else { break };
             match outgoing {
-                Outgoing::Send(conn) if self.secure.has(conn) => {
+                ConnectionAction::Send(conn) if self.secure.has(conn) => {
                     if let Some(records) = self.secure.seal(conn, self.transmit.slices()) {
                         self.pieces.push(records.into());
                         self.io.send(ConnId(conn), &mut self.pieces);
                     }
                     self.transmit.clear();
                 }
-                Outgoing::Send(conn) => {
+                ConnectionAction::Send(conn) => {
                     fill(&mut self.pieces, &mut self.transmit);
                     self.io.send(ConnId(conn), &mut self.pieces);
                 }
-                Outgoing::Close(conn) if self.secure.has(conn) => self.secure.end(conn),
-                Outgoing::Close(conn) => self.io.close(ConnId(conn)),
-                Outgoing::PauseReceive(conn) => self.io.pause_receive(ConnId(conn)),
-                Outgoing::ResumeReceive(conn) => self.io.resume_receive(ConnId(conn)),
+                ConnectionAction::Close(conn) if self.secure.has(conn) => self.secure.end(conn),
+                ConnectionAction::Close(conn) => self.io.close(ConnId(conn)),
+                ConnectionAction::PauseReceive(conn) => self.io.pause_receive(ConnId(conn)),
+                ConnectionAction::ResumeReceive(conn) => self.io.resume_receive(ConnId(conn)),
             }
         }
         shard.front.has_bulk() || self.secure.has_events()
@@ -662,17 +662,17 @@ impl<I: Io> Loop<I> {
         let (is_late, has_clients) = (now >= by, self.has_clients());
         match &mut self.role {
             _ if !is_late && has_clients => return false,
-            Role::First(first) => {
+            CoreRole::First(first) => {
                 if !is_late && !first.sequencer.node.is_idle(now) {
                     return false;
                 }
-                first.sequencer.node.handle_event(Event::Stopped, now);
+                first.sequencer.node.handle_event(NodeEvent::Stopped, now);
                 // A final write proves to the next startup that the WAL is complete.
                 if !is_late && first.sequencer.proves_end(&mut self.io, now, &mut self.to_wake) {
                     return false;
                 }
             }
-            Role::Other(_) => {
+            CoreRole::Other(_) => {
                 let last = counts(self.shard.as_ref(), &self.turn_seconds);
                 self.send_to_first(ToFirst::Drained(Box::new(last)));
                 self.wake_others();
@@ -685,7 +685,7 @@ impl<I: Io> Loop<I> {
 
     /// True while clients are still draining. On the first core, this includes the other cores' clients.
     fn has_clients(&self) -> bool {
-        matches!(&self.role, Role::First(first) if !first.lines.iter().all(Line::is_drained))
+        matches!(&self.role, CoreRole::First(first) if !first.lines.iter().all(CoreChannel::is_drained))
             || self.shard.as_ref().is_some_and(|shard| !shard.front.is_empty())
             || self.secure.has_pending_closes()
     }
@@ -703,7 +703,7 @@ impl<I: Io> Loop<I> {
 impl Shard {
     /// Runs `handle` on the front with the newest view. A read that continues in a later turn pins its revision
     /// before the epoch is left, because cleaning may begin then.
-    fn with_front<T>(&mut self, handle: impl FnOnce(&mut Front, &View) -> T) -> T {
+    fn with_front<T>(&mut self, handle: impl FnOnce(&mut ClientFrontend, &View) -> T) -> T {
         let views = self.views.enter();
         let result = handle(&mut self.front, views.load());
         self.slot.announce_pinned(self.front.oldest_pinned());
@@ -723,7 +723,7 @@ impl Shard {
         front.handle_replies(std::iter::from_fn(|| Some((self.replies.receive()?, views.load()))));
         let busy = front.turn(views.load(), now);
         self.http.respond(front, views.load(), now);
-        let Records { spans, lines, slow } = front.take_records(now);
+        let RequestRecords { spans, lines, slow } = front.take_records(now);
         if !spans.is_empty() {
             traces::push(spans);
         }
@@ -732,7 +732,7 @@ impl Shard {
         while let Some(warning) = front.poll_warning() {
             reports::log_warning(&warning, now);
         }
-        self.foreign.notify(front.counters().bounds_reached()[Bound::Tls as usize], now);
+        self.foreign.notify(front.counters().bounds_reached()[ClientLimit::Tls as usize], now);
         self.slot.announce_pinned(front.oldest_pinned());
         let watches = front.gauges().watch.watchers;
         if watches != self.watches {
@@ -768,9 +768,9 @@ fn counts(shard: Option<&Shard>, turn_seconds: &Histogram) -> ShardCounts {
 }
 
 /// A range of shared memory, viewed as bytes for a send.
-struct Referenced(SharedBytes, Range<usize>);
+struct SharedRange(SharedBytes, Range<usize>);
 
-impl AsRef<[u8]> for Referenced {
+impl AsRef<[u8]> for SharedRange {
     fn as_ref(&self) -> &[u8] {
         &(*self.0).as_ref()[self.1.clone()]
     }
@@ -782,9 +782,9 @@ fn fill(pieces: &mut SendPieces, transmit: &mut Transmit) {
     let copied = Bytes::from(copied);
     for part in parts {
         pieces.push(match part {
-            Part::Copied(range) => copied.slice(range),
-            Part::Piece(Piece::Bytes(bytes)) => bytes,
-            Part::Piece(Piece::Shared(memory, range)) => Bytes::from_owner(Referenced(memory, range)),
+            TransmitPart::Copied(range) => copied.slice(range),
+            TransmitPart::Piece(ResponsePiece::Bytes(bytes)) => bytes,
+            TransmitPart::Piece(ResponsePiece::Shared(memory, range)) => Bytes::from_owner(SharedRange(memory, range)),
         });
     }
 }

@@ -23,35 +23,35 @@ pub(crate) fn serves(core: usize, cores: usize) -> bool {
 /// Chooses a shard for each new connection: the one with the fewest clients.
 ///
 /// Always true: at most `connections_max` connections are open or in transit to a shard.
-pub(crate) struct Acceptor {
+pub(crate) struct ShardPicker {
     /// The load of each core, `None` for a core that serves no clients.
-    shards: Vec<Option<Load>>,
+    shards: Vec<Option<ShardLoad>>,
     connections_max: u64,
     /// The time of the last warning about rejected connections.
     warned: Option<Monotonic>,
 }
 
-struct Load {
+struct ShardLoad {
     slot: ShardSlot,
     /// The total number of connections assigned to the shard. Those that it has not adopted yet are in transit.
     given: u64,
 }
 
-impl Load {
+impl ShardLoad {
     fn connections(&self) -> u64 {
         let (open, adopted) = self.slot.connections();
         open + (self.given - adopted)
     }
 }
 
-impl Acceptor {
+impl ShardPicker {
     /// Creates an acceptor for the cores with these slots.
-    pub(crate) fn new(slots: &[ShardSlot], connections_max: u64) -> Acceptor {
-        let load = |slot: &ShardSlot| Load { slot: slot.clone(), given: 0 };
+    pub(crate) fn new(slots: &[ShardSlot], connections_max: u64) -> ShardPicker {
+        let load = |slot: &ShardSlot| ShardLoad { slot: slot.clone(), given: 0 };
         let cores = slots.len();
         let shards =
             slots.iter().enumerate().map(|(core, slot)| serves(core, cores).then(|| load(slot))).collect();
-        Acceptor { shards, connections_max, warned: None }
+        ShardPicker { shards, connections_max, warned: None }
     }
 
     /// Chooses the core with the fewest clients, or the first such core. At the connection limit it returns
@@ -101,7 +101,7 @@ impl Acceptor {
         may
     }
 
-    /// Undoes [`Acceptor::choose`] for a connection that did not reach its shard.
+    /// Undoes [`ShardPicker::choose`] for a connection that did not reach its shard.
     pub(crate) fn take_back(&mut self, core: usize) {
         self.shards[core].as_mut().expect("it was chosen").given -= 1;
     }
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn the_shard_with_the_fewest_gets_the_next() {
         let slots = slots(3);
-        let mut acceptor = Acceptor::new(&slots, 100);
+        let mut acceptor = ShardPicker::new(&slots, 100);
         let chosen: Vec<_> =
             (0..6).map(|_| acceptor.choose(0, Monotonic(0)).expect("there is room")).collect();
         assert_eq!(chosen, [0, 1, 2, 0, 1, 2]);
@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn connections_of_other_members_keep_no_client_from_the_first_core() {
         let slots = slots(2);
-        let mut acceptor = Acceptor::new(&slots, 11);
+        let mut acceptor = ShardPicker::new(&slots, 11);
         slots[FIRST].announce_connections(8, 0);
         assert_eq!([(); 4].map(|()| acceptor.choose(8, Monotonic(0))), [Some(0), Some(1), Some(0), None]);
     }
@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn the_limit_holds_over_all_shards() {
         let slots = slots(2);
-        let mut acceptor = Acceptor::new(&slots, 3);
+        let mut acceptor = ShardPicker::new(&slots, 3);
         for _ in 0..3 {
             assert!(acceptor.choose(0, Monotonic(0)).is_some());
         }
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn not_every_rejected_client_is_logged() {
-        let mut acceptor = Acceptor::new(&slots(1), 0);
+        let mut acceptor = ShardPicker::new(&slots(1), 0);
         assert_eq!((acceptor.choose(0, Monotonic(0)), acceptor.warned.is_some()), (None, true));
         acceptor.warned = None;
         let pause = Duration::from_secs(TURNED_AWAY_WARNING_SECONDS);
@@ -169,11 +169,11 @@ mod tests {
     #[test]
     fn with_many_cores_the_first_one_only_sequences() {
         let cores = SERVING_FIRST_CORES_MAX + 1;
-        let mut acceptor = Acceptor::new(&slots(cores), 1_000);
+        let mut acceptor = ShardPicker::new(&slots(cores), 1_000);
         let chosen: Vec<_> =
             (0..cores).map(|_| acceptor.choose(0, Monotonic(0)).expect("there is room")).collect();
         assert_eq!(chosen[..cores - 1], (1..cores).collect::<Vec<_>>());
         assert_eq!(chosen[cores - 1], 1);
-        assert_eq!(Acceptor::new(&slots(cores - 1), 9).choose(0, Monotonic(0)), Some(0));
+        assert_eq!(ShardPicker::new(&slots(cores - 1), 9).choose(0, Monotonic(0)), Some(0));
     }
 }

@@ -16,14 +16,14 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The outcomes of outgoing peer connections. Only a response counts as success, because a peer can reject a
 /// certificate after the handshake.
 #[derive(Default)]
-pub(super) struct Reachability {
+pub(super) struct PeerReachability {
     /// The URLs of connections that have had no response yet.
     pending: BTreeMap<ConnectionId, String>,
     /// The members' URLs that have failed since their last response, with the time of the next warning.
     failing: BTreeMap<String, Monotonic>,
 }
 
-impl Reachability {
+impl PeerReachability {
     pub(super) fn dialled(&mut self, connection: ConnectionId, url: String) {
         self.pending.insert(connection, url);
     }
@@ -74,8 +74,8 @@ mod tests {
 
     #[test]
     fn warnings_are_delayed_and_rate_limited_until_a_response() {
-        let mut state = Reachability::default();
-        let warnings = |state: &mut Reachability, from: u64| {
+        let mut state = PeerReachability::default();
+        let warnings = |state: &mut PeerReachability, from: u64| {
             let is_due = |at: &u64| state.is_warning_due("a", Monotonic(0) + Duration::from_secs(*at));
             Vec::from_iter((from..from + 25).filter(is_due))
         };

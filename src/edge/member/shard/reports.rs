@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use crate::start::WRONG_LIST_ADVICE;
 use crate::status::metrics::CODES;
-use etchd_clients::front::{AccessLine, SlowRequests, Warning};
+use etchd_clients::front::{AccessLine, SlowRequests, ClientWarning};
 use etchd_consensus::cluster::major_minor;
 use etchd_consensus::peers::PeerEvent;
-use etchd_consensus::wal::Identity;
+use etchd_consensus::wal::WalIdentity;
 use etchd_platform::disk::DataDirectory;
 use etchd_platform::log::ROUTINE;
-use etchd_platform::log::repeats::Repeats;
-use etchd_sequencer::node::{AutoCompaction, Compared, Disk, Finding, Report, TransferReason};
+use etchd_platform::log::repeats::RepeatedWarnings;
+use etchd_sequencer::node::{AutoCompaction, ComparedData, FullDisk, ShadowFinding, NodeReport, TransferReason};
 use etchd_state::apply::status_of;
 use etchd_state::usage::printable;
 use etchd_stdx::limits::files::RESUME_SPACE_BYTES;
@@ -22,7 +22,7 @@ use etchd_stdx::types::Term;
 use etchd_store::mvcc::HistoryHash;
 
 /// Logs an event about the connection to another member.
-pub(super) fn log_link(events: &PeerEvent, own: &Identity, now: Monotonic) {
+pub(super) fn log_link(events: &PeerEvent, own: &WalIdentity, now: Monotonic) {
     let (own, cluster) = (format!("{:x}", own.member_id), format!("{:x}", own.cluster_id));
     match events {
         PeerEvent::Heard(member) => {
@@ -57,7 +57,7 @@ pub(super) fn log_link(events: &PeerEvent, own: &Identity, now: Monotonic) {
             "request cluster ID mismatch: a member of another cluster tried to connect to this member"
         ),
         PeerEvent::Client => {
-            static REPEATS: Repeats = Repeats::new();
+            static REPEATS: RepeatedWarnings = RepeatedWarnings::new();
             if REPEATS.count(String::new(), now).is_some() {
                 tracing::warn!(
                     what_to_do = "point the client at one of --advertise-client-urls",
@@ -98,16 +98,16 @@ impl From<&DataDirectory> for DiskDirectories {
 }
 
 /// Logs the result of a shadow's comparison.
-fn log_finding(own: &HistoryHash, finding: Finding) {
+fn log_finding(own: &HistoryHash, finding: ShadowFinding) {
     let HistoryHash { revision, compact_revision, hash } = *own;
     match finding {
-        Finding::Equal { members: 1 } => {
+        ShadowFinding::Equal { members: 1 } => {
             tracing::info!("the data matches 1 member up to revision {revision}")
         }
-        Finding::Equal { members } => {
+        ShadowFinding::Equal { members } => {
             tracing::info!("the data matches {members} members up to revision {revision}");
         }
-        Finding::Different { member, hash: peer_hash } => tracing::error!(
+        ShadowFinding::Different { member, hash: peer_hash } => tracing::error!(
             revision,
             compact_revision,
             hash,
@@ -116,7 +116,7 @@ fn log_finding(own: &HistoryHash, finding: Finding) {
             what_to_do = "do not migrate; stop the shadow, and keep its data directory as evidence; the cluster is not affected",
             "the shadow's data differs from the cluster's data"
         ),
-        Finding::Disputed { member, hash: peer_hash } => tracing::error!(
+        ShadowFinding::Disputed { member, hash: peer_hash } => tracing::error!(
             revision,
             compact_revision,
             hash,
@@ -125,19 +125,19 @@ fn log_finding(own: &HistoryHash, finding: Finding) {
             what_to_do = "find the corrupt member with `etcdctl endpoint hashkv --endpoints VOTERS --rev REVISION`, and replace it",
             "the voters disagree: some match the shadow's hash, but this voter does not"
         ),
-        Finding::Behind { revision: cluster_revision } => tracing::warn!(
+        ShadowFinding::Behind { revision: cluster_revision } => tracing::warn!(
             revision,
             cluster_revision,
             what_to_do =
                 "check whether the shadow is low on disk space or memory, or cannot reach the leader",
             "the comparison does not count, because the shadow is lagging behind the voters"
         ),
-        Finding::OtherMembers { member } => tracing::warn!(
+        ShadowFinding::OtherMembers { member } => tracing::warn!(
             peer_id = %format_args!("{:x}", member.0),
             what_to_do = "unless the membership has just changed, run etchd migrate to see the difference",
             "the comparison does not count, because this voter and the shadow have different member lists"
         ),
-        Finding::Unknown => tracing::info!(
+        ShadowFinding::Unknown => tracing::info!(
             revision,
             compact_revision,
             "the data could not be compared, because no member returned a hash for the same revisions; will retry"
@@ -146,12 +146,12 @@ fn log_finding(own: &HistoryHash, finding: Finding) {
 }
 
 /// Logs a report. `compacting` is the duration of the last compaction so far.
-pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories, compacting: Duration) {
+pub(super) fn log(report: &NodeReport, own: &WalIdentity, directories: &DiskDirectories, compacting: Duration) {
     let (own, cluster) = (format!("{:x}", own.member_id), format!("{:x}", own.cluster_id));
     match report {
-        Report::Defragmenting => tracing::info!("starting defragment"),
-        Report::Checkpointed { applied } => tracing::info!(snapshot_index = applied.0, "saved snapshot"),
-        Report::Compacted { revision, hash, bytes, bytes_in_use } => tracing::info!(
+        NodeReport::Defragmenting => tracing::info!("starting defragment"),
+        NodeReport::Checkpointed { applied } => tracing::info!(snapshot_index = applied.0, "saved snapshot"),
+        NodeReport::Compacted { revision, hash, bytes, bytes_in_use } => tracing::info!(
             compact_revision = revision,
             took = %go_duration(compacting),
             hash = hash.map(|hash| hash.hash),
@@ -159,12 +159,12 @@ pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories
             current_db_size_in_use_bytes = bytes_in_use,
             "finished scheduled compaction"
         ),
-        Report::LeaderChanged { leader: Some(leader), term } => {
+        NodeReport::LeaderChanged { leader: Some(leader), term } => {
             tracing::info!(target: ROUTINE, leader = %format_args!("{:x}", leader.0), term = term.0, "elected leader");
         }
-        // The next leader may follow at once, so [`Leaderless`] decides about the warning.
-        Report::LeaderChanged { leader: None, .. } => {}
-        Report::LeaderTransfer { to, reason } => tracing::info!(
+        // The next leader may follow at once, so [`LeaderlessSince`] decides about the warning.
+        NodeReport::LeaderChanged { leader: None, .. } => {}
+        NodeReport::LeaderTransfer { to, reason } => tracing::info!(
             local_member_id = own,
             current_leader_member_id = own,
             transferee_member_id = %format_args!("{:x}", to.0),
@@ -179,7 +179,7 @@ pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories
             },
             "leadership transfer starting"
         ),
-        Report::MemberAdded(member) => tracing::info!(
+        NodeReport::MemberAdded(member) => tracing::info!(
             target: ROUTINE,
             cluster_id = cluster,
             local_member_id = own,
@@ -188,7 +188,7 @@ pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories
             added_peer_is_learner = member.is_learner,
             "added member"
         ),
-        Report::MemberRemoved(member) => tracing::info!(
+        NodeReport::MemberRemoved(member) => tracing::info!(
             cluster_id = cluster,
             local_member_id = own,
             removed_remote_peer_id = %format_args!("{:x}", member.id),
@@ -196,7 +196,7 @@ pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories
             removed_remote_peer_is_learner = member.is_learner,
             "removed member"
         ),
-        Report::MemberUpdated(member) => tracing::info!(
+        NodeReport::MemberUpdated(member) => tracing::info!(
             cluster_id = cluster,
             local_member_id = own,
             updated_remote_peer_id = %format_args!("{:x}", member.id),
@@ -204,20 +204,20 @@ pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories
             updated_remote_peer_is_learner = member.is_learner,
             "updated member"
         ),
-        Report::MemberPromoted(member) => tracing::info!(
+        NodeReport::MemberPromoted(member) => tracing::info!(
             cluster_id = cluster,
             local_member_id = own,
             promoted_member_id = %format_args!("{:x}", member.0),
             "promote member"
         ),
-        Report::ClusterVersion { from: None, to } => tracing::info!(
+        NodeReport::ClusterVersion { from: None, to } => tracing::info!(
             target: ROUTINE,
             cluster_id = cluster,
             local_member_id = own,
             cluster_version = minor(to),
             "set initial cluster version"
         ),
-        Report::ClusterVersion { from: Some(from), to } => {
+        NodeReport::ClusterVersion { from: Some(from), to } => {
             tracing::info!(
                 cluster_id = cluster,
                 local_member_id = own,
@@ -234,29 +234,29 @@ pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories
                 );
             }
         }
-        Report::DroppedV2Key => log_dropped_v2_keys(),
-        Report::ShadowReset => tracing::warn!(
+        NodeReport::DroppedV2Key => log_dropped_v2_keys(),
+        NodeReport::ShadowReset => tracing::warn!(
             "a snapshot from the leader is replacing the shadow's data, so the comparison count is reset"
         ),
-        Report::DroppingOldState => tracing::warn!(
+        NodeReport::DroppingOldState => tracing::warn!(
             "the snapshot from a peer does not fit beside this member's outdated data, so reads fail until it is loaded"
         ),
-        Report::SnapshotApplied { index, revision } => {
+        NodeReport::SnapshotApplied { index, revision } => {
             tracing::info!(incoming_leader_snapshot_index = index.0, revision, "applied snapshot");
         }
-        Report::Downgraded(version) => {
+        NodeReport::Downgraded(version) => {
             tracing::info!(cluster_version = version, "the cluster has been downgraded");
         }
-        Report::DataCompared { what: Compared::Start, .. } => {
+        NodeReport::DataCompared { what: ComparedData::Start, .. } => {
             tracing::info!("finished initial corruption check");
         }
-        Report::DataCompared { what: Compared::Present | Compared::Alarm, members, .. } => {
+        NodeReport::DataCompared { what: ComparedData::Present | ComparedData::Alarm, members, .. } => {
             tracing::info!(number_of_peers_checked = members, "finished peer corruption check");
         }
-        Report::DataCompared { what: Compared::Compactions, compactions, .. } => {
+        NodeReport::DataCompared { what: ComparedData::Compactions, compactions, .. } => {
             tracing::info!(number_of_hashes_checked = compactions, "finished compaction hash check");
         }
-        Report::DataDiffers { what, own, member, theirs } => tracing::error!(
+        NodeReport::DataDiffers { what, own, member, theirs } => tracing::error!(
             compared = ?what,
             revision = own.revision,
             compact_revision = own.compact_revision,
@@ -265,53 +265,53 @@ pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories
             peer_hash = theirs.hash,
             "found different hash values from remote peer"
         ),
-        Report::ShadowCompared { own, finding } => log_finding(own, *finding),
-        Report::OtherList { reporter, member } => tracing::warn!(
+        NodeReport::ShadowCompared { own, finding } => log_finding(own, *finding),
+        NodeReport::OtherList { reporter, member } => tracing::warn!(
             peer_id = %format_args!("{:x}", reporter.0),
             about_id = %format_args!("{:x}", member.0),
             what_to_do = %format_args!("if this member does not become ready although the others have a leader, {WRONG_LIST_ADVICE}"),
             "a peer's member list differs from the list that an earlier release stored here; this member may just be lagging"
         ),
-        Report::ForeignLeader { peer, is_superseded: true } => tracing::error!(
+        NodeReport::ForeignLeader { peer, is_superseded: true } => tracing::error!(
             peer_id = %format_args!("{:x}", peer.0),
             what_to_do = "if this member came back with an empty or old data directory, stop it, and only then remove and replace it: \
                           the others do not have the writes that it has accepted. If its data is the right one, stop the old members, \
                           or restart it with --force-new-cluster",
             "split brain: this member is the only voter in its data, but its cluster has another leader; rejecting client requests"
         ),
-        Report::ForeignLeaderSilent => {
+        NodeReport::ForeignLeaderSilent => {
             tracing::warn!(
                 "the other leader has fallen silent; serving client requests again as the only voter"
             )
         }
-        Report::RestoredClusterGrew => {}
-        Report::ForeignLeader { peer, is_superseded: false } => tracing::error!(
+        NodeReport::RestoredClusterGrew => {}
+        NodeReport::ForeignLeader { peer, is_superseded: false } => tracing::error!(
             peer_id = %format_args!("{:x}", peer.0),
             what_to_do = "if this member came back with an empty or old data directory, stop it now and replace it: the others do \
                           not have the writes that it accepts. If you restored it on purpose, stop the old members before you restart it",
             "split brain: this member is the only voter in its data, but a peer with the same cluster ID leads or campaigns; ignoring that peer"
         ),
-        Report::ShadowHasVote => tracing::error!(
+        NodeReport::ShadowHasVote => tracing::error!(
             what_to_do =
                 "if this was unintended, remove the member with `etcdctl member remove` before you stop it",
             "the shadow was promoted to a voter, so it is now an ordinary member and no longer compares data"
         ),
-        Report::DataAge { is_too_old: true, limit } => tracing::warn!(
+        NodeReport::DataAge { is_too_old: true, limit } => tracing::warn!(
             limit = ?limit,
             what_to_do = "check the connection to the leader and this member's disk",
             "this learner's data is older than --learner-max-age; disconnecting its watchers"
         ),
-        Report::DataAge { .. } => tracing::info!("this learner's data is within --learner-max-age again"),
-        Report::Disarming => {
+        NodeReport::DataAge { .. } => tracing::info!("this learner's data is within --learner-max-age again"),
+        NodeReport::Disarming => {
             tracing::info!("the data has stayed below 90 % of the quota; disarming the NOSPACE alarm")
         }
-        Report::AlarmRaised(alarm) => {
+        NodeReport::AlarmRaised(alarm) => {
             tracing::warn!(alarm = alarm.kind(), from = %format_args!("{:x}", alarm.member_id), "alarm raised");
         }
-        Report::AlarmActive(alarm) => {
+        NodeReport::AlarmActive(alarm) => {
             tracing::warn!(alarm = alarm.kind(), from = %format_args!("{:x}", alarm.member_id), "an alarm raised before this member started is still active");
         }
-        Report::LargestPrefixes(largest) => {
+        NodeReport::LargestPrefixes(largest) => {
             let shown =
                 largest.iter().map(|(prefix, bytes)| format!("\"{}\" {bytes} bytes", printable(prefix)));
             tracing::warn!(
@@ -320,17 +320,17 @@ pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories
                 "the data has reached the quota; etchd size shows all prefixes"
             );
         }
-        Report::AlarmDisarmed(alarm) => {
+        NodeReport::AlarmDisarmed(alarm) => {
             tracing::warn!(alarm = alarm.kind(), from = %format_args!("{:x}", alarm.member_id), "alarm disarmed");
         }
-        Report::DiskFull { disk, is_alone } => tracing::warn!(
+        NodeReport::DiskFull { disk, is_alone } => tracing::warn!(
             disk = match disk {
-                Disk::Log => "WAL (--wal-dir, if set)",
-                Disk::Data => "data directory",
+                FullDisk::Log => "WAL (--wal-dir, if set)",
+                FullDisk::Data => "data directory",
             },
             path = %match disk {
-                Disk::Log => directories.log.display(),
-                Disk::Data => directories.data.display(),
+                FullDisk::Log => directories.log.display(),
+                FullDisk::Data => directories.data.display(),
             },
             mib_needed = RESUME_SPACE_BYTES >> 20,
             "no space on the disk: {}",
@@ -340,56 +340,56 @@ pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories
                 "this member cannot replicate until space is freed, and sends its clients to other members"
             }
         ),
-        Report::DiskHasSpace => tracing::info!("disk space is available again"),
-        Report::ReadsFromDisk { bytes, budget } => tracing::info!(
+        NodeReport::DiskHasSpace => tracing::info!("disk space is available again"),
+        NodeReport::ReadsFromDisk { bytes, budget } => tracing::info!(
             mib_data = bytes >> 20,
             mib_budget = budget >> 20,
             "older values are now read from disk, because the data has outgrown its memory budget"
         ),
-        Report::FileCorrupt { file, reason } => {
+        NodeReport::FileCorrupt { file, reason } => {
             tracing::error!(%file, damage = reason, "a file is corrupt and is being rewritten from memory; check the disk");
         }
-        Report::FileReplaced(file) => tracing::warn!(%file, "replaced a corrupt file"),
-        Report::Scrubbed { was_requested } => {
+        NodeReport::FileReplaced(file) => tracing::warn!(%file, "replaced a corrupt file"),
+        NodeReport::Scrubbed { was_requested } => {
             tracing::info!(requested = was_requested, "finished verifying all files")
         }
-        Report::Repaired { revision } => tracing::warn!(revision, "repaired this member from its peers"),
-        Report::ClearingCorruptAlarm => {
+        NodeReport::Repaired { revision } => tracing::warn!(revision, "repaired this member from its peers"),
+        NodeReport::ClearingCorruptAlarm => {
             tracing::warn!("all voters have the same hash again; clearing the CORRUPT alarm")
         }
-        Report::MemoryFull(memory) => tracing::warn!(
+        NodeReport::MemoryFull(memory) => tracing::warn!(
             mib_used = memory.used >> 20,
             mib_limit = memory.limit >> 20,
             what_to_do = "raise the memory limit, or delete keys and compact",
             "no space in memory: this member rejects writes that add data until memory is freed; reads, deletes and \
              compactions still work"
         ),
-        Report::RequestTooLarge { needed, left } => tracing::warn!(
+        NodeReport::RequestTooLarge { needed, left } => tracing::warn!(
             mib_needed = needed.div_ceil(1 << 20),
             mib_left = left >> 20,
             what_to_do = "request fewer keys at a time and compact after each batch of deletes, or raise the memory limit",
             "no space in memory for a request, which was rejected: range reads use memory, and so do deleted keys \
              until they are compacted"
         ),
-        Report::EntryWaits { needed, left } => tracing::error!(
+        NodeReport::EntryWaits { needed, left } => tracing::error!(
             mib_needed = needed.div_ceil(1 << 20),
             mib_left = left >> 20,
             what_to_do =
                 "raise the memory limit (no restart is needed), or shrink the data and replace this member",
             "no space in memory for the next Raft entry: this member has stopped replicating and accepts no writes"
         ),
-        Report::MemoryAvailable => tracing::info!("memory is available again"),
-        Report::LearnerOverQuota { bytes, quota } => tracing::warn!(
+        NodeReport::MemoryAvailable => tracing::info!("memory is available again"),
+        NodeReport::LearnerOverQuota { bytes, quota } => tracing::warn!(
             bytes,
             quota_size_bytes = quota,
             what_to_do = "raise --quota-backend-bytes before this member is promoted",
             "the data exceeds this learner's quota; it keeps replicating, but as a voter it would raise NOSPACE for the whole cluster"
         ),
-        Report::SlowApply { operation, took } => {
+        NodeReport::SlowApply { operation, took } => {
             tracing::warn!(took = %go_duration(*took), request = operation, "apply request took too long");
         }
-        Report::SettingsChanged(changed) => crate::config::changeable::log_change(changed),
-        Report::AutoCompactionBegins { kept, revision } => match kept {
+        NodeReport::SettingsChanged(changed) => crate::config::changeable::log_change(changed),
+        NodeReport::AutoCompactionBegins { kept, revision } => match kept {
             AutoCompaction::Revisions(kept) => tracing::info!(
                 revision,
                 revision_compaction_retention = kept,
@@ -401,7 +401,7 @@ pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories
                 "starting auto periodic compaction"
             ),
         },
-        Report::AutoCompactionEnds { kept, revision, took, error: None } => match kept {
+        NodeReport::AutoCompactionEnds { kept, revision, took, error: None } => match kept {
             AutoCompaction::Revisions(kept) => tracing::info!(
                 revision,
                 revision_compaction_retention = kept,
@@ -415,7 +415,7 @@ pub(super) fn log(report: &Report, own: &Identity, directories: &DiskDirectories
                 "completed auto periodic compaction"
             ),
         },
-        Report::AutoCompactionEnds { kept, revision, error: Some(error), .. } => {
+        NodeReport::AutoCompactionEnds { kept, revision, error: Some(error), .. } => {
             let error = status_of(*error).message;
             match kept {
                 AutoCompaction::Revisions(kept) => tracing::warn!(
@@ -488,14 +488,14 @@ pub(super) fn log_slow(slow: &SlowRequests) {
 }
 
 /// Logs a warning about a client. Aborted responses are logged at most every 10 seconds.
-pub(super) fn log_warning(warning: &Warning, now: Monotonic) {
-    static REPEATS: Repeats = Repeats::new();
+pub(super) fn log_warning(warning: &ClientWarning, now: Monotonic) {
+    static REPEATS: RepeatedWarnings = RepeatedWarnings::new();
     match warning {
-        Warning::DeniedWatches { user } => tracing::warn!(
+        ClientWarning::DeniedWatches { user } => tracing::warn!(
             user = &**user,
             "stopped watches whose user lacks the read permission; they are canceled unless it is granted again in time"
         ),
-        Warning::Aborted { address } => {
+        ClientWarning::Aborted { address } => {
             let Some(repeated) = REPEATS.count(String::new(), now) else { return };
             tracing::warn!(
                 remote = address.as_deref(),
@@ -518,7 +518,7 @@ pub(super) fn log_slow_sync(took: Duration) -> bool {
 
 /// Logs that an HTTP request named a host that `--host-whitelist` does not contain, at most every 10 seconds.
 pub(super) fn log_unknown_host(host: &str, now: Monotonic) {
-    static REPEATS: Repeats = Repeats::new();
+    static REPEATS: RepeatedWarnings = RepeatedWarnings::new();
     let Some(repeated) = REPEATS.count(String::new(), now) else { return };
     let repeated = (repeated > 0).then_some(repeated);
     tracing::warn!(host, repeated, "rejecting HTTP request to prevent DNS rebinding attacks");
@@ -558,15 +558,15 @@ fn period(kept: AutoCompaction) -> String {
 /// Since when no leader is known, and the term. It is `None` while there is a leader, and once the warning has
 /// been logged.
 #[derive(Default)]
-pub(super) struct Leaderless(Option<(Monotonic, Term)>);
+pub(super) struct LeaderlessSince(Option<(Monotonic, Term)>);
 
-impl Leaderless {
+impl LeaderlessSince {
     /// After a leadership transfer the next leader follows within milliseconds, which needs no warning.
     const LEADER_TRANSFER: Duration = Duration::from_millis(100);
 
     /// Records a report of a leader change.
-    pub(super) fn note(&mut self, report: &Report, now: Monotonic) {
-        if let Report::LeaderChanged { leader, term } = report {
+    pub(super) fn note(&mut self, report: &NodeReport, now: Monotonic) {
+        if let NodeReport::LeaderChanged { leader, term } = report {
             self.0 = leader.is_none().then_some((now, *term));
         }
     }
@@ -592,8 +592,8 @@ mod tests {
     fn a_handover_causes_no_warning() {
         let at = |milliseconds| Monotonic(0) + Duration::from_millis(milliseconds);
         let changed =
-            |leader: Option<u64>| Report::LeaderChanged { leader: leader.map(MemberId), term: Term(2) };
-        let mut leaderless = Leaderless::default();
+            |leader: Option<u64>| NodeReport::LeaderChanged { leader: leader.map(MemberId), term: Term(2) };
+        let mut leaderless = LeaderlessSince::default();
         leaderless.note(&changed(None), at(0));
         assert!(!leaderless.notify(at(3)));
         leaderless.note(&changed(Some(1)), at(3));

@@ -10,8 +10,8 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use crate::status::debug;
-use crate::status::http::{self, Response};
-use crate::status::metrics::{self, Process, Sources};
+use crate::status::http::{self, EndpointResponse};
+use crate::status::metrics::{self, ProcessStats, MetricSources};
 use etchd_platform::io::Waker;
 use etchd_platform::os::background;
 use etchd_state::usage::UsageStats;
@@ -19,46 +19,46 @@ use etchd_stdx::time::Monotonic;
 
 /// The form in which a request gets the data that the first core gathers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Form {
+pub(super) enum ScrapeFormat {
     Metrics,
     CompressedMetrics,
     Vars,
 }
 
 /// Responses that are being rendered.
-pub(super) struct Scrape(Receiver<BTreeMap<Form, Response>>);
+pub(super) struct PendingScrape(Receiver<BTreeMap<ScrapeFormat, EndpointResponse>>);
 
-impl Scrape {
+impl PendingScrape {
     /// Starts rendering the responses in these forms, and wakes the loop when they are ready. `has_names` is true
     /// if the metrics may include client names and prefixes.
     pub(super) fn begin(
-        sources: Arc<Sources>,
+        sources: Arc<MetricSources>,
         usage_stats: Arc<UsageStats>,
         has_names: bool,
-        forms: BTreeSet<Form>,
+        forms: BTreeSet<ScrapeFormat>,
         waker: Waker,
         now: Monotonic,
-    ) -> Scrape {
+    ) -> PendingScrape {
         let (give, responses) = channel();
         background::run(move || {
-            let process = Process::read().ok();
+            let process = ProcessStats::read().ok();
             let usage = metrics::render_usage(&usage_stats, has_names, now);
             let text = Bytes::from(metrics::render(&sources, process.as_ref()) + &usage);
             let response = |form| match form {
-                Form::Metrics => http::metrics(text.clone()),
-                Form::CompressedMetrics => http::compressed_metrics(compress(&text)),
-                Form::Vars => debug::vars(debug::render(process.as_ref(), &sources.raft)),
+                ScrapeFormat::Metrics => http::metrics(text.clone()),
+                ScrapeFormat::CompressedMetrics => http::compressed_metrics(compress(&text)),
+                ScrapeFormat::Vars => debug::vars(debug::render(process.as_ref(), &sources.raft)),
             };
             // This fails only if the loop has ended.
             if give.send(forms.into_iter().map(|form| (form, response(form))).collect()).is_ok() {
                 waker.wake();
             }
         });
-        Scrape(responses)
+        PendingScrape(responses)
     }
 
     /// The response in each form, once all are ready.
-    pub(super) fn poll(&self) -> Option<BTreeMap<Form, Response>> {
+    pub(super) fn poll(&self) -> Option<BTreeMap<ScrapeFormat, EndpointResponse>> {
         self.0.try_recv().ok()
     }
 }

@@ -1,11 +1,11 @@
 //! The TLS layer between sockets and sessions, for the connections that use it.
 
-use super::Loop;
+use super::EventLoop;
 use etchd_platform::io::{ConnId, Io, ReceivedBytes};
-use etchd_platform::tls::Event;
+use etchd_platform::tls::TlsEvent;
 use etchd_stdx::time::Monotonic;
 
-impl<I: Io> Loop<I> {
+impl<I: Io> EventLoop<I> {
     /// Handles bytes that were received on a connection with TLS.
     pub(super) fn receive_secure(&mut self, conn: ConnId, mut bytes: ReceivedBytes, now: Monotonic) {
         self.secure.receive(conn.0, &mut bytes);
@@ -31,31 +31,31 @@ impl<I: Io> Loop<I> {
     pub(super) fn carry_out(&mut self, now: Monotonic) {
         while let Some(event) = self.secure.poll() {
             match event {
-                Event::Accepted { key, listener, common_name } => {
+                TlsEvent::Accepted { key, listener, common_name } => {
                     // On a listener that accepts both, the TLS layer has already dropped a plaintext client.
                     let is_encrypted = self.secure.has(key);
                     let peer = self.peer(ConnId(key), common_name, is_encrypted);
                     self.serving().front.handle_accepted(key, listener, peer, now);
                 }
-                Event::Received(key, plain) => {
+                TlsEvent::Received(key, plain) => {
                     self.serving().with_front(|front, view| front.handle_bytes(key, &plain, view, now));
                     self.secure.recycle(plain);
                 }
-                Event::Ended(key, at_once) => {
+                TlsEvent::Ended(key, at_once) => {
                     if self.serving().handle_closed(ConnId(key), at_once, now) {
                         self.secure.end(key);
                     }
                 }
-                Event::Sent(key) => {
+                TlsEvent::Sent(key) => {
                     self.serving().with_front(|front, view| front.handle_sent(key, view, now));
                 }
-                Event::Send(key, records) => {
+                TlsEvent::Send(key, records) => {
                     self.pieces.push(records.into());
                     self.io.send(ConnId(key), &mut self.pieces);
                 }
-                Event::Pause(key) => self.io.pause_receive(ConnId(key)),
-                Event::Resume(key) => self.io.resume_receive(ConnId(key)),
-                Event::Close(key) => self.io.close(ConnId(key)),
+                TlsEvent::Pause(key) => self.io.pause_receive(ConnId(key)),
+                TlsEvent::Resume(key) => self.io.resume_receive(ConnId(key)),
+                TlsEvent::Close(key) => self.io.close(ConnId(key)),
             }
         }
     }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::links::{Links, Removed};
+use super::links::{PeerLinks, RemovedFromCluster};
 use super::placement::FIRST;
-use super::reports::{self, DiskDirectories, Leaderless};
+use super::reports::{self, DiskDirectories, LeaderlessSince};
 use super::slot::mark_interested;
-use super::{ShardSlot, Stopped};
+use super::{ShardSlot, LoopExit};
 use crate::housekeeping::{Housekeeping, MemberEvent};
 use crate::status::metrics::DiskCounts;
 use etchd_consensus::wal::BatchBuffer;
@@ -14,12 +14,12 @@ use etchd_platform::io::{AlignedBuffer, FileError, Io};
 use etchd_platform::os::background;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::heap;
-use etchd_platform::os::memory::Gauge;
+use etchd_platform::os::memory::MemoryGauge;
 use etchd_platform::os::restart;
 use etchd_platform::os::system;
-use etchd_sequencer::node::{Effect, Event, FromSequencer, Install, Node, Report, ToSequencer, View};
+use etchd_sequencer::node::{NodeEffect, NodeEvent, FromSequencer, InstallPhase, SequencerNode, NodeReport, ToSequencer, View};
 use etchd_stdx::limits;
-use etchd_stdx::mesh::{Publisher, Receiver, Sender};
+use etchd_stdx::mesh::{Publisher, MailboxReceiver, MailboxSender};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_store::files::{JobToken, NoSpace};
@@ -34,25 +34,25 @@ const TURNS_UNTIMED: u32 = 63;
 
 /// The parts of a view whose change gives watchers events, ends streams, or unblocks waiting requests.
 #[derive(Clone, Copy, Default, PartialEq)]
-struct Watched {
+struct WatchedViewState {
     revision: Revision,
     compact_revision: Revision,
     /// Whether authentication is on, and the revision of users and roles.
     auth: (bool, u64),
     has_leader: bool,
     is_left_behind: bool,
-    install: (u32, Install),
+    install: (u32, InstallPhase),
     is_superseded: bool,
 }
 
 /// Runs the node, and connects it to the shards, the disk and other members.
-pub struct Sequencer {
+pub struct SequencerDriver {
     /// The node of this member.
-    pub node: Node,
+    pub node: SequencerNode,
     /// The connections to other members. A member that will always be alone has none.
-    pub links: Option<Links>,
+    pub links: Option<PeerLinks>,
     /// Measures the memory. A member that shares its process with others has none.
-    memory: Option<Gauge>,
+    memory: Option<MemoryGauge>,
     /// The member's directories, for log messages.
     pub(crate) directories: DiskDirectories,
     /// `None` for a member without a real data directory.
@@ -61,13 +61,13 @@ pub struct Sequencer {
     /// process.
     pub(crate) keeps_listeners: bool,
     pub(super) is_removed: bool,
-    /// True if this turn deferred a commit's announcement to another [`Sequencer::turn_links`], so that the
+    /// True if this turn deferred a commit's announcement to another [`SequencerDriver::turn_links`], so that the
     /// replies are sent first.
     pub(super) owes_commits: bool,
-    leaderless: Leaderless,
+    leaderless: LeaderlessSince,
     publisher: Publisher<View, Box<dyn Send>>,
-    requests: Vec<Receiver<ToSequencer>>,
-    replies: Vec<Sender<FromSequencer>>,
+    requests: Vec<MailboxReceiver<ToSequencer>>,
+    replies: Vec<MailboxSender<FromSequencer>>,
     /// The compact revision of the current view, and the epoch that all readers must have left before records
     /// below that revision may be cleaned away (`mvcc::clean` explains why).
     compacted: (Revision, u64),
@@ -75,9 +75,9 @@ pub struct Sequencer {
     /// The earliest time for the next slice of cleaning.
     next_slice: Option<Monotonic>,
     /// The value of `published` when watchers were last woken.
-    announced: Watched,
+    announced: WatchedViewState,
     /// The watched parts of the last published view.
-    published: Watched,
+    published: WatchedViewState,
     /// The number of orphaned segments for which the shards were woken.
     orphans_announced: u64,
     write_began: Monotonic,
@@ -90,17 +90,17 @@ pub struct Sequencer {
     pub(super) disk: DiskCounts,
 }
 
-impl Sequencer {
+impl SequencerDriver {
     /// Creates a sequencer, with one pair of mailboxes per shard.
     pub fn new(
-        node: Node,
-        links: Option<Links>,
-        memory: Option<Gauge>,
+        node: SequencerNode,
+        links: Option<PeerLinks>,
+        memory: Option<MemoryGauge>,
         publisher: Publisher<View, Box<dyn Send>>,
-        requests: Vec<Receiver<ToSequencer>>,
-        replies: Vec<Sender<FromSequencer>>,
-    ) -> Sequencer {
-        Sequencer {
+        requests: Vec<MailboxReceiver<ToSequencer>>,
+        replies: Vec<MailboxSender<FromSequencer>>,
+    ) -> SequencerDriver {
+        SequencerDriver {
             node,
             links,
             memory,
@@ -109,15 +109,15 @@ impl Sequencer {
             keeps_listeners: false,
             is_removed: false,
             owes_commits: false,
-            leaderless: Leaderless::default(),
+            leaderless: LeaderlessSince::default(),
             publisher,
             requests,
             replies,
             compacted: (-1, 0),
             compacted_at: Monotonic(0),
             next_slice: None,
-            announced: Watched::default(),
-            published: Watched::default(),
+            announced: WatchedViewState::default(),
+            published: WatchedViewState::default(),
             orphans_announced: 0,
             write_began: Monotonic(0),
             untimed_turns: 0,
@@ -147,7 +147,7 @@ impl Sequencer {
         self.turn_links(io, now);
         let mut busy = self.turn_node(now);
         let has_replied = self.carry_out(io, to_wake);
-        self.owes_commits = has_replied && self.links.as_ref().is_some_and(Links::has_only_commits);
+        self.owes_commits = has_replied && self.links.as_ref().is_some_and(PeerLinks::has_only_commits);
         if !self.owes_commits {
             busy |= self.turn_links(io, now);
         }
@@ -196,7 +196,7 @@ impl Sequencer {
         match began {
             Some(began) => {
                 let entries = u32::try_from(applied).unwrap_or(u32::MAX);
-                self.node.handle_event(Event::ApplyTimed(Clock.now().since(began) / entries), now);
+                self.node.handle_event(NodeEvent::ApplyTimed(Clock.now().since(began) / entries), now);
                 self.untimed_turns = TURNS_UNTIMED;
             }
             None => self.untimed_turns -= 1,
@@ -207,7 +207,7 @@ impl Sequencer {
     /// Sends the messages of the node, and passes received ones to it. Returns true if there were any.
     pub(super) fn turn_links(&mut self, io: &mut impl Io, now: Monotonic) -> bool {
         let Some(links) = &mut self.links else { return false };
-        links.turn(io, &mut self.node, now).unwrap_or_else(|Removed| {
+        links.turn(io, &mut self.node, now).unwrap_or_else(|RemovedFromCluster| {
             self.is_removed = true;
             false
         })
@@ -221,7 +221,7 @@ impl Sequencer {
         let orphans = self.node.orphans_created();
         let has_new_orphans = std::mem::replace(&mut self.orphans_announced, orphans) != orphans;
         // Stalled and held watchers follow no revisions, but compactions and permissions concern them.
-        if has_new_orphans || (Watched { revision: old.revision, ..new }) != old {
+        if has_new_orphans || (WatchedViewState { revision: old.revision, ..new }) != old {
             to_wake.fill(true);
         } else if new.revision != old.revision {
             mark_interested(slots, to_wake);
@@ -233,11 +233,11 @@ impl Sequencer {
         let mut has_replied = false;
         while let Some(effect) = self.node.poll_effect() {
             match effect {
-                Effect::File(token, job) => io.file_job(token, job),
-                Effect::Fetch(fetch) => io.fetch(fetch),
-                Effect::Publish(view) => {
+                NodeEffect::File(token, job) => io.file_job(token, job),
+                NodeEffect::Fetch(fetch) => io.fetch(fetch),
+                NodeEffect::Publish(view) => {
                     let compact_revision = view.kv.compact_revision();
-                    self.published = Watched {
+                    self.published = WatchedViewState {
                         revision: view.kv.revision(),
                         compact_revision,
                         auth: (view.auth.is_enabled(), view.auth.revision()),
@@ -256,9 +256,9 @@ impl Sequencer {
                         self.notify(MemberEvent::Compacted(compact_revision));
                     }
                 }
-                Effect::Report(report) => {
+                NodeEffect::Report(report) => {
                     let compacting = io.now().since(self.compacted_at);
-                    if let Report::Compacted { bytes_in_use, .. } = &report {
+                    if let NodeReport::Compacted { bytes_in_use, .. } = &report {
                         // Scanning the allocator's memory is slow, so do it only when there is much to release.
                         if *bytes_in_use < std::mem::replace(&mut self.bytes_in_use, *bytes_in_use) / 2 {
                             heap::empty_free_lists();
@@ -268,13 +268,13 @@ impl Sequencer {
                         self.disk.last_compaction_time = io.unix_time().as_secs();
                     }
                     match &report {
-                        Report::RestoredClusterGrew => self.notify(MemberEvent::RestoredClusterGrew),
-                        Report::Scrubbed { .. } => self.disk.last_scrub_time = io.unix_time().as_secs(),
-                        Report::Repaired { .. } | Report::FileReplaced(_) => {
+                        NodeReport::RestoredClusterGrew => self.notify(MemberEvent::RestoredClusterGrew),
+                        NodeReport::Scrubbed { .. } => self.disk.last_scrub_time = io.unix_time().as_secs(),
+                        NodeReport::Repaired { .. } | NodeReport::FileReplaced(_) => {
                             self.notify(MemberEvent::Repaired)
                         }
-                        Report::Defragmenting => self.notify(MemberEvent::Defragmenting),
-                        Report::SettingsChanged(change)
+                        NodeReport::Defragmenting => self.notify(MemberEvent::Defragmenting),
+                        NodeReport::SettingsChanged(change)
                             if change.before.quota_bytes != change.after.quota_bytes =>
                         {
                             self.notify(MemberEvent::QuotaChanged(change.after.quota_bytes));
@@ -284,29 +284,29 @@ impl Sequencer {
                     self.leaderless.note(&report, io.now());
                     reports::log(&report, &self.node.identity(), &self.directories, compacting);
                 }
-                Effect::Send(message) => self.links().send(message),
-                Effect::SendSnapshot(message) => self.links().snapshots.wanted.push(message),
-                Effect::AcceptSnapshot(hard_state) => {
+                NodeEffect::Send(message) => self.links().send(message),
+                NodeEffect::SendSnapshot(message) => self.links().snapshots.wanted.push(message),
+                NodeEffect::AcceptSnapshot(hard_state) => {
                     let identity = self.node.identity();
                     self.links().snapshots.accept(identity, hard_state);
                 }
-                Effect::InstallSnapshot { has_old_state } => {
+                NodeEffect::InstallSnapshot { has_old_state } => {
                     self.links().snapshots.receiver.install(has_old_state)
                 }
-                Effect::Free(garbage) => background::run(|| {
+                NodeEffect::Free(garbage) => background::run(|| {
                     garbage.free();
                     system::return_freed_memory();
                 }),
-                Effect::Response(request, response) => self.links().respond(request, &response, io.now()),
-                Effect::Query { member, requester, query } => {
+                NodeEffect::Response(request, response) => self.links().respond(request, &response, io.now()),
+                NodeEffect::Query { member, requester, query } => {
                     self.links().send_request(member, requester, query, io.now())
                 }
-                Effect::WithdrawQueries => self.links().withdraw_queries(io.now()),
-                Effect::Retire(garbage) => self.publisher.retire(Box::new(garbage)),
-                Effect::RetireLease(lease) => {
-                    self.publisher.retire(Box::new(background::Dropped::new(lease)))
+                NodeEffect::WithdrawQueries => self.links().withdraw_queries(io.now()),
+                NodeEffect::Retire(garbage) => self.publisher.retire(Box::new(garbage)),
+                NodeEffect::RetireLease(lease) => {
+                    self.publisher.retire(Box::new(background::DeferredDrop::new(lease)))
                 }
-                Effect::Replies(replies) => {
+                NodeEffect::Replies(replies) => {
                     for reply in replies {
                         let shard = usize::from(reply.ticket.shard);
                         let sent = self.replies[shard].send(reply);
@@ -324,11 +324,11 @@ impl Sequencer {
         self.housekeeping.iter_mut().for_each(|housekeeping| housekeeping.handle(event));
     }
 
-    pub(super) fn links(&mut self) -> &mut Links {
+    pub(super) fn links(&mut self) -> &mut PeerLinks {
         self.links.as_mut().expect("a member with others has links to them")
     }
 
-    /// Marks the WAL as complete; see [`Node::prove_end`]. Returns true while that write is in progress.
+    /// Marks the WAL as complete; see [`SequencerNode::prove_end`]. Returns true while that write is in progress.
     pub(super) fn proves_end(&mut self, io: &mut impl Io, now: Monotonic, to_wake: &mut [bool]) -> bool {
         let is_writing = self.node.prove_end();
         self.carry_out(io, to_wake);
@@ -337,7 +337,7 @@ impl Sequencer {
     }
 
     fn begin_write(&mut self, io: &mut impl Io, now: Monotonic) {
-        let mut lend = Lend { io, buffer: None };
+        let mut lend = BufferLender { io, buffer: None };
         let Some(write) = self.node.poll_log_write(&mut lend, now) else { return };
         let buffer = lend.buffer.expect("a batch was formed in the lent buffer");
         self.write_began = now;
@@ -356,8 +356,8 @@ impl Sequencer {
         self.node.handle_log_written(token, buffer.len(), now);
     }
 
-    pub(super) fn log_failed(&mut self, token: u64, error: std::io::Error) -> Result<(), Stopped> {
-        self.node.handle_log_failed(token).map_err(|_| Stopped::LogFailed(error))
+    pub(super) fn log_failed(&mut self, token: u64, error: std::io::Error) -> Result<(), LoopExit> {
+        self.node.handle_log_failed(token).map_err(|_| LoopExit::LogFailed(error))
     }
 
     /// Counts the durable writes of a file job.
@@ -370,24 +370,24 @@ impl Sequencer {
         token: JobToken,
         result: Result<(), FileError>,
         now: Monotonic,
-    ) -> Result<(), Stopped> {
+    ) -> Result<(), LoopExit> {
         if token == JobToken::Received {
             let links = self.links.as_mut().expect("they have asked for it");
-            return links.received(&mut self.node, result, now).map_err(Stopped::InstallFailed);
+            return links.received(&mut self.node, result, now).map_err(LoopExit::InstallFailed);
         }
         let result = match result {
             Ok(()) => Ok(()),
             Err(FileError::NoSpace) => Err(NoSpace),
             Err(FileError::Corrupt(corruption)) => {
                 let JobToken::Check(file) = token else { unreachable!("only what is read can be damaged") };
-                self.node.handle_event(Event::FileCorrupt(file, corruption), now);
+                self.node.handle_event(NodeEvent::FileCorrupt(file, corruption), now);
                 Ok(())
             }
             Err(FileError::Missing(names)) => {
-                names.into_iter().for_each(|name| self.node.handle_event(Event::FileMissing(name), now));
+                names.into_iter().for_each(|name| self.node.handle_event(NodeEvent::FileMissing(name), now));
                 Ok(())
             }
-            Err(FileError::Failed(error)) => return Err(Stopped::LogFailed(error)),
+            Err(FileError::Failed(error)) => return Err(LoopExit::LogFailed(error)),
         };
         self.node.handle_file_done(token, result, now);
         Ok(())
@@ -414,12 +414,12 @@ impl Sequencer {
 }
 
 /// Lends one of the reactor's pooled buffers to the WAL writer.
-struct Lend<'a, I> {
+struct BufferLender<'a, I> {
     io: &'a mut I,
     buffer: Option<AlignedBuffer>,
 }
 
-impl<I: Io> BatchBuffer for Lend<'_, I> {
+impl<I: Io> BatchBuffer for BufferLender<'_, I> {
     fn lend(&mut self, bytes: usize) -> &mut [u8] {
         let mut buffer = self.io.log_buffer(bytes);
         buffer.resize_for_overwrite(bytes);

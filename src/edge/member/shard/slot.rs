@@ -7,10 +7,10 @@ use etchd_stdx::types::Revision;
 
 /// A handle to the atomics in which one shard announces its state. All clones share them.
 #[derive(Clone)]
-pub struct ShardSlot(Arc<Numbers>);
+pub struct ShardSlot(Arc<ShardGauges>);
 
 #[repr(align(128))]
-struct Numbers {
+struct ShardGauges {
     /// The lowest revision that running reads and watches need, or `Revision::MAX`.
     oldest_pinned: AtomicI64,
     /// True if a new view has to wake the shard.
@@ -26,7 +26,7 @@ struct Numbers {
 impl ShardSlot {
     /// The slot of a shard without clients.
     pub fn new() -> ShardSlot {
-        ShardSlot(Arc::new(Numbers {
+        ShardSlot(Arc::new(ShardGauges {
             oldest_pinned: AtomicI64::new(Revision::MAX),
             interest: AtomicBool::new(false),
             open: AtomicU64::new(0),

@@ -8,54 +8,54 @@ use std::io;
 use std::sync::Arc;
 
 use etchd_consensus::cluster::Member;
-use etchd_consensus::peers::{ConnectionId, Peers, SnapshotEvent};
+use etchd_consensus::peers::{ConnectionId, PeerTransport, SnapshotEvent};
 use etchd_consensus::raft::{HardState, MemberId, Message, SnapshotMeta};
-use etchd_consensus::wal::Identity;
+use etchd_consensus::wal::WalIdentity;
 use etchd_platform::io::{FileError, FileIo};
-use etchd_platform::log::repeats::Repeats;
-use etchd_sequencer::etcd::received::{InstallMark, JobResult, Receiver, SharedOutputs};
+use etchd_platform::log::repeats::RepeatedWarnings;
+use etchd_sequencer::etcd::received::{InstallMark, JobResult, DatabaseReceiver, SharedOutputs};
 use etchd_sequencer::etcd::snap::{self, encode_store};
-use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
+use etchd_sequencer::etcd::snapshot::{SnapshotParts, SnapshotGenerator};
 use etchd_sequencer::etcd::wal::SnapshotMetadata;
-use etchd_sequencer::node::{Event, Node, View};
-use etchd_stdx::fetch::Wait;
+use etchd_sequencer::node::{NodeEvent, SequencerNode, View};
+use etchd_stdx::fetch::FetchWait;
 use etchd_stdx::limits::peers::SNAPSHOT_PART_BYTES;
 use etchd_stdx::limits::slice::RANGE_UNITS;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 
 /// The snapshots in flight in both directions.
 #[derive(Default)]
-pub(super) struct Snapshots {
+pub(super) struct SnapshotTransfers {
     /// Requests for snapshots that have not started yet. Those being sent are in `outgoing`.
     pub(super) wanted: Vec<Message>,
-    outgoing: BTreeMap<MemberId, Outgoing>,
+    outgoing: BTreeMap<MemberId, OutgoingSnapshot>,
     /// The connection on which a snapshot arrives, and the message that Raft gets when it is complete.
     incoming: Option<(ConnectionId, Message)>,
     /// The metadata from the message of the last incoming snapshot.
-    described: Option<snap::Snapshot>,
+    described: Option<snap::RaftSnapshot>,
     /// The members and the removed members that it lists, if any.
     pub(super) members: Option<(Arc<Vec<Member>>, Vec<MemberId>)>,
     /// The bytes of its database that have arrived.
     bytes: u64,
-    pub(super) receiver: Receiver,
+    pub(super) receiver: DatabaseReceiver,
     outputs: SharedOutputs,
     /// Counts rejected snapshots, so that the log does not repeat each one.
-    failures: Repeats,
+    failures: RepeatedWarnings,
 }
 
-impl Snapshots {
-    pub(super) fn new(outputs: SharedOutputs) -> Snapshots {
-        Snapshots { outputs, ..Snapshots::default() }
+impl SnapshotTransfers {
+    pub(super) fn new(outputs: SharedOutputs) -> SnapshotTransfers {
+        SnapshotTransfers { outputs, ..SnapshotTransfers::default() }
     }
 
     /// Handles a transfer event. Returns true if that gives the node work.
     pub(super) fn handle(
         &mut self,
         event: SnapshotEvent,
-        peers: &mut Peers,
-        node: &mut Node,
+        peers: &mut PeerTransport,
+        node: &mut SequencerNode,
         now: Monotonic,
     ) -> bool {
         let comes_by = |connection| self.incoming.as_ref().is_some_and(|(of, _)| *of == connection);
@@ -66,7 +66,7 @@ impl Snapshots {
             }
             SnapshotEvent::Sent { to, is_done } => {
                 self.outgoing.remove(&to);
-                node.handle_event(Event::SnapshotSent { member: to, has_arrived: is_done }, now);
+                node.handle_event(NodeEvent::SnapshotSent { member: to, has_arrived: is_done }, now);
                 return true;
             }
             SnapshotEvent::Begins { connection, message, data } => {
@@ -95,11 +95,11 @@ impl Snapshots {
     }
 
     /// Commits this member to the received snapshot, which Raft has accepted.
-    pub(super) fn accept(&mut self, identity: Identity, hard_state: HardState) {
+    pub(super) fn accept(&mut self, identity: WalIdentity, hard_state: HardState) {
         self.receiver.accept(&self.mark(identity, hard_state));
     }
 
-    fn mark(&self, identity: Identity, HardState { term, vote, .. }: HardState) -> InstallMark {
+    fn mark(&self, identity: WalIdentity, HardState { term, vote, .. }: HardState) -> InstallMark {
         InstallMark { identity, term, vote, message: self.described.clone(), keeps_wal: false }
     }
 
@@ -107,8 +107,8 @@ impl Snapshots {
     pub(super) fn turn(
         &mut self,
         io: &mut impl FileIo,
-        peers: &mut Peers,
-        node: &mut Node,
+        peers: &mut PeerTransport,
+        node: &mut SequencerNode,
         now: Monotonic,
     ) -> bool {
         self.wanted.retain(|message| {
@@ -117,9 +117,9 @@ impl Snapshots {
             // records. Raft retries when the member responds.
             let is_sending = self.outgoing.get(&message.to).is_some_and(|former| former.head.is_none());
             if is_sending || !peers.has_heard(message.to) {
-                node.handle_event(Event::SnapshotSent { member: message.to, has_arrived: false }, now);
+                node.handle_event(NodeEvent::SnapshotSent { member: message.to, has_arrived: false }, now);
             } else {
-                self.outgoing.insert(message.to, Outgoing::new(message, &view));
+                self.outgoing.insert(message.to, OutgoingSnapshot::new(message, &view));
             }
             false
         });
@@ -139,8 +139,8 @@ impl Snapshots {
     pub(super) fn handle_stored(
         &mut self,
         result: Result<(), FileError>,
-        peers: &mut Peers,
-        node: &mut Node,
+        peers: &mut PeerTransport,
+        node: &mut SequencerNode,
         now: Monotonic,
     ) -> io::Result<()> {
         let Some(events) = self.receiver.handle_done(result) else { return Ok(()) };
@@ -164,7 +164,7 @@ impl Snapshots {
             }
             (Err(error), Some((connection, message))) => {
                 if let Some(snapshot) = message.snapshot {
-                    node.handle_event(Event::SnapshotRejected(snapshot.index), now);
+                    node.handle_event(NodeEvent::SnapshotRejected(snapshot.index), now);
                 }
                 (connection, Err(io::Error::from(error).to_string()))
             }
@@ -172,9 +172,9 @@ impl Snapshots {
                 let mut outputs = self.outputs.lock();
                 let event = match done? {
                     JobResult::Accepted => {
-                        Event::WalReplaced(Box::new(outputs.wal.take().expect("the job sets it")))
+                        NodeEvent::WalReplaced(Box::new(outputs.wal.take().expect("the job sets it")))
                     }
-                    _ => Event::SnapshotLoaded(outputs.state.take().map(Box::new)),
+                    _ => NodeEvent::SnapshotLoaded(outputs.state.take().map(Box::new)),
                 };
                 node.handle_event(event, now);
                 return Ok(());
@@ -194,8 +194,8 @@ impl Snapshots {
     /// leader, or has lost its connection.
     fn begin_incoming(
         &mut self,
-        peers: &mut Peers,
-        node: &Node,
+        peers: &mut PeerTransport,
+        node: &SequencerNode,
         connection: ConnectionId,
         message: Message,
         store: &[u8],
@@ -212,7 +212,7 @@ impl Snapshots {
             super::reports::log_dropped_v2_keys();
         }
         self.described =
-            message.snapshot.clone().map(|SnapshotMeta { conf_state, index, term }| snap::Snapshot {
+            message.snapshot.clone().map(|SnapshotMeta { conf_state, index, term }| snap::RaftSnapshot {
                 metadata: SnapshotMetadata { index, term, conf_state: Some(conf_state) },
                 membership: snap::decode_store(store),
             });
@@ -228,29 +228,29 @@ impl Snapshots {
 }
 
 /// A snapshot that is being sent to another member.
-struct Outgoing {
+struct OutgoingSnapshot {
     /// The revision that the snapshot pins.
     pinned: Revision,
     /// The message and the v2 store that begin the transfer, held back until the snapshot is measured. Measuring
     /// reads all records, and the peer would time out a connection that is idle for so long.
     head: Option<(Message, Vec<u8>)>,
-    parts: Parts,
+    parts: SnapshotParts,
     /// True if the connection can take the next part.
     is_wanted: bool,
-    wait: Wait,
+    wait: FetchWait,
 }
 
-impl Outgoing {
-    fn new(message: Message, view: &View) -> Outgoing {
+impl OutgoingSnapshot {
+    fn new(message: Message, view: &View) -> OutgoingSnapshot {
         let version = view.cluster_version.as_deref().unwrap_or_default();
         let head = Some((message, encode_store(&view.members, &view.removed_members.ids, version)));
-        let snapshot = Snapshot::new(view);
-        Outgoing {
+        let snapshot = SnapshotGenerator::new(view);
+        OutgoingSnapshot {
             pinned: snapshot.pinned(),
             head,
-            parts: Parts::new(snapshot, SNAPSHOT_PART_BYTES),
+            parts: SnapshotParts::new(snapshot, SNAPSHOT_PART_BYTES),
             is_wanted: false,
-            wait: Wait::default(),
+            wait: FetchWait::default(),
         }
     }
 
@@ -263,11 +263,11 @@ impl Outgoing {
         &mut self,
         to: MemberId,
         io: &mut impl FileIo,
-        peers: &mut Peers,
-        node: &mut Node,
+        peers: &mut PeerTransport,
+        node: &mut SequencerNode,
         now: Monotonic,
     ) -> bool {
-        let (Some(view), mut work) = (node.keys(), Work::fetching(RANGE_UNITS)) else { return true };
+        let (Some(view), mut work) = (node.keys(), WorkBudget::fetching(RANGE_UNITS)) else { return true };
         if self.head.is_none() {
             if let Some((part, _)) = self.parts.step(&view, &mut work, |_, _| {}) {
                 self.is_wanted = false;
@@ -277,7 +277,7 @@ impl Outgoing {
             && let Some((message, store)) = self.head.take()
         {
             if !peers.send_snapshot(now, &message, &store) {
-                node.handle_event(Event::SnapshotSent { member: to, has_arrived: false }, now);
+                node.handle_event(NodeEvent::SnapshotSent { member: to, has_arrived: false }, now);
                 return false;
             }
             tracing::info!(

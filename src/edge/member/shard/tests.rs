@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use etchd_platform::io::{Io, Waker};
 use etchd_platform::reactor::host::HostOptions;
-use etchd_platform::reactor::ring::Ring;
-use etchd_stdx::mesh::{Receiver, Sender, mailbox};
+use etchd_platform::reactor::ring::RingReactor;
+use etchd_stdx::mesh::{MailboxReceiver, MailboxSender, mailbox};
 
 /// How many requests a core may have in flight. It is low, so that both sides are often idle and sleep.
 const CREDITS: usize = 3;
@@ -31,10 +31,10 @@ enum By {
 
 /// The mailboxes of one core, for its own requests and for those of the other core.
 struct Ends {
-    requests: Sender<u64>,
-    replies: Receiver<u64>,
-    requests_of_other: Receiver<u64>,
-    replies_to_other: Sender<u64>,
+    requests: MailboxSender<u64>,
+    replies: MailboxReceiver<u64>,
+    requests_of_other: MailboxReceiver<u64>,
+    replies_to_other: MailboxSender<u64>,
 }
 
 fn pair() -> (Ends, Ends) {
@@ -57,9 +57,9 @@ fn pair() -> (Ends, Ends) {
     (a, b)
 }
 
-/// A core's loop, in the same order as `Loop::turn`: it waits, receives, sends, and wakes the other core. It waits
+/// A core's loop, in the same order as `EventLoop::turn`: it waits, receives, sends, and wakes the other core. It waits
 /// without a timeout, so that a lost wakeup is not hidden.
-fn run(mut ring: Ring, other: &Waker, mut ends: Ends, by: By, arrived: &AtomicU64) -> u64 {
+fn run(mut ring: RingReactor, other: &Waker, mut ends: Ends, by: By, arrived: &AtomicU64) -> u64 {
     let (mut requested, mut responded, mut served, mut turns) = (0, 0, 0, 0);
     let mut completions = Vec::new();
     loop {
@@ -112,7 +112,7 @@ fn two_cores(by: By) {
         let say_done = say_done.clone();
         thread::spawn(move || {
             let options = HostOptions { receive_buffers: 1, ..HostOptions::new(Vec::new(), None) };
-            let ring = Ring::new(options).expect("io_uring works here");
+            let ring = RingReactor::new(options).expect("io_uring works here");
             say_waker.send(ring.waker()).expect("the test waits for it");
             let other = seats_of_thread.recv().expect("the test tells of the other core");
             let turns = run(ring, &other, ends, by, &arrived);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::http::{Response, Step};
-use super::metrics::Process;
+use super::http::{EndpointResponse, HttpStep};
+use super::metrics::ProcessStats;
 use crate::config::options::is_password;
 use etchd_consensus::raft::RaftStatus;
 use etchd_platform::profile;
@@ -37,12 +37,12 @@ the result with <code>go tool pprof</code>.</li>
 ";
 
 /// Routes a request under `/debug/`. Returns `None` for an unknown path.
-pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<Step> {
+pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<HttpStep> {
     if path == "/debug/vars" {
         return Some(if method == "GET" {
-            Step::NeedsVars
+            HttpStep::NeedsVars
         } else {
-            Step::Response(Response::not_allowed("GET"))
+            HttpStep::Response(EndpointResponse::not_allowed("GET"))
         });
     }
     let below = path.strip_prefix("/debug/pprof")?;
@@ -50,20 +50,20 @@ pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<Step> {
         return None;
     }
     let Some(profile) = below.strip_prefix('/') else {
-        let moved = Response::new(307, vec![("Location", "/debug/pprof/")], Vec::new());
-        return below.is_empty().then_some(Step::Response(moved));
+        let moved = EndpointResponse::new(307, vec![("Location", "/debug/pprof/")], Vec::new());
+        return below.is_empty().then_some(HttpStep::Response(moved));
     };
-    let text = |code, text: String| Some(Step::Response(Response::new(code, vec![TEXT], text.into_bytes())));
+    let text = |code, text: String| Some(HttpStep::Response(EndpointResponse::new(code, vec![TEXT], text.into_bytes())));
     match profile {
         "" => {
             let html = ("Content-Type", "text/html; charset=utf-8");
-            Some(Step::Response(Response::new(200, vec![html], INDEX)))
+            Some(HttpStep::Response(EndpointResponse::new(200, vec![html], INDEX)))
         }
         "profile" => match seconds(query) {
             seconds if seconds > PROFILE_SECONDS_MAX => {
                 text(400, format!("a profile can't last longer than {PROFILE_SECONDS_MAX} seconds\n"))
             }
-            seconds => Some(Step::NeedsProfile(Duration::from_secs(seconds))),
+            seconds => Some(HttpStep::NeedsProfile(Duration::from_secs(seconds))),
         },
         // As in Go, the arguments are separated by NUL bytes.
         "cmdline" => text(200, arguments().join("\0")),
@@ -89,28 +89,28 @@ fn seconds(query: &str) -> u64 {
 }
 
 /// The response with a profile, or with the reason why there is none.
-pub fn profile(result: Result<Vec<u8>, String>) -> Response {
+pub fn profile(result: Result<Vec<u8>, String>) -> EndpointResponse {
     match result {
         Ok(profile) => {
             let kind = ("Content-Type", "application/octet-stream");
             let file = ("Content-Disposition", "attachment; filename=\"profile\"");
-            Response::new(200, vec![kind, file], profile)
+            EndpointResponse::new(200, vec![kind, file], profile)
         }
         Err(reason) => {
             let text = format!("Could not enable CPU profiling: {reason}\n");
-            Response::new(500, vec![TEXT], text.into_bytes())
+            EndpointResponse::new(500, vec![TEXT], text.into_bytes())
         }
     }
 }
 
 /// The response to `/debug/vars`.
-pub fn vars(text: String) -> Response {
-    Response::new(200, vec![("Content-Type", "application/json; charset=utf-8")], text.into_bytes())
+pub fn vars(text: String) -> EndpointResponse {
+    EndpointResponse::new(200, vec![("Content-Type", "application/json; charset=utf-8")], text.into_bytes())
 }
 
 /// The text of `/debug/vars` in the form of Go's package `expvar`, with the names that etcd has there.
 /// `process` is `None` if `/proc` cannot be read.
-pub fn render(process: Option<&Process>, raft: &RaftStatus) -> String {
+pub fn render(process: Option<&ProcessStats>, raft: &RaftStatus) -> String {
     let mut vars = vec![("cmdline", json!(arguments()))];
     if let Some(process) = process {
         vars.push(("file_descriptor_limit", json!(process.descriptors_max)));
@@ -231,7 +231,7 @@ mod tests {
             progress,
             transferee: 0,
         };
-        let text = render(Some(&Process { descriptors_max: 20_000, ..Process::default() }), &raft);
+        let text = render(Some(&ProcessStats { descriptors_max: 20_000, ..ProcessStats::default() }), &raft);
         let vars: Value = serde_json::from_str(&text).expect("is JSON");
         assert!(text.starts_with("{\n\"cmdline\": [") && text.ends_with("}\n}\n"), "{text}");
         assert_eq!(vars["file_descriptor_limit"], 20_000);

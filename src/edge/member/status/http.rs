@@ -1,7 +1,7 @@
 //! The responses to HTTP requests on the client port: `/version`, `/health`, `/livez`, `/readyz`, `/metrics`, and
 //! etcd's 404 for other paths.
 //!
-//! This code does no I/O: it converts a request line and a [`Status`] to a [`Step`]. If the response depends on a
+//! This code does no I/O: it converts a request line and a [`MemberStatus`] to a [`HttpStep`]. If the response depends on a
 //! linearizable read, the step says so, and the caller continues with the result of the read.
 
 use std::time::Duration;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::debug;
 use super::metrics::CONTENT_TYPE;
-use etchd_clients::front::{AllowedOrigin, NotServed, Serves};
+use etchd_clients::front::{AllowedOrigin, NotServed, ListenerRole};
 use etchd_clients::gateway;
 use etchd_consensus::cluster::versions;
 use etchd_protocol::session::{Code, HttpRequest};
@@ -22,7 +22,7 @@ use etchd_stdx::time::timestamp;
 
 /// An active alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Alarm {
+pub enum ActiveAlarm {
     /// A member's data has reached its quota.
     NoSpace,
     /// The members' data differs.
@@ -31,33 +31,33 @@ pub enum Alarm {
     Unknown,
 }
 
-impl Alarm {
+impl ActiveAlarm {
     /// The alarm with this number on the wire.
-    pub fn of(number: i32) -> Alarm {
+    pub fn of(number: i32) -> ActiveAlarm {
         match number {
-            kind::NO_SPACE => Alarm::NoSpace,
-            kind::CORRUPT => Alarm::Corrupt,
-            _ => Alarm::Unknown,
+            kind::NO_SPACE => ActiveAlarm::NoSpace,
+            kind::CORRUPT => ActiveAlarm::Corrupt,
+            _ => ActiveAlarm::Unknown,
         }
     }
 
     /// The name of the alarm, as in etcd's API.
     pub fn name(self) -> &'static str {
         match self {
-            Alarm::NoSpace => "NOSPACE",
-            Alarm::Corrupt => "CORRUPT",
-            Alarm::Unknown => "UNKNOWN",
+            ActiveAlarm::NoSpace => "NOSPACE",
+            ActiveAlarm::Corrupt => "CORRUPT",
+            ActiveAlarm::Unknown => "UNKNOWN",
         }
     }
 }
 
 /// The member state that responses depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Status {
+pub struct MemberStatus {
     /// The cluster version, such as `3.7.0`. `None` until it is decided.
     pub cluster_version: Option<String>,
     /// The active alarms, in the order in which they are listed.
-    pub alarms: Vec<Alarm>,
+    pub alarms: Vec<ActiveAlarm>,
     /// True if a leader is known.
     pub has_leader: bool,
     /// True if this member is a learner that does not serve clients.
@@ -81,9 +81,9 @@ pub const NO_DATA: &str = "the member is installing a snapshot from a peer";
 /// The next step for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
-pub enum Step {
+pub enum HttpStep {
     /// Send this response.
-    Response(Response),
+    Response(EndpointResponse),
     /// Collect the metrics, and send [`metrics`] with their text.
     NeedsMetrics,
     /// Collect the variables, and send [`debug::vars`] with their text.
@@ -91,23 +91,23 @@ pub enum Step {
     /// Record a CPU profile for this time, and send [`debug::profile`] with it.
     NeedsProfile(Duration),
     /// Do a linearizable read without a key, and continue with its result.
-    NeedsRead(Waiting),
+    NeedsRead(WaitingRequest),
 }
 
 /// A request that waits for a linearizable read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Waiting(StatusQuery);
+pub struct WaitingRequest(StatusQuery);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum StatusQuery {
     Health,
-    Checks { kind: &'static str, names: Vec<&'static str>, verbose: bool, status: Status },
+    Checks { kind: &'static str, names: Vec<&'static str>, verbose: bool, status: MemberStatus },
 }
 
-impl Waiting {
+impl WaitingRequest {
     /// Returns the response for the result of the read. An error is the text of its gRPC status, such as
     /// `etcdserver: request timed out`.
-    pub fn finish(self, read: Result<(), &str>) -> Response {
+    pub fn finish(self, read: Result<(), &str>) -> EndpointResponse {
         match self.0 {
             StatusQuery::Health => health_response(read.err().map(|error| format!("RANGE ERROR:{error}"))),
             StatusQuery::Checks { kind, names, verbose, status } => {
@@ -119,7 +119,7 @@ impl Waiting {
 
 /// A response, without the headers that all responses share.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Response {
+pub struct EndpointResponse {
     /// The status code, such as 200.
     pub code: u16,
     /// The headers specific to this response.
@@ -148,13 +148,13 @@ const READYZ_CHECKS: [&str; 4] = [DATA_CORRUPTION, SERIALIZABLE_READ, LINEARIZAB
 const LIVEZ_CHECKS: [&str; 1] = [SERIALIZABLE_READ];
 
 /// Routes a request. `target` is the path and query from the request line.
-pub fn handle(method: &str, target: &str, status: &Status) -> Step {
+pub fn handle(method: &str, target: &str, status: &MemberStatus) -> HttpStep {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     debug::decide(method, path, query).unwrap_or_else(|| handle_path(method, target, status))
 }
 
 /// Routes a request on a metrics-only listener (`--listen-metrics-urls`).
-pub fn handle_monitoring(method: &str, target: &str, status: &Status) -> Step {
+pub fn handle_monitoring(method: &str, target: &str, status: &MemberStatus) -> HttpStep {
     match target {
         "/version" => not_found(),
         target if target.starts_with("/version?") => not_found(),
@@ -162,11 +162,11 @@ pub fn handle_monitoring(method: &str, target: &str, status: &Status) -> Step {
     }
 }
 
-fn handle_path(method: &str, target: &str, status: &Status) -> Step {
+fn handle_path(method: &str, target: &str, status: &MemberStatus) -> HttpStep {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let (kind, check) = match path {
-        "/metrics" => return Step::NeedsMetrics,
-        "/version" => return only_get(method, || Step::Response(version(status))),
+        "/metrics" => return HttpStep::NeedsMetrics,
+        "/version" => return only_get(method, || HttpStep::Response(version(status))),
         "/health" => return only_get(method, || health(query, status)),
         _ => match path.strip_prefix('/').map(|rest| rest.split_once('/').unwrap_or((rest, ""))) {
             Some(parts) => parts,
@@ -192,26 +192,26 @@ fn handle_path(method: &str, target: &str, status: &Status) -> Step {
 }
 
 /// The response to `/metrics`.
-pub fn metrics(text: impl Into<Bytes>) -> Response {
-    Response::new(200, vec![("Content-Type", CONTENT_TYPE)], text)
+pub fn metrics(text: impl Into<Bytes>) -> EndpointResponse {
+    EndpointResponse::new(200, vec![("Content-Type", CONTENT_TYPE)], text)
 }
 
 /// The response to `/metrics` for a client that accepts gzip.
-pub fn compressed_metrics(gzip: Bytes) -> Response {
-    Response::new(200, vec![("Content-Encoding", "gzip"), ("Content-Type", CONTENT_TYPE)], gzip)
+pub fn compressed_metrics(gzip: Bytes) -> EndpointResponse {
+    EndpointResponse::new(200, vec![("Content-Encoding", "gzip"), ("Content-Type", CONTENT_TYPE)], gzip)
 }
 
 /// The response to a request that is not routed: a CORS preflight, a disallowed host, or a redirect.
-pub fn not_served(reason: NotServed, method: &str) -> Response {
+pub fn not_served(reason: NotServed, method: &str) -> EndpointResponse {
     let location = match reason {
-        NotServed::Preflight => return Response::new(200, vec![], Vec::new()),
+        NotServed::Preflight => return EndpointResponse::new(200, vec![], Vec::new()),
         NotServed::Host(host) => return error(421, &unknown_host(&host)),
         NotServed::Moved(location) => location,
     };
     const PAGE: (&str, &str) = ("Content-Type", "text/html; charset=utf-8");
     let is_read = method == "GET" || method == "HEAD";
     let page = if is_read { page_about(&location) } else { String::new() };
-    let mut response = Response::new(307, is_read.then_some(PAGE).into_iter().collect(), page);
+    let mut response = EndpointResponse::new(307, is_read.then_some(PAGE).into_iter().collect(), page);
     response.location = Some(location);
     response
 }
@@ -237,94 +237,94 @@ fn unknown_host(host: &str) -> String {
 }
 
 /// The response to a request that the member cannot serve until it is ready.
-pub fn not_ready(why: &str) -> Response {
+pub fn not_ready(why: &str) -> EndpointResponse {
     error(503, &format!("not ready: {why}"))
 }
 
 /// A gRPC error as the JSON gateway returns it.
-pub(crate) fn gateway_error(code: Code, text: &str) -> Response {
-    Response::new(gateway::http_status(code), vec![JSON], gateway::status(code, text))
+pub(crate) fn gateway_error(code: Code, text: &str) -> EndpointResponse {
+    EndpointResponse::new(gateway::http_status(code), vec![JSON], gateway::status(code, text))
 }
 
-fn not_found() -> Step {
-    Step::Response(error(404, "404 page not found"))
+fn not_found() -> HttpStep {
+    HttpStep::Response(error(404, "404 page not found"))
 }
 
 /// An error as Go sends it: the text and a newline.
-fn error(code: u16, text: &str) -> Response {
-    Response::new(code, vec![TEXT, NO_SNIFF], format!("{text}\n").into_bytes())
+fn error(code: u16, text: &str) -> EndpointResponse {
+    EndpointResponse::new(code, vec![TEXT, NO_SNIFF], format!("{text}\n").into_bytes())
 }
 
-fn only_get(method: &str, response: impl FnOnce() -> Step) -> Step {
+fn only_get(method: &str, response: impl FnOnce() -> HttpStep) -> HttpStep {
     if method == "GET" {
         return response();
     }
-    Step::Response(Response::not_allowed("GET"))
+    HttpStep::Response(EndpointResponse::not_allowed("GET"))
 }
 
-fn version(status: &Status) -> Response {
+fn version(status: &MemberStatus) -> EndpointResponse {
     let body = versions(etchd_consensus::cluster::ETCD_VERSION, status.cluster_version.as_deref());
-    Response::new(200, vec![JSON], body.into_bytes())
+    EndpointResponse::new(200, vec![JSON], body.into_bytes())
 }
 
 /// Checks the alarms, then the leader, and then a linearizable read. With `serializable=true` it needs
 /// neither a leader nor other members.
-fn health(query: &str, status: &Status) -> Step {
+fn health(query: &str, status: &MemberStatus) -> HttpStep {
     let excluded = values(query, "exclude");
     let alarm = status.alarms.iter().find(|alarm| !excluded.iter().any(|name| name == alarm.name()));
     if let Some(alarm) = alarm {
-        return Step::Response(health_response(Some(format!("ALARM {}", alarm.name()))));
+        return HttpStep::Response(health_response(Some(format!("ALARM {}", alarm.name()))));
     }
     if values(query, "serializable").first().is_some_and(|value| value == "true") {
-        return Step::Response(health_response(None));
+        return HttpStep::Response(health_response(None));
     }
     if status.is_repairing {
-        return Step::Response(health_response(Some(REPAIRING.to_owned())));
+        return HttpStep::Response(health_response(Some(REPAIRING.to_owned())));
     }
     if status.is_superseded {
-        return Step::Response(health_response(Some(SPLIT_BRAIN.to_owned())));
+        return HttpStep::Response(health_response(Some(SPLIT_BRAIN.to_owned())));
     }
     if !status.has_leader {
-        return Step::Response(health_response(Some("RAFT NO LEADER".to_owned())));
+        return HttpStep::Response(health_response(Some("RAFT NO LEADER".to_owned())));
     }
-    Step::NeedsRead(Waiting(StatusQuery::Health))
+    HttpStep::NeedsRead(WaitingRequest(StatusQuery::Health))
 }
 
-fn health_response(bad: Option<String>) -> Response {
+fn health_response(bad: Option<String>) -> EndpointResponse {
     let good = bad.is_none();
     let reason = serde_json::Value::from(bad.unwrap_or_default());
     let text = format!("{{\"health\":\"{good}\",\"reason\":{reason}}}");
     let mut response =
-        if good { Response::new(200, vec![TEXT], text.into_bytes()) } else { error(503, &text) };
+        if good { EndpointResponse::new(200, vec![TEXT], text.into_bytes()) } else { error(503, &text) };
     response.health = Some(good);
     response
 }
 
-fn checks(kind: &'static str, names: Vec<&'static str>, query: &str, status: &Status) -> Step {
+fn checks(kind: &'static str, names: Vec<&'static str>, query: &str, status: &MemberStatus) -> HttpStep {
     let verbose = has(query, "verbose");
     if status.is_repairing {
-        return Step::Response(checks_response(kind, &names, verbose, status, Err(REPAIRING)));
+        return HttpStep::Response(checks_response(kind, &names, verbose, status, Err(REPAIRING)));
     }
     if names.contains(&LINEARIZABLE_READ) {
         let status = status.clone();
-        return Step::NeedsRead(Waiting(StatusQuery::Checks { kind, names, verbose, status }));
+        return HttpStep::NeedsRead(WaitingRequest(StatusQuery::Checks { kind, names, verbose, status }));
     }
-    Step::Response(checks_response(kind, &names, verbose, status, Ok(())))
+    HttpStep::Response(checks_response(kind, &names, verbose, status, Ok(())))
 }
 
 fn checks_response(
     kind: &'static str,
     names: &[&'static str],
     verbose: bool,
-    status: &Status,
+    status: &MemberStatus,
     read: Result<(), &str>,
-) -> Response {
+) -> EndpointResponse {
     let mut report = String::new();
     let mut checks = Vec::with_capacity(names.len());
     for name in names {
         let failure = match *name {
             DATA_CORRUPTION if status.is_repairing => Some(REPAIRING),
-            DATA_CORRUPTION => status.alarms.contains(&Alarm::Corrupt).then_some("alarm activated: CORRUPT"),
+            DATA_CORRUPTION => status.alarms.contains(&ActiveAlarm::Corrupt).then_some("alarm activated: CORRUPT"),
             NON_LEARNER if status.is_stale_learner => Some("this learner's data is too old"),
             NON_LEARNER => status.is_learner.then_some("not supported for learner"),
             SERIALIZABLE_READ | LINEARIZABLE_READ if kind == READYZ && status.is_superseded => {
@@ -346,7 +346,7 @@ fn checks_response(
         error(503, &report)
     } else {
         let body = if verbose { format!("{report}ok\n") } else { "ok\n".to_owned() };
-        Response::new(200, vec![TEXT, NO_SNIFF], body.into_bytes())
+        EndpointResponse::new(200, vec![TEXT, NO_SNIFF], body.into_bytes())
     };
     response.checks = checks;
     response
@@ -370,17 +370,17 @@ fn pairs(query: &str) -> impl Iterator<Item = (String, String)> + '_ {
     })
 }
 
-impl Response {
+impl EndpointResponse {
     pub(super) fn new(
         code: u16,
         headers: Vec<(&'static str, &'static str)>,
         body: impl Into<Bytes>,
-    ) -> Response {
-        Response { code, headers, location: None, body: body.into(), health: None, checks: Vec::new() }
+    ) -> EndpointResponse {
+        EndpointResponse { code, headers, location: None, body: body.into(), health: None, checks: Vec::new() }
     }
 
     /// The response to a method that the path does not support.
-    pub(super) fn not_allowed(allowed: &'static str) -> Response {
+    pub(super) fn not_allowed(allowed: &'static str) -> EndpointResponse {
         let mut response = error(405, "Method Not Allowed");
         response.headers.insert(0, ("Allow", allowed));
         response
@@ -454,7 +454,7 @@ impl HealthCounters {
     }
 
     /// Counts the results in a response.
-    pub fn record(&mut self, response: &Response) {
+    pub fn record(&mut self, response: &EndpointResponse) {
         match response.health {
             Some(true) => self.good += 1,
             Some(false) => self.bad += 1,
@@ -489,16 +489,16 @@ impl HealthCounters {
 }
 
 /// Routes a request on a listener of this kind.
-pub fn decide(request: &HttpRequest, serves: Serves, status: &Status) -> Step {
+pub fn decide(request: &HttpRequest, serves: ListenerRole, status: &MemberStatus) -> HttpStep {
     let path = request.origin_path();
     let target = if request.query.is_empty() { path.to_owned() } else { format!("{path}?{}", request.query) };
-    let handler = if serves == Serves::Metrics { handle_monitoring } else { handle };
+    let handler = if serves == ListenerRole::Metrics { handle_monitoring } else { handle };
     handler(&request.method, &target, status)
 }
 
 /// The headers of a response, including the CORS headers for `origin`.
 pub fn fields<'a>(
-    response: &'a Response,
+    response: &'a EndpointResponse,
     origin: &'a AllowedOrigin,
     date: &'a str,
 ) -> Vec<(&'static str, &'a str)> {
@@ -513,13 +513,13 @@ pub fn fields<'a>(
 mod tests {
     use super::*;
 
-    fn good() -> Status {
-        Status { cluster_version: Some("3.7.0".to_owned()), has_leader: true, ..Status::default() }
+    fn good() -> MemberStatus {
+        MemberStatus { cluster_version: Some("3.7.0".to_owned()), has_leader: true, ..MemberStatus::default() }
     }
 
     #[test]
     fn a_superseded_member_is_alive_but_not_ready() {
-        let status = Status { is_superseded: true, ..good() };
+        let status = MemberStatus { is_superseded: true, ..good() };
         let targets =
             ["/livez", "/health?serializable=true", "/health", "/readyz", "/readyz/serializable_read"];
         assert_eq!(
@@ -533,13 +533,13 @@ mod tests {
     fn send_request(
         method: &str,
         target: &str,
-        status: &Status,
+        status: &MemberStatus,
         read: Result<(), &str>,
     ) -> (u16, String, String) {
         let response = match handle(method, target, status) {
-            Step::Response(response) => response,
-            Step::NeedsMetrics => metrics("m 1\n".to_owned()),
-            Step::NeedsRead(waiting) => waiting.finish(read),
+            HttpStep::Response(response) => response,
+            HttpStep::NeedsMetrics => metrics("m 1\n".to_owned()),
+            HttpStep::NeedsRead(waiting) => waiting.finish(read),
             step => panic!("{step:?}"),
         };
         let content_type =
@@ -547,7 +547,7 @@ mod tests {
         (response.code, content_type.to_owned(), String::from_utf8(response.body.to_vec()).unwrap())
     }
 
-    fn body(target: &str, status: &Status) -> (u16, String) {
+    fn body(target: &str, status: &MemberStatus) -> (u16, String) {
         let (code, _, body) = send_request("GET", target, status, Ok(()));
         (code, body)
     }
@@ -557,7 +557,7 @@ mod tests {
         let (code, content_type, text) = send_request("GET", "/version", &good(), Ok(()));
         assert_eq!((code, content_type.as_str()), (200, "application/json"));
         assert_eq!(text, r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#);
-        let text = body("/version", &Status::default()).1;
+        let text = body("/version", &MemberStatus::default()).1;
         assert_eq!(text, r#"{"etcdserver":"3.7.4","etcdcluster":"not_decided","storage":"unknown"}"#);
     }
 
@@ -565,18 +565,18 @@ mod tests {
     fn health_in_its_order() {
         let fine = (200, r#"{"health":"true","reason":""}"#.to_owned());
         let bad = |reason: &str| (503, format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n"));
-        assert!(matches!(handle("GET", "/health", &good()), Step::NeedsRead(_)));
+        assert!(matches!(handle("GET", "/health", &good()), HttpStep::NeedsRead(_)));
         assert_eq!(body("/health", &good()), fine);
         let timed_out = send_request("GET", "/health", &good(), Err("etcdserver: request timed out"));
         assert_eq!((timed_out.0, timed_out.2), bad("RANGE ERROR:etcdserver: request timed out"));
 
-        let alone = Status { has_leader: false, ..good() };
+        let alone = MemberStatus { has_leader: false, ..good() };
         assert_eq!(body("/health", &alone), bad("RAFT NO LEADER"));
-        assert!(matches!(handle("GET", "/health?serializable=true", &alone), Step::Response(_)));
+        assert!(matches!(handle("GET", "/health?serializable=true", &alone), HttpStep::Response(_)));
         assert_eq!(body("/health?serializable=true", &alone), fine);
         assert_eq!(body("/health?serializable=1", &alone), bad("RAFT NO LEADER"));
 
-        let full = Status { alarms: vec![Alarm::NoSpace, Alarm::Corrupt], ..good() };
+        let full = MemberStatus { alarms: vec![ActiveAlarm::NoSpace, ActiveAlarm::Corrupt], ..good() };
         assert_eq!(body("/health", &full), bad("ALARM NOSPACE"));
         assert_eq!(body("/health?exclude=NOSPACE&exclude=x", &full), bad("ALARM CORRUPT"));
         assert_eq!(body("/health?exclude=NOSPACE&exclude=CORRUPT", &full), fine);
@@ -587,14 +587,14 @@ mod tests {
     fn liveness_and_readiness() {
         assert_eq!(body("/livez", &good()), (200, "ok\n".to_owned()));
         assert_eq!(body("/livez?verbose", &good()), (200, "[+]serializable_read ok\nok\n".to_owned()));
-        assert!(matches!(handle("GET", "/livez", &good()), Step::Response(_)));
-        assert!(matches!(handle("GET", "/readyz", &good()), Step::NeedsRead(_)));
-        assert!(matches!(handle("GET", "/readyz?exclude=linearizable_read", &good()), Step::Response(_)));
+        assert!(matches!(handle("GET", "/livez", &good()), HttpStep::Response(_)));
+        assert!(matches!(handle("GET", "/readyz", &good()), HttpStep::NeedsRead(_)));
+        assert!(matches!(handle("GET", "/readyz?exclude=linearizable_read", &good()), HttpStep::Response(_)));
         assert_eq!(body("/readyz", &good()), (200, "ok\n".to_owned()));
         let verbose = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
         assert_eq!(body("/readyz?verbose=", &good()), (200, verbose.to_owned()));
         assert_eq!(body("/readyz/non_learner?verbose", &good()), (200, "[+]non_learner ok\nok\n".to_owned()));
-        let learner = Status { is_learner: true, alarms: vec![Alarm::Corrupt, Alarm::NoSpace], ..good() };
+        let learner = MemberStatus { is_learner: true, alarms: vec![ActiveAlarm::Corrupt, ActiveAlarm::NoSpace], ..good() };
         let (code, content_type, text) =
             send_request("GET", "/readyz", &learner, Err("etcdserver: no leader"));
         assert_eq!((code, content_type.as_str()), (503, "text/plain; charset=utf-8"));
@@ -621,7 +621,7 @@ mod tests {
         }
         for path in ["/version", "/health", "/livez", "/readyz", "/readyz/non_learner"] {
             for method in ["POST", "HEAD", "PUT"] {
-                let Step::Response(response) = handle(method, path, &good()) else {
+                let HttpStep::Response(response) = handle(method, path, &good()) else {
                     panic!("{method} {path}")
                 };
                 assert_eq!(response.code, 405, "{method} {path}");
@@ -659,7 +659,7 @@ mod tests {
     #[test]
     fn monitoring_alone() {
         let request = |method, target| match handle_monitoring(method, target, &good()) {
-            Step::Response(response) => response.code,
+            HttpStep::Response(response) => response.code,
             _ => 200,
         };
         for target in ["/metrics", "/health", "/health?exclude=NOSPACE", "/livez", "/readyz/non_learner"] {
@@ -674,7 +674,7 @@ mod tests {
     /// A real etcd gives the same response.
     #[test]
     fn other_paths_are_etcds_404() {
-        let Step::Response(response) = handle("GET", "/nope", &good()) else { panic!("no answer") };
+        let HttpStep::Response(response) = handle("GET", "/nope", &good()) else { panic!("no answer") };
         assert_eq!((response.code, &response.body[..]), (404, &b"404 page not found\n"[..]));
         let fields = [("Content-Type", "text/plain; charset=utf-8"), ("X-Content-Type-Options", "nosniff")];
         assert_eq!(response.headers, fields);
@@ -685,11 +685,11 @@ mod tests {
     #[test]
     fn results_are_counted() {
         let mut counters = HealthCounters::default();
-        let learner = Status { is_learner: true, ..good() };
-        for (target, status) in [("/health", good()), ("/health", Status::default()), ("/readyz", learner)] {
+        let learner = MemberStatus { is_learner: true, ..good() };
+        for (target, status) in [("/health", good()), ("/health", MemberStatus::default()), ("/readyz", learner)] {
             let response = match handle("GET", target, &status) {
-                Step::Response(response) => response,
-                Step::NeedsRead(waiting) => waiting.finish(Ok(())),
+                HttpStep::Response(response) => response,
+                HttpStep::NeedsRead(waiting) => waiting.finish(Ok(())),
                 step => panic!("{step:?}"),
             };
             counters.record(&response);

@@ -5,14 +5,14 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use super::Queue;
-use super::settings::Settings;
-use etchd_platform::grpc_client::{Connection, OpenError};
-use etchd_platform::log::repeats::Repeats;
+use super::SpanQueue;
+use super::settings::ExporterSettings;
+use etchd_platform::grpc_client::{AuthenticatedConnection, OpenError};
+use etchd_platform::log::repeats::RepeatedWarnings;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::tls;
-use etchd_protocol::wire::client::Rejection;
-use etchd_protocol::wire::otlp::{self, EXPORT, Span};
+use etchd_protocol::wire::client::GrpcError;
+use etchd_protocol::wire::otlp::{self, EXPORT, TraceSpan};
 use etchd_stdx::limits::traces::BATCH_BYTES;
 use etchd_stdx::time::Monotonic;
 
@@ -28,28 +28,28 @@ const INTERVAL: Duration = Duration::from_millis(INTERVAL_MILLISECONDS);
 const RETRY_MAX: Duration = Duration::from_secs(RETRY_SECONDS_MAX);
 
 /// The state of the exporter thread.
-pub(super) struct Exporter {
-    settings: Settings,
-    connection: Option<Connection>,
-    /// Spans taken from the queue. They still count towards `Queue::waiting`.
-    pending: VecDeque<Span>,
+pub(super) struct SpanExporter {
+    settings: ExporterSettings,
+    connection: Option<AuthenticatedConnection>,
+    /// Spans taken from the queue. They still count towards `SpanQueue::waiting`.
+    pending: VecDeque<TraceSpan>,
     /// The first batch of `pending`, if it has failed.
-    retry: Option<Retry>,
+    retry: Option<RetryBatch>,
     /// False from a logged failure until the next successful export.
     is_well: bool,
     /// The number of dropped spans that were logged, or that the collector's responses account for.
     reported: u64,
-    repeats: Repeats,
+    repeats: RepeatedWarnings,
 }
 
 /// A batch being retried. It does not grow, so that later spans are not dropped with it.
-struct Retry {
+struct RetryBatch {
     spans: usize,
     since: Monotonic,
 }
 
 /// Why an export failed.
-enum Failure {
+enum ExportFailure {
     /// There is no connection, so the attempt does not count against the batch.
     Unreachable(String),
     /// A transient error: retry after this delay.
@@ -58,20 +58,20 @@ enum Failure {
     Rejected(String),
 }
 
-impl Exporter {
-    pub(super) fn new(settings: Settings) -> Exporter {
-        Exporter {
+impl SpanExporter {
+    pub(super) fn new(settings: ExporterSettings) -> SpanExporter {
+        SpanExporter {
             settings,
             connection: None,
             pending: VecDeque::new(),
             retry: None,
             is_well: true,
             reported: 0,
-            repeats: Repeats::new(),
+            repeats: RepeatedWarnings::new(),
         }
     }
 
-    pub(super) fn run(&mut self, queue: &Queue, spans: &Receiver<Box<[Span]>>, stopped: &Receiver<()>) {
+    pub(super) fn run(&mut self, queue: &SpanQueue, spans: &Receiver<Box<[TraceSpan]>>, stopped: &Receiver<()>) {
         let mut pause = INTERVAL;
         loop {
             let stops = stopped.recv_timeout(pause) == Err(RecvTimeoutError::Disconnected);
@@ -92,7 +92,7 @@ impl Exporter {
     }
 
     /// Sends the pending spans in batches until one has to be retried. Returns the delay until the next attempt.
-    fn send_all(&mut self, queue: &Queue) -> Duration {
+    fn send_all(&mut self, queue: &SpanQueue) -> Duration {
         while !self.pending.is_empty() {
             let batch = self.batch();
             let count = batch.len();
@@ -107,13 +107,13 @@ impl Exporter {
     }
 
     /// Keeps or removes the first `count` spans, depending on the export's result. Returns the backoff, if any.
-    fn settle(&mut self, queue: &Queue, count: usize, sent: &Sent, now: Monotonic) -> Option<Duration> {
+    fn settle(&mut self, queue: &SpanQueue, count: usize, sent: &ExportOutcome, now: Monotonic) -> Option<Duration> {
         let (dropped, pause) = match sent {
             Ok(partial) => (partial.as_ref().map_or(0, |(rejected, _)| (count as u64).min(*rejected)), None),
-            Err(Failure::Rejected(_)) => (count as u64, None),
-            Err(Failure::Unreachable(_)) => return Some(Duration::from_millis(PAUSE_MILLISECONDS)),
-            Err(Failure::Passing(_, requested_delay)) => {
-                let tried = now.since(self.retry.get_or_insert(Retry { spans: count, since: now }).since);
+            Err(ExportFailure::Rejected(_)) => (count as u64, None),
+            Err(ExportFailure::Unreachable(_)) => return Some(Duration::from_millis(PAUSE_MILLISECONDS)),
+            Err(ExportFailure::Passing(_, requested_delay)) => {
+                let tried = now.since(self.retry.get_or_insert(RetryBatch { spans: count, since: now }).since);
                 // Pausing for the total time spent so far gives exponential backoff.
                 let pause =
                     tried.clamp(Duration::from_secs(1), RETRY_MAX / 4).max(RETRY_MAX.min(*requested_delay));
@@ -132,11 +132,11 @@ impl Exporter {
     }
 
     /// Logs when exports start or stop failing, and any partial success.
-    fn report(&mut self, sent: &Sent) {
+    fn report(&mut self, sent: &ExportOutcome) {
         let (settings, address) = (&self.settings, &self.settings.address);
         let is_due = |kind: &str| self.repeats.count(kind.to_owned(), Clock.now()).is_some();
         match sent {
-            Err(Failure::Unreachable(reason) | Failure::Passing(reason, _) | Failure::Rejected(reason)) => {
+            Err(ExportFailure::Unreachable(reason) | ExportFailure::Passing(reason, _) | ExportFailure::Rejected(reason)) => {
                 if self.is_well && is_due("failure") {
                     self.is_well = false;
                     tracing::warn!(%address, %reason, "failed to export spans to the trace collector");
@@ -175,7 +175,7 @@ impl Exporter {
         batch
     }
 
-    fn send(&mut self, request: &[u8]) -> Sent {
+    fn send(&mut self, request: &[u8]) -> ExportOutcome {
         // The collector may have closed an idle connection, so retry at once on a new one.
         let known = self.connection.take().and_then(|mut connection| {
             let response = connection.call(EXPORT, request).ok()?;
@@ -184,27 +184,27 @@ impl Exporter {
         let (connection, response) = match known {
             Some(known) => known,
             None => {
-                let mut connection = self.connect().map_err(Failure::Unreachable)?;
+                let mut connection = self.connect().map_err(ExportFailure::Unreachable)?;
                 let response =
-                    connection.call(EXPORT, request).map_err(|why| Failure::Passing(why, Duration::ZERO))?;
+                    connection.call(EXPORT, request).map_err(|why| ExportFailure::Passing(why, Duration::ZERO))?;
                 (connection, response)
             }
         };
         let details = self.connection.insert(connection).details();
-        response.map(|response| otlp::partial_success(&response)).map_err(|Rejection { code, text }| {
+        response.map(|response| otlp::partial_success(&response)).map_err(|GrpcError { code, text }| {
             let reason = format!("{} (code {code})", self.settings.without_secrets(&text));
             match otlp::retry_delay(code, &details) {
-                Some(delay) => Failure::Passing(reason, delay),
-                None => Failure::Rejected(reason),
+                Some(delay) => ExportFailure::Passing(reason, delay),
+                None => ExportFailure::Rejected(reason),
             }
         })
     }
 
     /// Rereads the certificates for each connection, to pick up renewed ones. If they can't be read, nothing is
     /// sent.
-    fn connect(&self) -> Result<Connection, String> {
-        let Settings { url, access, headers, .. } = &self.settings;
-        let opened = Connection::open(access, &tls::Client::new(&access.security)?, url);
+    fn connect(&self) -> Result<AuthenticatedConnection, String> {
+        let ExporterSettings { url, access, headers, .. } = &self.settings;
+        let opened = AuthenticatedConnection::open(access, &tls::TlsClient::new(&access.security)?, url);
         let mut connection = opened.map_err(
             |(OpenError::Failed(why) | OpenError::Tls(_, why) | OpenError::LoginRejected(why))| why,
         )?;
@@ -214,7 +214,7 @@ impl Exporter {
 }
 
 /// The result of an export. A partial success carries the number of rejected spans and the reason.
-type Sent = Result<Option<(u64, String)>, Failure>;
+type ExportOutcome = Result<Option<(u64, String)>, ExportFailure>;
 
 #[cfg(test)]
 mod tests {
@@ -224,23 +224,23 @@ mod tests {
 
     #[test]
     fn a_batch_is_given_up_after_a_minute_unless_the_collector_is_away() {
-        let ((queue, spans), mut exporter) = (queue(), Exporter::new(read(&[]).0));
+        let ((queue, spans), mut exporter) = (queue(), SpanExporter::new(read(&[]).0));
         let mut now = Monotonic(0);
         // Each attempt queues one more span. Returns the pause in seconds and the total of dropped spans.
-        let mut attempt = |sent: Sent| {
+        let mut attempt = |sent: ExportOutcome| {
             queue.push(vec![span()]);
             exporter.pending.extend(spans.try_iter().flatten());
             let pause = exporter.settle(&queue, exporter.batch().len(), &sent, now).unwrap_or_default();
             now = now + pause;
             (pause.as_secs(), queue.dropped.load(Ordering::Relaxed))
         };
-        let passing = |seconds| Err(Failure::Passing(String::new(), Duration::from_secs(seconds)));
+        let passing = |seconds| Err(ExportFailure::Passing(String::new(), Duration::from_secs(seconds)));
         let pauses = [(); 8].map(|()| attempt(passing(0)));
         assert_eq!(pauses, [(1, 0), (1, 0), (2, 0), (4, 0), (8, 0), (15, 0), (15, 0), (15, 1)]);
-        assert!((0..20).all(|_| attempt(Err(Failure::Unreachable(String::new()))) == (5, 1)));
+        assert!((0..20).all(|_| attempt(Err(ExportFailure::Unreachable(String::new()))) == (5, 1)));
         assert_eq!(attempt(Ok(Some((3, String::new())))), (0, 4));
         assert_eq!([attempt(passing(20)), attempt(passing(u64::MAX))], [(20, 4), (60, 5)]);
-        assert_eq!(attempt(Err(Failure::Rejected(String::new()))), (0, 7));
+        assert_eq!(attempt(Err(ExportFailure::Rejected(String::new()))), (0, 7));
         assert_eq!(queue.waiting.load(Ordering::Relaxed), 0);
     }
 }

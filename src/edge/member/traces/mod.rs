@@ -16,18 +16,18 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread::Builder;
 use std::time::Duration;
 
-use self::exporter::Exporter;
-use self::settings::Settings;
-use crate::config::traces::Traces;
-use etchd_protocol::wire::otlp::Span;
+use self::exporter::SpanExporter;
+use self::settings::ExporterSettings;
+use crate::config::traces::TraceConfig;
+use etchd_protocol::wire::otlp::TraceSpan;
 use etchd_stdx::limits::traces::WAITING_BYTES_MAX;
 
 /// How long shutdown waits for the remaining spans to be exported.
 const STOP_SECONDS: u64 = 2;
 
 /// The shards' end of the queue.
-struct Queue {
-    sender: Sender<Box<[Span]>>,
+struct SpanQueue {
+    sender: Sender<Box<[TraceSpan]>>,
     /// The memory used by queued spans, in bytes.
     waiting: AtomicUsize,
     /// The number of spans that were dropped.
@@ -36,9 +36,9 @@ struct Queue {
     stop: Mutex<Option<(Sender<()>, Receiver<()>)>>,
 }
 
-impl Queue {
-    fn push(&self, spans: Vec<Span>) {
-        let bytes = spans.iter().map(Span::memory).sum();
+impl SpanQueue {
+    fn push(&self, spans: Vec<TraceSpan>) {
+        let bytes = spans.iter().map(TraceSpan::memory).sum();
         if self.waiting.fetch_add(bytes, Ordering::Relaxed) + bytes > WAITING_BYTES_MAX {
             self.waiting.fetch_sub(bytes, Ordering::Relaxed);
             self.dropped.fetch_add(spans.len() as u64, Ordering::Relaxed);
@@ -51,17 +51,17 @@ impl Queue {
 }
 
 /// Empty unless requests are traced.
-static QUEUE: OnceLock<Queue> = OnceLock::new();
+static QUEUE: OnceLock<SpanQueue> = OnceLock::new();
 
 /// Starts the exporter thread. The collector need not be reachable.
 ///
 /// # Errors
 /// No thread can be started.
-pub fn start(config: &Traces) -> std::io::Result<()> {
+pub fn start(config: &TraceConfig) -> std::io::Result<()> {
     let (sender, spans) = channel();
     let (stop, stopped) = channel();
     let (done, is_done) = channel();
-    let queue = Queue {
+    let queue = SpanQueue {
         sender,
         waiting: AtomicUsize::new(0),
         dropped: AtomicU64::new(0),
@@ -70,11 +70,11 @@ pub fn start(config: &Traces) -> std::io::Result<()> {
     if QUEUE.set(queue).is_err() {
         return Ok(());
     }
-    let (settings, ignored) = Settings::new(config, &|name| std::env::var(name).ok());
+    let (settings, ignored) = ExporterSettings::new(config, &|name| std::env::var(name).ok());
     for what in ignored {
         tracing::warn!(%what, "ignored an invalid tracing setting");
     }
-    let mut exporter = Exporter::new(settings);
+    let mut exporter = SpanExporter::new(settings);
     Builder::new().name("etchd-traces".into()).spawn(move || {
         exporter.run(QUEUE.get().expect("it was just set"), &spans, &stopped);
         drop(done);
@@ -95,7 +95,7 @@ pub fn is_started() -> bool {
 }
 
 /// Queues spans to be sent.
-pub fn push(spans: Vec<Span>) {
+pub fn push(spans: Vec<TraceSpan>) {
     if let Some(queue) = QUEUE.get() {
         queue.push(spans);
     }
@@ -125,14 +125,14 @@ mod tests {
     use etchd_stdx::limits::traces::STATE_BYTES_MAX;
     use etchd_stdx::time::Monotonic;
 
-    pub(super) fn queue() -> (Queue, Receiver<Box<[Span]>>) {
+    pub(super) fn queue() -> (SpanQueue, Receiver<Box<[TraceSpan]>>) {
         let (sender, spans) = channel();
         let (waiting, dropped, stop) = Default::default();
-        (Queue { sender, waiting, dropped, stop }, spans)
+        (SpanQueue { sender, waiting, dropped, stop }, spans)
     }
 
-    pub(super) fn span() -> Span {
-        Span {
+    pub(super) fn span() -> TraceSpan {
+        TraceSpan {
             trace_id: [1; 16],
             span_id: [1; 8],
             parent: None,
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn long_states_do_not_make_the_queue_larger() {
-        let ((queue, spans), span) = (queue(), Span { state: "s".repeat(STATE_BYTES_MAX).into(), ..span() });
+        let ((queue, spans), span) = (queue(), TraceSpan { state: "s".repeat(STATE_BYTES_MAX).into(), ..span() });
         (0..4_000).for_each(|_| queue.push(vec![span.clone()]));
         let queued = spans.try_iter().count();
         assert!(

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::config::traces::Traces;
-use etchd_platform::grpc_client::Access;
+use crate::config::traces::TraceConfig;
+use etchd_platform::grpc_client::ClientOptions;
 use etchd_platform::tls::ClientSettings;
 use etchd_protocol::wire::client::{binary_value, plain};
-use etchd_protocol::wire::otlp::Resource;
+use etchd_protocol::wire::otlp::TraceResource;
 use etchd_stdx::percent;
 
 /// The export timeout, unless `OTEL_EXPORTER_OTLP_TIMEOUT` is set.
@@ -17,21 +17,21 @@ const RESPONSE_SECONDS: u64 = 10;
 const REASON_CHARACTERS_MAX: usize = 512;
 
 /// The exporter's settings. They contain secrets, so they do not implement `Debug`.
-pub(super) struct Settings {
+pub(super) struct ExporterSettings {
     /// The collector's address as given in the flag.
     pub(super) address: String,
     /// That address as a URL.
     pub(super) url: String,
-    pub(super) access: Access,
+    pub(super) access: ClientOptions,
     /// The metadata of each call. Its values are secret.
     pub(super) headers: BTreeMap<String, String>,
-    pub(super) resource: Resource,
+    pub(super) resource: TraceResource,
 }
 
-impl Settings {
+impl ExporterSettings {
     /// Also returns the names of invalid variables and entries. As in etcd, these are ignored and do not prevent
     /// startup.
-    pub(super) fn new(config: &Traces, variable: &dyn Fn(&str) -> Option<String>) -> (Settings, Vec<String>) {
+    pub(super) fn new(config: &TraceConfig, variable: &dyn Fn(&str) -> Option<String>) -> (ExporterSettings, Vec<String>) {
         let mut ignored = Vec::new();
         let set = |name: String| {
             let value = variable(&name)?.trim().to_owned();
@@ -71,10 +71,10 @@ impl Settings {
             authorities,
             trusts_all: !is_secure,
         };
-        let settings = Settings {
+        let settings = ExporterSettings {
             address: config.address.clone(),
             url: url(&config.address, is_secure),
-            access: Access {
+            access: ClientOptions {
                 dial_timeout: timeout,
                 request_timeout: timeout,
                 login: None,
@@ -82,7 +82,7 @@ impl Settings {
                 is_secure,
             },
             headers,
-            resource: Resource {
+            resource: TraceResource {
                 attributes: attributes.into_iter().collect(),
                 version: env!("CARGO_PKG_VERSION"),
             },
@@ -174,8 +174,8 @@ fn url(target: &str, is_secure: bool) -> String {
 pub(super) mod tests {
     use super::*;
 
-    pub(crate) fn read(variables: &[(&str, &str)]) -> (Settings, Vec<String>) {
-        let config = Traces {
+    pub(crate) fn read(variables: &[(&str, &str)]) -> (ExporterSettings, Vec<String>) {
+        let config = TraceConfig {
             address: "c:1".into(),
             service_name: "etcd".into(),
             instance_id: String::new(),
@@ -185,7 +185,7 @@ pub(super) mod tests {
             let name = name.trim_start_matches("OTEL_").trim_start_matches("EXPORTER_OTLP_");
             variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
         };
-        Settings::new(&config, &find)
+        ExporterSettings::new(&config, &find)
     }
 
     fn joined<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> String {

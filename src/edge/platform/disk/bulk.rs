@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Syncs;
+use super::SyncPolicy;
 use super::file_systems::HAS_RANGE_WRITEBACK;
-use super::throttle::Throttle;
-use crate::os::system::{self, Writeback};
+use super::throttle::JobThrottle;
+use crate::os::system::{self, WritebackMode};
 use etchd_stdx::limits::files::{WRITE_BYTES, WRITE_BYTES_MAX};
 use etchd_stdx::limits::log::BLOCK_BYTES;
 
@@ -38,7 +38,7 @@ pub(super) struct BulkFile {
     /// A second descriptor of `file`, with O_DIRECT, as long as that works.
     direct: Option<File>,
     has_range_writeback: bool,
-    syncs: Syncs,
+    syncs: SyncPolicy,
     len: u64,
     /// Bytes in the page cache whose writeback has not been awaited.
     dirty_bytes: usize,
@@ -46,7 +46,7 @@ pub(super) struct BulkFile {
 
 impl BulkFile {
     /// Creates an empty file, replacing any file at `path`.
-    pub(super) fn create(path: &Path, cache: PageCache, syncs: Syncs) -> io::Result<BulkFile> {
+    pub(super) fn create(path: &Path, cache: PageCache, syncs: SyncPolicy) -> io::Result<BulkFile> {
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
         let open_direct = || OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path).ok();
         let direct = (cache == PageCache::Bypass).then(open_direct).flatten();
@@ -64,7 +64,7 @@ impl BulkFile {
     }
 
     /// Appends bytes, and returns how long each chunk took, excluding the throttle's pause.
-    pub(super) fn append(&mut self, mut bytes: &[u8], throttle: &Throttle) -> io::Result<Vec<Duration>> {
+    pub(super) fn append(&mut self, mut bytes: &[u8], throttle: &JobThrottle) -> io::Result<Vec<Duration>> {
         let mut times = Vec::new();
         while !bytes.is_empty() {
             times.push(throttle.step(|chunk_bytes| {
@@ -78,7 +78,7 @@ impl BulkFile {
     }
 
     /// Appends parts of any size. Small ones are coalesced, so that each does not wait for the disk.
-    pub(super) fn append_parts(&mut self, parts: &[Bytes], throttle: &Throttle) -> io::Result<()> {
+    pub(super) fn append_parts(&mut self, parts: &[Bytes], throttle: &JobThrottle) -> io::Result<()> {
         let mut joined = Vec::new();
         for piece in parts.iter().flat_map(|part| part.chunks(TAIL_BYTES_MAX)) {
             joined.extend_from_slice(piece);
@@ -108,9 +108,9 @@ impl BulkFile {
         self.file.write_all_at(chunk, self.len)?;
         self.len += chunk.len() as u64;
         self.dirty_bytes += chunk.len();
-        if self.dirty_bytes > TAIL_BYTES_MAX && self.syncs == Syncs::On {
+        if self.dirty_bytes > TAIL_BYTES_MAX && self.syncs == SyncPolicy::On {
             self.dirty_bytes = 0;
-            if !self.write_back(Writeback::Wait)? {
+            if !self.write_back(WritebackMode::Wait)? {
                 self.file.sync_data()?;
             }
         }
@@ -118,7 +118,7 @@ impl BulkFile {
     }
 
     /// Sends dirty pages to the disk without a journal commit. Returns false if that is not supported.
-    fn write_back(&self, mode: Writeback) -> io::Result<bool> {
+    fn write_back(&self, mode: WritebackMode) -> io::Result<bool> {
         if !self.has_range_writeback {
             return Ok(false);
         }
@@ -133,8 +133,8 @@ impl BulkFile {
 /// Makes the contents of the files durable, but not their names. All data is written before the first fsync,
 /// so that one journal commit covers all files.
 pub(super) fn sync_together(files: &[BulkFile]) -> io::Result<()> {
-    let files = || files.iter().filter(|file| file.syncs == Syncs::On);
-    for mode in [Writeback::Start, Writeback::Wait] {
+    let files = || files.iter().filter(|file| file.syncs == SyncPolicy::On);
+    for mode in [WritebackMode::Start, WritebackMode::Wait] {
         files().filter(|file| file.dirty_bytes > 0).try_for_each(|file| file.write_back(mode).map(drop))?;
     }
     files().try_for_each(|file| file.file.sync_all())

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::incoming::{Incoming, Install};
-use super::layout::{CHECKPOINTS, Layout, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, home, own_directory};
+use super::incoming::{ReceiveRunner, SnapshotInstall};
+use super::layout::{CHECKPOINTS, DataDirLayout, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, home, own_directory};
 use super::lock::{LOCK, lock_member, take_lock};
 use super::paths::{is_there, remove_if_there};
 use super::placeholder;
@@ -19,7 +19,7 @@ use super::relocate::remove_leftovers;
 use super::rollback::{discard_staged, is_rolling_back};
 use super::segments::LogFiles;
 use super::{
-    DataFiles, Evidence, Mirror, Note, NoteFile, ReceivedFiles, has_data_of_etcd, has_note, imported_log,
+    DataFiles, CorruptionEvidence, WalMirror, NoteKind, NoteFile, ReceivedFiles, has_data_of_etcd, has_note, imported_log,
 };
 use crate::io::FileError;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
@@ -30,15 +30,15 @@ use etchd_store::files::FileName;
 pub struct DiskOptions {
     /// The data directory, `--data-dir`.
     pub data_dir: PathBuf,
-    /// The WAL directory, if it is not `<data>/member/etchd/log`: [`Layout::wal_dir`].
+    /// The WAL directory, if it is not `<data>/member/etchd/log`: [`DataDirLayout::wal_dir`].
     pub wal_dir: Option<PathBuf>,
     /// `Off` with `--unsafe-no-fsync`.
-    pub syncs: Syncs,
+    pub syncs: SyncPolicy,
 }
 
 /// Whether writes wait until the data is on the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Syncs {
+pub enum SyncPolicy {
     /// Writes wait for the disk.
     On,
     /// Writes do not wait for the disk. A crash of the machine loses acknowledged data.
@@ -62,11 +62,11 @@ pub struct DataDirectory {
     log: LogFiles,
     files: DataFiles,
     received: ReceivedFiles,
-    installer: Option<Arc<dyn Install>>,
+    installer: Option<Arc<dyn SnapshotInstall>>,
     pub(super) verdict: NoteFile,
     /// The file that records the WAL's path, once there is a WAL.
     log_note: PathBuf,
-    mirror: Option<Mirror>,
+    mirror: Option<WalMirror>,
     warnings: Vec<String>,
 }
 
@@ -263,8 +263,8 @@ impl DataDirectory {
 
     /// Returns a directory for reading only. It is neither created nor locked.
     pub fn unlocked(data_dir: &Path, wal_dir: Option<&Path>) -> DataDirectory {
-        let Layout { data_dir, wal_dir, .. } = Layout::resolve(data_dir, wal_dir);
-        let options = DiskOptions { data_dir, wal_dir, syncs: Syncs::On };
+        let DataDirLayout { data_dir, wal_dir, .. } = DataDirLayout::resolve(data_dir, wal_dir);
+        let options = DiskOptions { data_dir, wal_dir, syncs: SyncPolicy::On };
         let mut data = DataDirectory::at(&home(&options.data_dir), &options);
         if let Some(imported) = data.imported_log() {
             data.log = imported;
@@ -332,7 +332,7 @@ impl DataDirectory {
             files: DataFiles::new(own.join(CHECKPOINTS), options.syncs),
             received: ReceivedFiles::new(&options.data_dir),
             installer: None,
-            verdict: Note::Verdict.file(&options.data_dir),
+            verdict: NoteKind::Verdict.file(&options.data_dir),
             log_note: own.join(LOG_NOTE),
             mirror: None,
             warnings: Vec::new(),
@@ -422,9 +422,9 @@ impl DataDirectory {
     }
 
     /// Returns the preserved corrupt data and the repair marker.
-    pub fn evidence(&self) -> Evidence {
+    pub fn evidence(&self) -> CorruptionEvidence {
         let home = self.log_note.ancestors().nth(2).expect("it is in etchd's own directory");
-        Evidence::new(home, self.files.path(), self.log.path())
+        CorruptionEvidence::new(home, self.files.path(), self.log.path())
     }
 
     /// Returns the directory for snapshots from peers.
@@ -448,13 +448,13 @@ impl DataDirectory {
     }
 
     /// Lets the file I/O threads install snapshots from peers.
-    pub fn set_installer(&mut self, installer: Arc<dyn Install>) {
+    pub fn set_installer(&mut self, installer: Arc<dyn SnapshotInstall>) {
         self.installer = Some(installer);
     }
 
     /// Returns a receiver for snapshots from peers, if they can be installed.
-    pub(super) fn incoming(&self) -> Option<Incoming> {
-        Some(Incoming::new(self, self.installer.clone()?))
+    pub(super) fn incoming(&self) -> Option<ReceiveRunner> {
+        Some(ReceiveRunner::new(self, self.installer.clone()?))
     }
 
     /// Returns a function that wraps an I/O error on a checkpoint file.
@@ -467,8 +467,8 @@ impl DataDirectory {
         move |error| DiskError::Failed { action, path, error: error.into() }
     }
 
-    /// Sets the [`Mirror`] that receives all later WAL writes.
-    pub fn set_mirror(&mut self, mirror: Mirror) {
+    /// Sets the [`WalMirror`] that receives all later WAL writes.
+    pub fn set_mirror(&mut self, mirror: WalMirror) {
         self.mirror = Some(mirror);
     }
 
@@ -602,7 +602,7 @@ pub(super) fn ignore_failed_cleanup(_result: io::Result<()>) {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{Scratch, is_in_use};
+    use crate::disk::{ScratchDir, is_in_use};
     use std::thread::sleep;
 
     fn mode_of(path: &Path) -> u32 {
@@ -611,7 +611,7 @@ mod tests {
 
     #[test]
     fn a_fresh_directory_is_private_and_locked() {
-        let scratch = Scratch::new("fresh");
+        let scratch = ScratchDir::new("fresh");
         let options = scratch.options();
         let data = DataDirectory::open(&options).expect("opens");
         assert!(data.warnings().is_empty());
@@ -638,7 +638,7 @@ mod tests {
     /// A server has to start on a full disk, so that clients can delete keys.
     #[test]
     fn a_lock_without_space_for_a_name_is_taken() {
-        let scratch = Scratch::new("full");
+        let scratch = ScratchDir::new("full");
         let options = scratch.options();
         drop(DataDirectory::open(&options).expect("opens"));
         let lock = options.data_dir.join("member/etchd/LOCK");
@@ -652,7 +652,7 @@ mod tests {
 
     #[test]
     fn a_lock_that_is_let_go_in_time_is_taken() {
-        let scratch = Scratch::new("lock");
+        let scratch = ScratchDir::new("lock");
         let options = scratch.options();
         let data = DataDirectory::open(&options).expect("opens");
         let holder = std::thread::spawn(move || {
@@ -667,13 +667,13 @@ mod tests {
     fn another_process_meets_the_lock() {
         const CHILD: &str = "ETCHD_TEST_LOCK_CHILD";
         if let Some(path) = std::env::var_os(CHILD) {
-            let options = DiskOptions { data_dir: path.into(), wal_dir: None, syncs: Syncs::On };
+            let options = DiskOptions { data_dir: path.into(), wal_dir: None, syncs: SyncPolicy::On };
             let error =
                 DataDirectory::open_within(&options, Duration::from_millis(20)).expect_err("is locked");
             println!("child: {error}");
             return;
         }
-        let scratch = Scratch::new("process");
+        let scratch = ScratchDir::new("process");
         let data = DataDirectory::open(&scratch.options()).expect("opens");
         let child = std::process::Command::new(std::env::current_exe().expect("this test"))
             .args(["another_process_meets_the_lock", "--nocapture"])
@@ -689,7 +689,7 @@ mod tests {
     #[test]
     fn the_data_of_etcd_is_rejected_and_left_alone() {
         for (name, file) in [("snap", "db"), ("wal", "0.wal")] {
-            let scratch = Scratch::new("foreign");
+            let scratch = ScratchDir::new("foreign");
             let options = scratch.options();
             let directory = options.data_dir.join("member").join(name);
             fs::create_dir_all(&directory).expect("makes etcd's directories");
@@ -704,7 +704,7 @@ mod tests {
 
     #[test]
     fn a_wider_mode_is_warned_about() {
-        let scratch = Scratch::new("mode");
+        let scratch = ScratchDir::new("mode");
         let options = scratch.options();
         fs::create_dir(&options.data_dir).expect("makes the directory");
         fs::set_permissions(&options.data_dir, fs::Permissions::from_mode(0o755)).expect("opens it up");
@@ -715,7 +715,7 @@ mod tests {
 
     #[test]
     fn a_file_in_the_way_is_named() {
-        let scratch = Scratch::new("file");
+        let scratch = ScratchDir::new("file");
         let options = scratch.options();
         fs::write(&options.data_dir, "").expect("writes a file");
         let error = DataDirectory::open(&options).expect_err("is a file").to_string();
@@ -724,7 +724,7 @@ mod tests {
 
     #[test]
     fn segments_are_made_listed_and_read() {
-        let scratch = Scratch::new("segments");
+        let scratch = ScratchDir::new("segments");
         let mut options = scratch.options();
         options.wal_dir = Some(scratch.0.join("elsewhere"));
         let data = DataDirectory::open(&options).expect("opens");
@@ -755,7 +755,7 @@ mod tests {
 
     #[test]
     fn no_space_is_distinguished_and_leaves_nothing() {
-        let scratch = Scratch::new("room");
+        let scratch = ScratchDir::new("room");
         let data = DataDirectory::open(&scratch.options()).expect("opens");
         let result = data.log().make_segment(1, 8 << 40, &Default::default());
         assert!(matches!(result, Err(FileError::NoSpace)), "{result:?}");
@@ -766,18 +766,18 @@ mod tests {
 
     #[test]
     fn a_segment_opens_direct_unless_syncs_are_off() {
-        let scratch = Scratch::new("direct");
+        let scratch = ScratchDir::new("direct");
         let data = DataDirectory::open(&scratch.options()).expect("opens");
         data.log().create_segment(1, 8192).expect("creates");
         let opened = data.log().open_segment(1).expect("opens");
         println!("direct on this file system: {}", opened.direct);
-        let log = LogFiles { syncs: Syncs::Off, ..data.log().clone() };
+        let log = LogFiles { syncs: SyncPolicy::Off, ..data.log().clone() };
         assert!(!log.open_segment(1).expect("opens").direct);
     }
 
     #[test]
     fn where_direct_is_rejected_a_segment_opens_buffered() {
-        let scratch = Scratch::new("refused");
+        let scratch = ScratchDir::new("refused");
         let mut data = DataDirectory::open(&scratch.options()).expect("opens");
         assert_eq!(data.log().opens_direct(), None);
         data.log().create_segment(1, 8192).expect("creates");

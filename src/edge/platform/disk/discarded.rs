@@ -11,14 +11,14 @@ use super::layout::DISCARDED;
 use super::paths::remove_if_there;
 
 /// The trash directory.
-pub(super) struct Discarded {
+pub(super) struct TrashDir {
     directory: PathBuf,
 }
 
-impl Discarded {
+impl TrashDir {
     /// The trash directory in `home`, the parent of etchd's directories. It need not exist.
-    pub(super) fn new(home: &Path) -> Discarded {
-        Discarded { directory: home.join(DISCARDED) }
+    pub(super) fn new(home: &Path) -> TrashDir {
+        TrashDir { directory: home.join(DISCARDED) }
     }
 
     /// Moves a directory or file here if it exists, or deletes it at once if the move fails.
@@ -66,18 +66,18 @@ fn remove_content(directory: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::Scratch;
+    use crate::disk::ScratchDir;
 
     #[test]
     fn dirs_leave_their_place_at_once_and_go() {
-        let scratch = Scratch::new("discarded");
+        let scratch = ScratchDir::new("discarded");
         let directory = scratch.0.join("folder");
         for _ in 0..2 {
             fs::create_dir_all(directory.join("inner")).expect("makes it");
-            Discarded::new(&scratch.0).add(&directory).expect("moves it");
+            TrashDir::new(&scratch.0).add(&directory).expect("moves it");
             assert!(!directory.exists());
         }
-        let discarded = Discarded::new(&scratch.0);
+        let discarded = TrashDir::new(&scratch.0);
         discarded.add(&directory).expect("there is nothing to do");
         let all = discarded.directory.clone();
         assert_eq!(fs::read_dir(&all).expect("is there").count(), 2);

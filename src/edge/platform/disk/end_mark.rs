@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::time::UNIX_EPOCH;
 
-use super::directory::{Syncs, sync_directory};
+use super::directory::{SyncPolicy, sync_directory};
 use super::segments::LogFiles;
 use etchd_consensus::wal::{END_MARK_FILE, EndMark};
 
@@ -36,7 +36,7 @@ impl LogFiles {
 
     /// Overwrites the mark durably. Without fsync, no part of the WAL is known to be durable.
     pub(super) fn write_end_mark(&self, mark: &[u8], is_last: bool) -> io::Result<()> {
-        if self.syncs == Syncs::Off {
+        if self.syncs == SyncPolicy::Off {
             return Ok(());
         }
         let path = self.path.join(END_MARK_FILE);
@@ -54,16 +54,16 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::disk::{DataDirectory, Scratch};
-    use etchd_consensus::wal::{Config, Identity, NoLog, Writer};
+    use crate::disk::{DataDirectory, ScratchDir};
+    use etchd_consensus::wal::{WalConfig, WalIdentity, NoLog, WalWriter};
 
     #[test]
     fn a_copy_is_recognized_unless_the_member_had_stopped() {
-        let scratch = Scratch::new("end-mark");
+        let scratch = ScratchDir::new("end-mark");
         let data = DataDirectory::open(&scratch.options()).expect("opens");
-        let (log, identity) = (data.log(), Identity { cluster_id: 1, member_id: 2 });
-        let (_, resume) = NoLog::EMPTY.create(&Config::standard(), 77, identity);
-        let mark = Writer::resume(Config::standard(), resume).end_mark();
+        let (log, identity) = (data.log(), WalIdentity { cluster_id: 1, member_id: 2 });
+        let (_, resume) = NoLog::EMPTY.create(&WalConfig::standard(), 77, identity);
+        let mark = WalWriter::resume(WalConfig::standard(), resume).end_mark();
         assert_eq!(log.read_end_mark(), None);
         for is_last in [false, false, true] {
             log.write_end_mark(&mark.encode(), is_last).expect("writes");

@@ -36,7 +36,7 @@ const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// The evidence and the marker in one data directory. Clones refer to the same files.
 #[derive(Clone, Debug)]
-pub struct Evidence {
+pub struct CorruptionEvidence {
     home: PathBuf,
     /// The member's checkpoint directory and WAL directory.
     sources: [PathBuf; 2],
@@ -76,9 +76,9 @@ fn remove(evidence: &Path) -> io::Result<()> {
     elsewhere.chain([evidence.to_owned()]).try_for_each(|path| remove_if_there(&path))
 }
 
-impl Evidence {
-    pub(super) fn new(home: &Path, checkpoints: &Path, wal: &Path) -> Evidence {
-        Evidence { home: home.to_owned(), sources: [checkpoints.to_owned(), wal.to_owned()] }
+impl CorruptionEvidence {
+    pub(super) fn new(home: &Path, checkpoints: &Path, wal: &Path) -> CorruptionEvidence {
+        CorruptionEvidence { home: home.to_owned(), sources: [checkpoints.to_owned(), wal.to_owned()] }
     }
 
     /// The two copies of the marker. Either proves a repair if the other is lost.
@@ -229,10 +229,10 @@ impl Evidence {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{DataDirectory, Scratch};
+    use crate::disk::{DataDirectory, ScratchDir};
     use crate::os::clock::Clock;
     use etchd_consensus::repair::RepairStage;
-    use etchd_consensus::wal::Identity;
+    use etchd_consensus::wal::WalIdentity;
 
     const FILES: [StoredFile; 4] = [
         StoredFile::Checkpoint(FileName::Records(1)),
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn evidence_is_whole_during_a_repair_and_bounded_afterwards() {
         for has_wal_dir in [false, true] {
-            let scratch = Scratch::new("evidence");
+            let scratch = ScratchDir::new("evidence");
             let mut options = scratch.options();
             options.wal_dir = has_wal_dir.then(|| scratch.0.join("wal"));
             let data = DataDirectory::open(&options).expect("opens");
@@ -255,7 +255,7 @@ mod tests {
                     fs::write(source.join(file.to_string()), "x").expect("writes");
                 }
                 let marker = RepairMarker {
-                    identity: Identity { cluster_id: 1, member_id: 2 },
+                    identity: WalIdentity { cluster_id: 1, member_id: 2 },
                     floor: None,
                     members: Vec::new(),
                     reason: format!("a\n{KEEP}{EVERYTHING}"),

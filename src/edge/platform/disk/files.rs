@@ -11,27 +11,27 @@ use std::time::Duration;
 
 use super::bulk::{BulkFile, PageCache, sync_together};
 use super::directory::{ignore_failed_cleanup, no_space, sync_directory};
-use super::throttle::Throttle;
-use super::{DiskError, Syncs, load_workers};
+use super::throttle::JobThrottle;
+use super::{DiskError, SyncPolicy, load_workers};
 use crate::io::FileError;
 use crate::os::clock::Clock;
 use crate::os::huge_pages::STORE_PAGES;
 use crate::os::{mapped, system};
-use etchd_state::checkpoint::{CorruptionKind, Restore, Scan};
-use etchd_stdx::append::{AppendBuf, Appender};
+use etchd_state::checkpoint::{CorruptionKind, CheckpointReader, SegmentRead};
+use etchd_stdx::append::{AppendBuf, BufAppender};
 use etchd_stdx::limits::files::READ_BYTES;
-use etchd_store::files::{Batch, Content, FileName, RESERVE};
+use etchd_store::files::{SyncBatch, FileContent, FileName, RESERVE};
 use etchd_store::mvcc::ScannedSegment;
 
 /// The directory of checkpoints. Clones are cheap and refer to the same files.
 #[derive(Clone, Debug)]
 pub struct DataFiles {
     path: PathBuf,
-    syncs: Syncs,
+    syncs: SyncPolicy,
 }
 
 impl DataFiles {
-    pub(super) fn new(path: PathBuf, syncs: Syncs) -> DataFiles {
+    pub(super) fn new(path: PathBuf, syncs: SyncPolicy) -> DataFiles {
         DataFiles { path, syncs }
     }
 
@@ -79,7 +79,7 @@ impl DataFiles {
     /// A segment can't be read, and none before it is corrupt.
     pub fn read_segments(
         &self,
-        restore: &Restore,
+        restore: &CheckpointReader,
         on_read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Vec<Result<ScannedSegment, CorruptionKind>>, DiskError> {
         let (progress, first_failed) = (Mutex::new((0_u64, on_read)), AtomicUsize::new(usize::MAX));
@@ -122,7 +122,7 @@ impl DataFiles {
         name: FileName,
         bytes: u64,
         maps_with: Option<&mut Vec<u8>>,
-        scan: &mut Scan<'_>,
+        scan: &mut SegmentRead<'_>,
     ) -> Result<Arc<AppendBuf>, DiskError> {
         let path = self.path_of(name);
         let read = || {
@@ -136,7 +136,7 @@ impl DataFiles {
             {
                 return scan_file(&file, bytes, buffer, scan).map(|()| image);
             }
-            let mut appender = Appender::new(bytes, STORE_PAGES);
+            let mut appender = BufAppender::new(bytes, STORE_PAGES);
             while appender.spare_capacity() > 0 {
                 let part = appender.spare_capacity().min(READ_BYTES);
                 appender.append_with(|space| (&file).read_exact(&mut space[..part]).map(|()| part))?;
@@ -171,12 +171,12 @@ impl DataFiles {
     ///
     /// # Errors
     /// A write or a sync failed. All files of the batch are removed then.
-    pub fn write(&self, batch: Batch, throttle: &Throttle) -> Result<Vec<Duration>, FileError> {
+    pub fn write(&self, batch: SyncBatch, throttle: &JobThrottle) -> Result<Vec<Duration>, FileError> {
         let paths: Vec<PathBuf> = batch.iter().map(|(name, _)| self.path_of(*name)).collect();
         let write = || {
             let (mut files, mut times) = (Vec::new(), Vec::new());
             for (path, (_, content)) in paths.iter().zip(batch) {
-                let is_cached = !matches!(content, Content::Uncached(_));
+                let is_cached = !matches!(content, FileContent::Uncached(_));
                 let cache = if is_cached { PageCache::Fill } else { PageCache::Bypass };
                 let mut file = BulkFile::create(path, cache, self.syncs)?;
                 times.extend(content.with_bytes(|bytes| file.append(bytes, throttle))?);
@@ -242,8 +242,8 @@ impl DataFiles {
     pub fn sync_names(&self) -> Result<(), FileError> {
         match self.syncs {
             // Even `ENOSPC` counts as a failure, because the on-disk state is unknown after a failed fsync.
-            Syncs::On => sync_directory(&self.path).map_err(FileError::Failed),
-            Syncs::Off => Ok(()),
+            SyncPolicy::On => sync_directory(&self.path).map_err(FileError::Failed),
+            SyncPolicy::Off => Ok(()),
         }
     }
 
@@ -258,14 +258,14 @@ impl DataFiles {
 
     /// Removes a file, if it exists. A file system that discards the freed blocks at once keeps the disk busy
     /// for milliseconds, and a compaction leaves hundreds of files to remove.
-    pub(super) fn remove_throttled(&self, name: FileName, throttle: &Throttle) -> Result<(), FileError> {
+    pub(super) fn remove_throttled(&self, name: FileName, throttle: &JobThrottle) -> Result<(), FileError> {
         throttle.step(|_| Ok(self.remove(name)?)).map(drop).map_err(no_space)
     }
 }
 
 /// Scans a file through a buffer. That is cheaper than reading its mapping, and a disk error does not raise
 /// `SIGBUS`.
-fn scan_file(mut file: &File, bytes: usize, buffer: &mut Vec<u8>, scan: &mut Scan<'_>) -> io::Result<()> {
+fn scan_file(mut file: &File, bytes: usize, buffer: &mut Vec<u8>, scan: &mut SegmentRead<'_>) -> io::Result<()> {
     buffer.resize(buffer.len().max(bytes), 0);
     for at in (0..bytes).step_by(READ_BYTES) {
         let end = bytes.min(at + READ_BYTES);
@@ -278,28 +278,28 @@ fn scan_file(mut file: &File, bytes: usize, buffer: &mut Vec<u8>, scan: &mut Sca
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::Scratch;
+    use crate::disk::ScratchDir;
     use etchd_stdx::limits::files::WRITE_BYTES_MAX;
 
     fn image(bytes: usize) -> Arc<AppendBuf> {
-        let mut image = Appender::new(bytes, STORE_PAGES);
+        let mut image = BufAppender::new(bytes, STORE_PAGES);
         image.append(&[&(0..bytes).map(|at| (at % 251) as u8).collect::<Vec<_>>()]);
         Arc::clone(image.buffer())
     }
 
     #[test]
     fn files_of_any_length_are_whole_with_and_without_the_page_cache() {
-        let scratch = Scratch::new("batch");
-        let files = DataFiles::new(scratch.0.clone(), Syncs::On);
+        let scratch = ScratchDir::new("batch");
+        let files = DataFiles::new(scratch.0.clone(), SyncPolicy::On);
         for bytes in [1, 4_096, WRITE_BYTES_MAX + 9_000, 2 * WRITE_BYTES_MAX + 300_001] {
             let image = image(bytes);
-            let contents = [Content::Image, Content::Uncached].map(|content| content(Arc::clone(&image)));
+            let contents = [FileContent::Image, FileContent::Uncached].map(|content| content(Arc::clone(&image)));
             let batch = (1..).map(FileName::Records).zip(contents).collect();
-            assert!(files.write(batch, &Throttle::default()).is_ok());
+            assert!(files.write(batch, &JobThrottle::default()).is_ok());
             // O_DIRECT rejects unaligned memory, so the write falls back to the page cache.
             let path = files.path_of(FileName::Records(3));
-            let mut unaligned = BulkFile::create(&path, PageCache::Bypass, Syncs::On).expect("creates");
-            unaligned.append(&image.bytes()[1..], &Throttle::default()).expect("writes");
+            let mut unaligned = BulkFile::create(&path, PageCache::Bypass, SyncPolicy::On).expect("creates");
+            unaligned.append(&image.bytes()[1..], &JobThrottle::default()).expect("writes");
             for (number, skipped) in [(1, 0), (2, 0), (3, 1)] {
                 let found = files.read(FileName::Records(number)).expect("it was written");
                 assert!(found == image.bytes()[skipped..], "file {number} of {bytes} bytes");
@@ -309,11 +309,11 @@ mod tests {
 
     #[test]
     fn a_failed_batch_leaves_no_unsynced_file() {
-        let scratch = Scratch::new("batch");
-        let files = DataFiles::new(scratch.0.clone(), Syncs::On);
+        let scratch = ScratchDir::new("batch");
+        let files = DataFiles::new(scratch.0.clone(), SyncPolicy::On);
         fs::create_dir(files.path_of(FileName::Records(2))).expect("blocks the name");
-        let batch = [1, 2].map(|number| (FileName::Records(number), Content::Image(image(9))));
-        assert!(files.write(batch.into(), &Throttle::default()).is_err());
+        let batch = [1, 2].map(|number| (FileName::Records(number), FileContent::Image(image(9))));
+        assert!(files.write(batch.into(), &JobThrottle::default()).is_err());
         assert!(!files.path_of(FileName::Records(1)).exists());
     }
 }

@@ -34,7 +34,7 @@ const DSYNC_TOLERATED_WRITES: u32 = 4_096;
 
 /// How a write is made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Durability {
+pub(crate) enum DurabilityMethod {
     /// The write is not made durable, because syncs are off.
     None,
     /// The write itself is durable because of the flag `RWF_DSYNC`.
@@ -43,7 +43,7 @@ pub(crate) enum Durability {
     Sync,
 }
 
-impl Durability {
+impl DurabilityMethod {
     /// Writes, and blocks until the data is durable by this method. A short write is not durable.
     pub(crate) fn write(self, file: &File, bytes: &[u8], offset: u64) -> io::Result<usize> {
         loop {
@@ -51,7 +51,7 @@ impl Durability {
             // A short write has failed, whatever a sync would report.
             let is_whole = result.as_ref().is_ok_and(|count| *count == bytes.len());
             let result = match self {
-                Durability::Sync if is_whole => file.sync_data().map(|()| bytes.len()),
+                DurabilityMethod::Sync if is_whole => file.sync_data().map(|()| bytes.len()),
                 _ => result,
             };
             // Signals from the operator may arrive on any thread. The whole write is then repeated.
@@ -64,8 +64,8 @@ impl Durability {
     /// Returns the flags of the write.
     pub(crate) fn write_flags(self) -> i32 {
         match self {
-            Durability::Write => libc::RWF_DSYNC,
-            Durability::None | Durability::Sync => 0,
+            DurabilityMethod::Write => libc::RWF_DSYNC,
+            DurabilityMethod::None | DurabilityMethod::Sync => 0,
         }
     }
 }
@@ -75,27 +75,27 @@ const CHECKED_WRITES: u32 = u64::BITS;
 
 /// The writes since the method last changed.
 #[derive(Clone, Copy, Default)]
-struct Tally {
+struct WriteTally {
     writes: u32,
     slow: u32,
 }
 
-impl Tally {
+impl WriteTally {
     /// True if the share of slow writes is at least half of that in `other`.
-    fn is_about_as_slow_as(self, other: Tally) -> bool {
+    fn is_about_as_slow_as(self, other: WriteTally) -> bool {
         2.0 * f64::from(self.slow) * f64::from(other.writes) >= f64::from(other.slow) * f64::from(self.writes)
     }
 }
 
-/// Chooses the [`Durability`] for one WAL.
-pub(super) struct Flush {
+/// Chooses the [`DurabilityMethod`] for one WAL.
+pub(super) struct FlushSelector {
     /// Whether `RWF_DSYNC` works here. `None` before the first write.
     flag_works: Option<bool>,
     /// One bit per recent write with the current method, set if it was slow. The lowest bit is the newest.
     slow: u64,
-    tally: Tally,
+    tally: WriteTally,
     /// `Some` during a pause: the `RWF_DSYNC` writes since the previous pause.
-    paused_after: Option<Tally>,
+    paused_after: Option<WriteTally>,
     /// The length of the current or next pause, in writes.
     pause: u32,
     /// The number of fast `RWF_DSYNC` writes since the last slow one.
@@ -106,12 +106,12 @@ pub(super) struct Flush {
     tolerated: u32,
 }
 
-impl Flush {
-    pub(super) fn new() -> Flush {
-        Flush {
+impl FlushSelector {
+    pub(super) fn new() -> FlushSelector {
+        FlushSelector {
             flag_works: None,
             slow: 0,
-            tally: Tally::default(),
+            tally: WriteTally::default(),
             paused_after: None,
             pause: DSYNC_PAUSE_WRITES_MIN,
             quick: 0,
@@ -122,16 +122,16 @@ impl Flush {
 
     /// Returns the method for the next asynchronous write. `is_busy` is true if the loop has been busy with other
     /// work for a long time.
-    pub(super) fn way(&self, is_busy: bool) -> Durability {
+    pub(super) fn way(&self, is_busy: bool) -> DurabilityMethod {
         match self.flag_works {
-            Some(works) if !works || self.paused_after.is_some() || is_busy => Durability::Sync,
-            Some(_) | None => Durability::Write,
+            Some(works) if !works || self.paused_after.is_some() || is_busy => DurabilityMethod::Sync,
+            Some(_) | None => DurabilityMethod::Write,
         }
     }
 
     /// Returns the method for a blocking write, which needs no kernel worker. `None` before the first write.
-    pub(super) fn inline_durability(&self) -> Option<Durability> {
-        self.flag_works.map(|works| if works { Durability::Write } else { Durability::Sync })
+    pub(super) fn inline_durability(&self) -> Option<DurabilityMethod> {
+        self.flag_works.map(|works| if works { DurabilityMethod::Write } else { DurabilityMethod::Sync })
     }
 
     /// Returns true until the first `RWF_DSYNC` write has completed.
@@ -146,11 +146,11 @@ impl Flush {
     }
 
     /// Records the duration of a successful write that began while no other was in flight.
-    pub(super) fn took(&mut self, way: Durability, time: Duration) {
+    pub(super) fn took(&mut self, way: DurabilityMethod, time: Duration) {
         let is_slow = time >= Duration::from_nanos(DSYNC_SLOW_NANOSECONDS_MIN);
         match (way, self.paused_after) {
-            (Durability::Write, None) => self.flag_took(is_slow),
-            (Durability::Sync, Some(flagged)) => self.sync_took(is_slow, flagged),
+            (DurabilityMethod::Write, None) => self.flag_took(is_slow),
+            (DurabilityMethod::Sync, Some(flagged)) => self.sync_took(is_slow, flagged),
             _ => {}
         }
     }
@@ -178,7 +178,7 @@ impl Flush {
         }
     }
 
-    fn sync_took(&mut self, is_slow: bool, flagged: Tally) {
+    fn sync_took(&mut self, is_slow: bool, flagged: WriteTally) {
         let slow = self.count(is_slow);
         if self.tally.writes >= CHECKED_WRITES && self.tally.is_about_as_slow_as(flagged) {
             // Both methods are slow, as on a shared or IOPS-limited disk.
@@ -194,7 +194,7 @@ impl Flush {
             return;
         }
         self.paused_after = None;
-        self.tally = Tally::default();
+        self.tally = WriteTally::default();
     }
 }
 
@@ -206,36 +206,36 @@ mod tests {
     const QUICK: Duration = Duration::from_micros(200);
     const SLOW: Duration = Duration::from_millis(4);
 
-    fn tried() -> Flush {
-        let mut flush = Flush::new();
+    fn tried() -> FlushSelector {
+        let mut flush = FlushSelector::new();
         flush.tried(true);
         flush
     }
 
     /// Simulates writes with the given latency for each method. Returns how many of them used `RWF_DSYNC`.
-    fn with_flag(flush: &mut Flush, writes: u32, flag: Duration, sync: Duration) -> u32 {
+    fn with_flag(flush: &mut FlushSelector, writes: u32, flag: Duration, sync: Duration) -> u32 {
         let mut count = 0;
         for _ in 0..writes {
             let way = flush.way(false);
-            count += u32::from(way == Durability::Write);
-            flush.took(way, if way == Durability::Write { flag } else { sync });
+            count += u32::from(way == DurabilityMethod::Write);
+            flush.took(way, if way == DurabilityMethod::Write { flag } else { sync });
         }
         count
     }
 
     #[test]
     fn a_busy_loop_uses_no_flag() {
-        let mut flush = Flush::new();
-        assert_eq!(flush.way(true), Durability::Write, "the first write tries it");
+        let mut flush = FlushSelector::new();
+        assert_eq!(flush.way(true), DurabilityMethod::Write, "the first write tries it");
         flush.tried(true);
         for _ in 0..1_000 {
-            assert_eq!(flush.way(true), Durability::Sync);
-            flush.took(Durability::Sync, QUICK);
+            assert_eq!(flush.way(true), DurabilityMethod::Sync);
+            flush.took(DurabilityMethod::Sync, QUICK);
         }
-        assert_eq!(flush.way(false), Durability::Write);
-        let mut rejected = Flush::new();
+        assert_eq!(flush.way(false), DurabilityMethod::Write);
+        let mut rejected = FlushSelector::new();
         rejected.tried(false);
-        assert_eq!((rejected.way(true), rejected.way(false)), (Durability::Sync, Durability::Sync));
+        assert_eq!((rejected.way(true), rejected.way(false)), (DurabilityMethod::Sync, DurabilityMethod::Sync));
     }
 
     #[test]
@@ -259,13 +259,13 @@ mod tests {
         with_flag(&mut flush, 20 * DSYNC_PAUSE_WRITES_MAX, SLOW, QUICK);
         assert_eq!(with_flag(&mut flush, 10 * (DSYNC_PAUSE_WRITES_MAX + 1), SLOW, QUICK), 10);
         // The CPU is free again. This takes effect after the current pause.
-        while flush.way(false) == Durability::Sync {
-            flush.took(Durability::Sync, QUICK);
+        while flush.way(false) == DurabilityMethod::Sync {
+            flush.took(DurabilityMethod::Sync, QUICK);
         }
         assert_eq!(with_flag(&mut flush, pause, QUICK, QUICK), pause);
         // The next series of pauses begins with a short one.
         assert_eq!(with_flag(&mut flush, 2 + pause, SLOW, QUICK), 2);
-        assert_eq!(flush.way(false), Durability::Write);
+        assert_eq!(flush.way(false), DurabilityMethod::Write);
     }
 
     #[test]
@@ -274,7 +274,7 @@ mod tests {
         let (mut slow, writes) = (0, 100_000);
         for turn in 0..writes {
             let way = flush.way(false);
-            let meets = way == Durability::Write && turn % 20 == 0;
+            let meets = way == DurabilityMethod::Write && turn % 20 == 0;
             slow += u32::from(meets);
             flush.took(way, if meets { SLOW } else { QUICK });
         }
@@ -297,7 +297,7 @@ mod tests {
         let (mut flush, mut flagged, writes) = (tried(), 0, 100_000);
         for turn in 0..writes {
             let way = flush.way(false);
-            flagged += u32::from(way == Durability::Write);
+            flagged += u32::from(way == DurabilityMethod::Write);
             flush.took(way, if turn % 50 == 0 { SLOW } else { QUICK });
         }
         assert!(flagged > writes / 100 * 95, "{flagged} of {writes}");
@@ -321,8 +321,8 @@ mod tests {
 
     #[test]
     fn where_the_flag_is_rejected_there_is_no_choice() {
-        let mut flush = Flush::new();
-        assert_eq!((flush.way(false), flush.is_untried()), (Durability::Write, true));
+        let mut flush = FlushSelector::new();
+        assert_eq!((flush.way(false), flush.is_untried()), (DurabilityMethod::Write, true));
         flush.tried(false);
         assert_eq!(with_flag(&mut flush, 10_000, QUICK, SLOW), 0);
     }

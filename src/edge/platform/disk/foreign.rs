@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::layout::{DATABASE, Layout, default_wal_dir, snap_dir};
+use super::layout::{DATABASE, DataDirLayout, default_wal_dir, snap_dir};
 use super::lock::lock_member;
 use super::paths::{entries, is_there};
 use super::placeholder::{added_files, is_placeholder};
@@ -55,7 +55,7 @@ pub fn has_wal_of_etcd(directory: &Path) -> bool {
 }
 
 /// The layout's WAL directories that contain etcd WAL files.
-pub fn wals_of_etcd(layout: &Layout) -> Vec<PathBuf> {
+pub fn wals_of_etcd(layout: &DataDirLayout) -> Vec<PathBuf> {
     layout.etcd_wal_dirs().into_iter().filter(|directory| has_wal_of_etcd(directory)).collect()
 }
 
@@ -71,12 +71,12 @@ mod tests {
     use std::os::fd::AsFd;
 
     use super::*;
-    use crate::disk::{MEMBER, PlaceholderKind, Scratch, write_placeholder};
+    use crate::disk::{MEMBER, PlaceholderKind, ScratchDir, write_placeholder};
     use crate::os::system;
 
     #[test]
     fn one_process_at_a_time_takes_over() {
-        let scratch = Scratch::new("take-over");
+        let scratch = ScratchDir::new("take-over");
         fs::create_dir(scratch.0.join(MEMBER)).expect("creates");
         let other = File::open(scratch.0.join(MEMBER)).expect("opens");
         let lock = lock_for_take_over(&scratch.0);
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn only_the_files_of_etcd_count() {
-        let scratch = Scratch::new("others");
+        let scratch = ScratchDir::new("others");
         let (data_dir, member) = (&scratch.0, scratch.0.join(MEMBER));
         write_placeholder(data_dir, PlaceholderKind::Directory).expect("writes");
         for other in ["wal/LOCK", "wal/0000000000000001.log", "wal/lost+found", "snap/etchd"] {

@@ -12,7 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::directory::{sync_directory, write_file};
-use super::layout::{Layout, own_directory};
+use super::layout::{DataDirLayout, own_directory};
 use super::paths::entries;
 use super::placeholder::has_earlier_marker;
 
@@ -37,7 +37,7 @@ pub fn overwritten_by_older_copy(data_dir: &Path) -> Option<PathBuf> {
 }
 
 /// Returns the file that proves that the separate WAL directory is older than the rest of the data.
-pub fn outdated_wal(layout: &Layout) -> Option<PathBuf> {
+pub fn outdated_wal(layout: &DataDirLayout) -> Option<PathBuf> {
     let wal_dir = layout.wal_dir.as_ref()?;
     // A running server may raise the number between these two reads.
     let of_data = read(&own_directory(&layout.data_dir))?;
@@ -54,7 +54,7 @@ pub fn has_generation(data_dir: &Path) -> bool {
 ///
 /// # Errors
 /// The disk is full or has failed. The directory is valid anyway.
-pub fn advance_generation(Layout { data_dir, wal_dir, .. }: &Layout, unix_millis: u64) -> io::Result<()> {
+pub fn advance_generation(DataDirLayout { data_dir, wal_dir, .. }: &DataDirLayout, unix_millis: u64) -> io::Result<()> {
     if has_earlier_marker(data_dir) {
         return Ok(());
     }
@@ -73,14 +73,14 @@ pub fn advance_generation(Layout { data_dir, wal_dir, .. }: &Layout, unix_millis
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::Scratch;
+    use crate::disk::ScratchDir;
 
     #[test]
     fn only_an_older_copy_is_noticed_even_if_the_clock_goes_back() {
-        let scratch = Scratch::new("generation");
+        let scratch = ScratchDir::new("generation");
         let (data_dir, own) = (&scratch.0, own_directory(&scratch.0));
         fs::create_dir_all(&own).expect("creates");
-        let layout = Layout::resolve(data_dir, None);
+        let layout = DataDirLayout::resolve(data_dir, None);
         let run_and_pack = |unix_millis| {
             advance_generation(&layout, unix_millis).expect("writes");
             assert_eq!((overwritten_by_older_copy(data_dir), names(&own).len()), (None, 1));

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 
 use super::directory::{sync_directory, sync_parent};
 use super::foreign::{has_database_of_etcd, is_of_etcd};
-use super::layout::{DATABASE, IMPORTED, Layout, MEMBER, ROLLED_BACK, snap_dir};
-use super::notes::Note;
+use super::layout::{DATABASE, IMPORTED, DataDirLayout, MEMBER, ROLLED_BACK, snap_dir};
+use super::notes::NoteKind;
 use super::paths::{create_directory, entries, is_apart, is_there, remove_if_there, set_aside};
 use super::placeholder::{self, PlaceholderKind, is_placeholder, write_placeholder};
 use crate::os::system;
@@ -26,7 +26,7 @@ use crate::os::system;
 const EXPENDABLE: &str = "expendable";
 
 /// Where the files of one etcd directory are moved.
-struct Destination {
+struct MoveDestination {
     from: PathBuf,
     /// The directory called `imported`.
     root: PathBuf,
@@ -34,7 +34,7 @@ struct Destination {
 }
 
 /// The destination of `snap`, followed by those of the WAL directories.
-fn destinations(layout: &Layout) -> Vec<Destination> {
+fn destinations(layout: &DataDirLayout) -> Vec<MoveDestination> {
     let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
     let outside = data_dir.join(IMPORTED);
     let (root, base) = if is_apart(&member, data_dir) || is_apart(&outside, data_dir) {
@@ -44,9 +44,9 @@ fn destinations(layout: &Layout) -> Vec<Destination> {
     };
     let destination = |(from, name): (PathBuf, &str)| {
         if is_apart(&from, &member) {
-            Destination { root: from.join(IMPORTED), to: from.join(IMPORTED), from }
+            MoveDestination { root: from.join(IMPORTED), to: from.join(IMPORTED), from }
         } else {
-            Destination { root: root.clone(), to: base.join(name), from }
+            MoveDestination { root: root.clone(), to: base.join(name), from }
         }
     };
     let wals = layout.etcd_wal_dirs().into_iter().map(|wal| (wal, "wal"));
@@ -59,7 +59,7 @@ fn destinations(layout: &Layout) -> Vec<Destination> {
 ///
 /// # Errors
 /// The disk has failed. Calling this again resumes the move.
-pub fn retire_etcd_files(layout: &Layout, is_expendable: bool) -> io::Result<PathBuf> {
+pub fn retire_etcd_files(layout: &DataDirLayout, is_expendable: bool) -> io::Result<PathBuf> {
     let all = destinations(layout);
     let snap = &all[0];
     if has_database_of_etcd(&layout.data_dir) {
@@ -75,7 +75,7 @@ pub fn retire_etcd_files(layout: &Layout, is_expendable: bool) -> io::Result<Pat
             set_aside(earlier)?;
             sync_parent(earlier)?;
         }
-        Note::ALL.iter().try_for_each(|note| note.file(&layout.data_dir).remove())?;
+        NoteKind::ALL.iter().try_for_each(|note| note.file(&layout.data_dir).remove())?;
         placeholder::create(&kept)?;
         if !system::exchange(&database, &kept)? {
             remove_if_there(&kept)?;
@@ -85,7 +85,7 @@ pub fn retire_etcd_files(layout: &Layout, is_expendable: bool) -> io::Result<Pat
     }
     write_placeholder(&layout.data_dir, PlaceholderKind::Directory)?;
     sync_directory(&snap.from)?;
-    for Destination { from, root, to } in &all {
+    for MoveDestination { from, root, to } in &all {
         let files = entries(from, is_of_etcd);
         if !files.is_empty() {
             create_directory(to)?;
@@ -121,7 +121,7 @@ pub struct OldCopy {
 impl OldCopy {
     /// Finds the copies left by takeovers, and by rollbacks before them. Symlinks, mount points and directories
     /// that merely have a matching name belong to the operator, and are skipped.
-    pub fn find(layout: &Layout) -> Vec<OldCopy> {
+    pub fn find(layout: &DataDirLayout) -> Vec<OldCopy> {
         let is_named = |name: &str, stem: &str| {
             let suffix = name.strip_prefix(stem).map(|suffix| suffix.strip_suffix(".part").unwrap_or(suffix));
             suffix.is_some_and(|it| {
@@ -183,7 +183,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::disk::{Scratch, has_data_of_etcd, has_note};
+    use crate::disk::{ScratchDir, has_data_of_etcd, has_note};
 
     fn write(path: &Path) {
         create_directory(path.parent().expect("has one"))
@@ -193,11 +193,11 @@ mod tests {
 
     #[test]
     fn files_stay_on_their_volume_and_no_earlier_copy_is_overwritten() {
-        let scratch = Scratch::new("imported");
+        let scratch = ScratchDir::new("imported");
         let (data, disk) = (scratch.0.join("data"), scratch.0.join("disk"));
         [&data.join(MEMBER), &disk].into_iter().try_for_each(|path| create_directory(path)).expect("creates");
         symlink(&disk, data.join("member/wal")).expect("links");
-        let layout = Layout::resolve(&data, None);
+        let layout = DataDirLayout::resolve(&data, None);
         for _ in 0..2 {
             remove_if_there(&data.join("member/snap/db")).expect("removes");
             ["snap/db", "snap/1-1.snap", "wal/0.wal"]
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn only_copies_are_deleted_and_no_symlink_is_followed() {
-        let scratch = Scratch::new("imported");
+        let scratch = ScratchDir::new("imported");
         let (data, disk) = (scratch.0.join("data"), scratch.0.join("disk"));
         let others =
             [data.join("imported.2/photo"), data.join("imported.old/member/snap/db"), disk.join("snap/db")];
@@ -229,7 +229,7 @@ mod tests {
         write(&data.join("imported/member/snap/db"));
         symlink(&disk, data.join("imported/member/wal")).expect("links");
         symlink(&disk, data.join("imported.1")).expect("links");
-        let [copy] = &OldCopy::find(&Layout::resolve(&data, None))[..] else { panic!("there is one copy") };
+        let [copy] = &OldCopy::find(&DataDirLayout::resolve(&data, None))[..] else { panic!("there is one copy") };
         assert_eq!(copy.unchecked, Some(data.join("imported/member")));
         copy.delete().expect("deletes");
         assert!(!is_there(&data.join(IMPORTED)) && others.iter().all(|path| path.is_file()));

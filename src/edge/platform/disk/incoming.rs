@@ -14,14 +14,14 @@ use bytes::Bytes;
 
 use super::bulk::{BulkFile, PageCache, sync_together};
 use super::directory::{ignore_failed_cleanup, no_space, sync_directory, sync_parent};
-use super::{DataDirectory, Evidence};
-use super::{ReceivedFiles, Syncs, Throttle};
+use super::{DataDirectory, CorruptionEvidence};
+use super::{ReceivedFiles, SyncPolicy, JobThrottle};
 use crate::io::FileError;
 use crate::os::memory;
 use crate::os::shrinking::ShrinkingBuffer;
 use crate::os::system::{self, MappedFile};
 use etchd_sequencer::etcd::bolt::announced_bytes;
-use etchd_sequencer::etcd::source::Source;
+use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::import::{SNAPSHOT_SPACE_BYTES, WORKING_BYTES};
 use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
@@ -35,19 +35,19 @@ const TRANSFER_BYTES: u64 =
     (2 * RECEIVE_BUFFERS as usize * RECEIVE_BUFFER_BYTES + SNAPSHOT_BYTES_AHEAD) as u64;
 
 /// A database that exists only until it is converted.
-pub enum Transient {
+pub enum TransientDatabase {
     /// It fits in memory.
     Memory(ShrinkingBuffer),
     /// It is in an unlinked file, whose disk space the converted state needs.
     File(MappedFile, File),
 }
 
-impl Transient {
+impl TransientDatabase {
     /// The whole database.
     pub fn bytes(&self) -> &[u8] {
         match self {
-            Transient::Memory(buffer) => buffer.bytes(),
-            Transient::File(bytes, _) => bytes,
+            TransientDatabase::Memory(buffer) => buffer.bytes(),
+            TransientDatabase::File(bytes, _) => bytes,
         }
     }
 
@@ -58,8 +58,8 @@ impl Transient {
     pub fn release(&self, ranges: &[Range<u64>]) -> io::Result<()> {
         for range in ranges {
             match self {
-                Transient::Memory(buffer) => buffer.release(range.start as usize..range.end as usize),
-                Transient::File(_, file) => system::punch_hole(file.as_fd(), range)?,
+                TransientDatabase::Memory(buffer) => buffer.release(range.start as usize..range.end as usize),
+                TransientDatabase::File(_, file) => system::punch_hole(file.as_fd(), range)?,
             }
         }
         Ok(())
@@ -67,7 +67,7 @@ impl Transient {
 }
 
 /// The steps that turn a received database into the member's state. `mark` is the text that the job carries.
-pub trait Install: Send + Sync {
+pub trait SnapshotInstall: Send + Sync {
     /// Checks a database that is converted only after Raft has accepted it, when the old WAL is gone.
     ///
     /// # Errors
@@ -78,7 +78,7 @@ pub trait Install: Send + Sync {
     ///
     /// # Errors
     /// The database is corrupt, or a write or sync failed.
-    fn convert(&self, database: Transient, mark: &str, throttle: &Throttle) -> io::Result<()>;
+    fn convert(&self, database: TransientDatabase, mark: &str, throttle: &JobThrottle) -> io::Result<()>;
 
     /// Frees the memory that the last conversion has kept.
     fn discard(&self);
@@ -93,10 +93,10 @@ pub trait Install: Send + Sync {
     ///
     /// # Errors
     /// The database is corrupt, or the disk is full or has failed.
-    fn install(&self, has_old_state: bool, throttle: &Throttle) -> io::Result<()>;
+    fn install(&self, has_old_state: bool, throttle: &JobThrottle) -> io::Result<()>;
 }
 
-impl std::fmt::Debug for dyn Install {
+impl std::fmt::Debug for dyn SnapshotInstall {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str("Install")
     }
@@ -104,7 +104,7 @@ impl std::fmt::Debug for dyn Install {
 
 /// Where the received bytes are.
 #[derive(Default)]
-enum Buffer {
+enum ReceiveBuffer {
     #[default]
     Empty,
     /// Its capacity is the announced size.
@@ -113,27 +113,27 @@ enum Buffer {
 }
 
 /// Runs the [`ReceiveJob`]s of one snapshot at a time.
-pub struct Incoming {
+pub struct ReceiveRunner {
     files: ReceivedFiles,
-    evidence: Evidence,
-    installer: Arc<dyn Install>,
-    buffer: Buffer,
+    evidence: CorruptionEvidence,
+    installer: Arc<dyn SnapshotInstall>,
+    buffer: ReceiveBuffer,
     /// The memory limit that was too low for the last database, or 0.
     outgrown: u64,
 }
 
-impl Incoming {
+impl ReceiveRunner {
     /// Receives into [`DataDirectory::received`].
-    pub fn new(data: &DataDirectory, installer: Arc<dyn Install>) -> Incoming {
+    pub fn new(data: &DataDirectory, installer: Arc<dyn SnapshotInstall>) -> ReceiveRunner {
         let (files, evidence) = (data.received().clone(), data.evidence());
-        Incoming { files, evidence, installer, buffer: Buffer::Empty, outgrown: 0 }
+        ReceiveRunner { files, evidence, installer, buffer: ReceiveBuffer::Empty, outgrown: 0 }
     }
 
     /// Runs a job to completion.
     ///
     /// # Errors
     /// The snapshot is corrupt or does not fit, or the disk failed. It is discarded, unless Raft has accepted it.
-    pub fn carry_out(&mut self, job: ReceiveJob, throttle: &Throttle) -> Result<(), FileError> {
+    pub fn carry_out(&mut self, job: ReceiveJob, throttle: &JobThrottle) -> Result<(), FileError> {
         let done = match job {
             ReceiveJob::Begin { follows_failure } => self.begin(follows_failure),
             ReceiveJob::Add(parts) => self.add(&parts, throttle),
@@ -148,7 +148,7 @@ impl Incoming {
     }
 
     fn discard(&mut self) -> io::Result<()> {
-        self.buffer = Buffer::Empty;
+        self.buffer = ReceiveBuffer::Empty;
         self.installer.discard();
         self.files.remove()
     }
@@ -165,26 +165,26 @@ impl Incoming {
         self.files.create()
     }
 
-    fn add(&mut self, parts: &[Bytes], throttle: &Throttle) -> io::Result<()> {
+    fn add(&mut self, parts: &[Bytes], throttle: &JobThrottle) -> io::Result<()> {
         let bytes: usize = parts.iter().map(Bytes::len).sum();
         match &mut self.buffer {
-            Buffer::Empty => {
+            ReceiveBuffer::Empty => {
                 self.buffer = self.choose_buffer(announced_bytes(parts.iter().flatten()))?;
                 self.add(parts, throttle)
             }
-            Buffer::Memory(database) if bytes <= database.capacity() - database.len() => {
+            ReceiveBuffer::Memory(database) if bytes <= database.capacity() - database.len() => {
                 system::populate_slice(&mut database.spare_capacity_mut()[..bytes]);
                 parts.iter().for_each(|part| database.extend_from_slice(part));
                 Ok(())
             }
             // The database is longer than announced.
-            Buffer::Memory(database) => {
+            ReceiveBuffer::Memory(database) => {
                 let received = mem::take(database);
                 self.buffer = self.choose_buffer(None)?;
                 self.add(&[received.into()], throttle)?;
                 self.add(parts, throttle)
             }
-            Buffer::File(file) => {
+            ReceiveBuffer::File(file) => {
                 // This ends a hopeless transfer before it has filled the disk that the WAL needs.
                 self.files.require_space(bytes as u64 + SNAPSHOT_SPACE_BYTES)?;
                 file.append_parts(parts, throttle)
@@ -192,7 +192,7 @@ impl Incoming {
         }
     }
 
-    fn choose_buffer(&self, announced: Option<u64>) -> io::Result<Buffer> {
+    fn choose_buffer(&self, announced: Option<u64>) -> io::Result<ReceiveBuffer> {
         if let Some(bytes) = announced {
             self.files.require_space(bytes.saturating_add(SNAPSHOT_SPACE_BYTES))?;
             let mut database = Vec::new();
@@ -200,20 +200,20 @@ impl Incoming {
                 && usize::try_from(bytes).is_ok_and(|bytes| database.try_reserve_exact(bytes).is_ok())
             {
                 system::prefer_huge_pages(database.spare_capacity_mut());
-                return Ok(Buffer::Memory(database));
+                return Ok(ReceiveBuffer::Memory(database));
             }
         }
-        BulkFile::create(&self.files.database(), PageCache::Fill, Syncs::On).map(Buffer::File)
+        BulkFile::create(&self.files.database(), PageCache::Fill, SyncPolicy::On).map(ReceiveBuffer::File)
     }
 
-    fn finish(&mut self, mark: &str, throttle: &Throttle) -> io::Result<()> {
+    fn finish(&mut self, mark: &str, throttle: &JobThrottle) -> io::Result<()> {
         let transient = match mem::take(&mut self.buffer) {
-            Buffer::Empty => return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is empty")),
-            Buffer::Memory(database) => {
+            ReceiveBuffer::Empty => return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is empty")),
+            ReceiveBuffer::Memory(database) => {
                 self.check(&database, memory::measure())?;
-                Some(Transient::Memory(ShrinkingBuffer::new(database)))
+                Some(TransientDatabase::Memory(ShrinkingBuffer::new(database)))
             }
-            Buffer::File(file) => self.finish_file(file, mark)?,
+            ReceiveBuffer::File(file) => self.finish_file(file, mark)?,
         };
         if let Some(database) = transient {
             self.installer.convert(database, mark, throttle)?;
@@ -225,7 +225,7 @@ impl Incoming {
     }
 
     /// Makes the file durable. Returns the database if the disk could never hold it next to its conversion.
-    fn finish_file(&mut self, file: BulkFile, mark: &str) -> io::Result<Option<Transient>> {
+    fn finish_file(&mut self, file: BulkFile, mark: &str) -> io::Result<Option<TransientDatabase>> {
         sync_together(&[file])?;
         let file = File::options().read(true).write(true).open(self.files.database())?;
         let database = MappedFile::new(file.as_fd())?;
@@ -235,13 +235,13 @@ impl Incoming {
         }
         // No startup may ever find a database with holes.
         fs::remove_file(self.files.database())?;
-        Ok(Some(Transient::File(database, file)))
+        Ok(Some(TransientDatabase::File(database, file)))
     }
 
     /// Rejects a database that is unreadable, or with which every startup would be OOM-killed. One that would only
     /// leave the member low on memory is accepted.
     fn check(&mut self, database: &[u8], memory: MemoryUse) -> io::Result<()> {
-        let source = Source::of_database(database);
+        let source = EtcdSource::of_database(database);
         let source = source.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
         let before = MemoryUse { used: memory.used.min(EMPTY_MEMBER_BYTES), ..memory };
         let excess = source.excess(database.len() as u64, before);
@@ -259,16 +259,16 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
-    use crate::disk::{MEMBER, Scratch};
+    use crate::disk::{MEMBER, ScratchDir};
     use etchd_sequencer::etcd::samples::long_database;
 
     /// Stores the database instead of converting it.
-    impl Install for Mutex<Vec<u8>> {
+    impl SnapshotInstall for Mutex<Vec<u8>> {
         fn check(&self, _: &[u8], _: &str) -> io::Result<()> {
             Ok(())
         }
 
-        fn convert(&self, database: Transient, _: &str, _: &Throttle) -> io::Result<()> {
+        fn convert(&self, database: TransientDatabase, _: &str, _: &JobThrottle) -> io::Result<()> {
             *self.lock().unwrap() = database.bytes().to_vec();
             Ok(())
         }
@@ -281,25 +281,25 @@ mod tests {
             Err(io::ErrorKind::Unsupported.into())
         }
 
-        fn install(&self, _: bool, _: &Throttle) -> io::Result<()> {
+        fn install(&self, _: bool, _: &JobThrottle) -> io::Result<()> {
             Err(io::ErrorKind::Unsupported.into())
         }
     }
 
-    fn incoming(converted: Arc<Mutex<Vec<u8>>>) -> (Scratch, Incoming) {
-        let scratch = Scratch::new("received");
+    fn incoming(converted: Arc<Mutex<Vec<u8>>>) -> (ScratchDir, ReceiveRunner) {
+        let scratch = ScratchDir::new("received");
         fs::create_dir(scratch.0.join(MEMBER)).expect("makes a folder");
         let data = DataDirectory::unlocked(&scratch.0, None);
-        (scratch, Incoming::new(&data, converted))
+        (scratch, ReceiveRunner::new(&data, converted))
     }
 
-    fn receive(incoming: &mut Incoming, database: &[u8]) -> Result<(), FileError> {
+    fn receive(incoming: &mut ReceiveRunner, database: &[u8]) -> Result<(), FileError> {
         let add = |bytes: &[u8]| ReceiveJob::Add(bytes.chunks(70).map(Bytes::copy_from_slice).collect());
         let (head, rest) = database.split_at(700);
         let (begin, rest) =
             (ReceiveJob::Begin { follows_failure: false }, ReceiveJob::Add(vec![rest.to_vec().into()]));
         let jobs = [begin, add(head), rest, ReceiveJob::Finish(String::new())];
-        jobs.into_iter().try_for_each(|job| incoming.carry_out(job, &Throttle::default()))
+        jobs.into_iter().try_for_each(|job| incoming.carry_out(job, &JobThrottle::default()))
     }
 
     #[test]

@@ -12,7 +12,7 @@
 //! If a kernel worker performs the write, the disk's interrupt first wakes the worker, which then wakes the loop.
 //! A loop that blocks in the system call is woken directly. For a client with one request at a time, this saves a
 //! third of the latency that the server adds to the disk's (decision 0009). If the disk hangs during an inline
-//! write, other clients wait too; leases are credited that time (`Event::Blocked`).
+//! write, other clients wait too; leases are credited that time (`NodeEvent::Blocked`).
 
 use std::time::Duration;
 

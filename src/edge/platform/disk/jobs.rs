@@ -14,9 +14,9 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use super::directory::{is_unreadable, no_space};
-use super::throttle::{Pacer, Throttle};
+use super::throttle::{WalPacer, JobThrottle};
 use super::verify::verify;
-use super::{DataDirectory, Incoming};
+use super::{DataDirectory, ReceiveRunner};
 use crate::io::{FileError, Waker};
 use crate::os::clock::Clock;
 use etchd_stdx::limits::files::{JOBS_MAX, RESERVE_BYTES, THREADS};
@@ -28,11 +28,11 @@ type JobDone = (JobToken, Result<(), FileError>, Vec<Duration>);
 /// The handle of the threads.
 pub(crate) struct FileThreads {
     /// `None` during shutdown, which makes the threads exit.
-    jobs: Option<SyncSender<(JobToken, FileJob, Throttle)>>,
+    jobs: Option<SyncSender<(JobToken, FileJob, JobThrottle)>>,
     /// `None` during shutdown, so that no thread blocks on this queue.
     results: Option<Receiver<JobDone>>,
     threads: Vec<JoinHandle<()>>,
-    pub(super) pacer: Pacer,
+    pub(super) pacer: WalPacer,
 }
 
 impl FileThreads {
@@ -63,7 +63,7 @@ impl FileThreads {
             };
             threads.push(Builder::new().name("etchd-files".into()).spawn(work)?);
         }
-        Ok(FileThreads { jobs: Some(jobs), results: Some(results), threads, pacer: Pacer::default() })
+        Ok(FileThreads { jobs: Some(jobs), results: Some(results), threads, pacer: WalPacer::default() })
     }
 
     /// Queues a job.
@@ -95,9 +95,9 @@ impl Drop for FileThreads {
 
 fn carry_out(
     job: FileJob,
-    throttle: &Throttle,
+    throttle: &JobThrottle,
     data: &DataDirectory,
-    incoming: &Mutex<Option<Incoming>>,
+    incoming: &Mutex<Option<ReceiveRunner>>,
     writes: &mut Vec<Duration>,
 ) -> Result<(), FileError> {
     let (log, files) = (data.log(), data.files());
@@ -162,7 +162,7 @@ fn check(
     data: &DataDirectory,
     file: StoredFile,
     bytes: Option<u64>,
-    throttle: &Throttle,
+    throttle: &JobThrottle,
 ) -> Result<(), FileError> {
     verify(data, file, bytes, throttle).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => FileError::Missing([file].into()),

@@ -53,7 +53,7 @@ pub(super) const ROLLED_BACK: &str = "rolled-back";
 
 /// A data directory with its WAL directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Layout {
+pub struct DataDirLayout {
     /// The value of `--data-dir`.
     pub data_dir: PathBuf,
     /// Where an etcd with the same flags has its WAL.
@@ -62,9 +62,9 @@ pub struct Layout {
     pub wal_dir: Option<PathBuf>,
 }
 
-impl Layout {
+impl DataDirLayout {
     /// Inspects the directories without changing them. `flag` is the value of `--wal-dir`.
-    pub fn resolve(data_dir: &Path, flag: Option<&Path>) -> Layout {
+    pub fn resolve(data_dir: &Path, flag: Option<&Path>) -> DataDirLayout {
         let member = data_dir.join(MEMBER);
         let wal = flag.map_or_else(|| default_wal_dir(data_dir), Path::to_owned);
         let is_named_outside =
@@ -75,7 +75,7 @@ impl Layout {
         } else {
             is_apart(&wal, &member) || has_segments(&wal)
         };
-        Layout { data_dir: data_dir.to_owned(), wal_dir: is_separate.then(|| wal.clone()), etcd_wal_dir: wal }
+        DataDirLayout { data_dir: data_dir.to_owned(), wal_dir: is_separate.then(|| wal.clone()), etcd_wal_dir: wal }
     }
 
     /// The directories that can have etcd's WAL. `etcdutl` restores to `member/wal` unless it gets `--wal-dir`.
@@ -156,15 +156,15 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::disk::Scratch;
+    use crate::disk::ScratchDir;
 
     #[test]
     fn new_data_goes_where_etcd_would_keep_it_and_existing_data_stays() {
-        let scratch = Scratch::new("layout");
+        let scratch = ScratchDir::new("layout");
         let (data, path) = (scratch.0.join("data"), |name: &str| scratch.0.join(name));
         let create = |name| fs::create_dir_all(path(name)).expect("creates");
         let resolve =
-            |flag: Option<&str>| (home(&data), Layout::resolve(&data, flag.map(path).as_deref()).wal_dir);
+            |flag: Option<&str>| (home(&data), DataDirLayout::resolve(&data, flag.map(path).as_deref()).wal_dir);
         assert_eq!(resolve(None), (path("data/member"), None));
         assert_eq!(resolve(Some("wal")).1, Some(path("wal")));
         ["data/member", "snap", "wal"].into_iter().for_each(create);

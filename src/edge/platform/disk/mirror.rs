@@ -20,9 +20,9 @@ use bytes::Bytes;
 use super::DiskError;
 use super::directory::read_note;
 use etchd_consensus::raft::MemberId;
-use etchd_consensus::wal::{Identity, contents};
-use etchd_sequencer::etcd::wal::{Log, Segment, SegmentName};
-use etchd_sequencer::etcd::wal_writer::Writer;
+use etchd_consensus::wal::{WalIdentity, contents};
+use etchd_sequencer::etcd::wal::{EtcdWal, EtcdWalSegment, SegmentName};
+use etchd_sequencer::etcd::wal_writer::EtcdWalWriter;
 use etchd_stdx::types::LogIndex;
 
 /// The note's file name. `placeholder` writes the same file with a different text.
@@ -35,10 +35,10 @@ const NAME: SegmentName = SegmentName::FIRST;
 
 /// The open mirror of a WAL.
 #[derive(Debug)]
-pub struct Mirror {
+pub struct WalMirror {
     path: PathBuf,
     file: File,
-    writer: Writer,
+    writer: EtcdWalWriter,
     /// A buffer that is reused for each write.
     records: Vec<u8>,
 }
@@ -49,25 +49,25 @@ pub fn is_mirrored(data_dir: &Path) -> bool {
     note.is_ok_and(|text| text.is_some_and(|text| text.starts_with("wal/ holds a copy of etchd")))
 }
 
-impl Mirror {
+impl WalMirror {
     /// Continues the mirror of a WAL that ends with entry `last`, or begins a new one.
     ///
     /// # Errors
     /// The WAL has entries that were never mirrored, or the files can't be read or written.
-    pub fn open(data_dir: &Path, identity: Identity, last: LogIndex) -> Result<Mirror, DiskError> {
+    pub fn open(data_dir: &Path, identity: WalIdentity, last: LogIndex) -> Result<WalMirror, DiskError> {
         let path = data_dir.join("member").join("wal").join(NAME.to_string());
         let failed = |error| DiskError::Failed { action: "mirror the WAL to", path: path.clone(), error };
         let log = match fs::read(&path) {
             Ok(bytes) => {
-                let segment = Segment { name: NAME, bytes: Bytes::from(bytes) };
-                Some(Log::read(&[segment]).map_err(|error| failed(io::Error::other(error)))?)
+                let segment = EtcdWalSegment { name: NAME, bytes: Bytes::from(bytes) };
+                Some(EtcdWal::read(&[segment]).map_err(|error| failed(io::Error::other(error)))?)
             }
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
                 None
             }
             Err(error) => return Err(failed(error)),
         };
-        let mirrored = log.as_ref().map_or(LogIndex(0), Log::last_index);
+        let mirrored = log.as_ref().map_or(LogIndex(0), EtcdWal::last_index);
         let is_same = log.as_ref().is_none_or(|log| {
             (log.member, log.cluster) == (MemberId(identity.member_id), identity.cluster_id)
         });
@@ -80,11 +80,11 @@ impl Mirror {
             Some(log) => OpenOptions::new()
                 .append(true)
                 .open(&path)
-                .and_then(|file| file.set_len(log.end.offset).map(|()| (file, Writer::resume(&log)))),
+                .and_then(|file| file.set_len(log.end.offset).map(|()| (file, EtcdWalWriter::resume(&log)))),
             None => begin(&path, identity),
         }
         .map_err(failed)?;
-        Ok(Mirror { path, file, writer, records: Vec::new() })
+        Ok(WalMirror { path, file, writer, records: Vec::new() })
     }
 
     /// Writes a batch that is about to be written to the WAL.
@@ -99,7 +99,7 @@ impl Mirror {
 }
 
 /// Creates the file with its header.
-fn begin(path: &Path, identity: Identity) -> io::Result<(File, Writer)> {
+fn begin(path: &Path, identity: WalIdentity) -> io::Result<(File, EtcdWalWriter)> {
     let directory = path.parent().expect("it is in a folder");
     let member = directory.parent().expect("and that in another");
     let make = |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory);
@@ -108,7 +108,7 @@ fn begin(path: &Path, identity: Identity) -> io::Result<(File, Writer)> {
     make(directory)?;
 
     let mut head = Vec::new();
-    let writer = Writer::begin(MemberId(identity.member_id), identity.cluster_id, &mut head);
+    let writer = EtcdWalWriter::begin(MemberId(identity.member_id), identity.cluster_id, &mut head);
     let unfinished = directory.join("0.tmp");
     let mut file = OpenOptions::new().create(true).append(true).mode(0o600).open(&unfinished)?;
     file.set_len(0)?;
@@ -120,12 +120,12 @@ fn begin(path: &Path, identity: Identity) -> io::Result<(File, Writer)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::Scratch;
-    use etchd_consensus::raft::{Entry, EntryKind, HardState, Ticket};
+    use crate::disk::ScratchDir;
+    use etchd_consensus::raft::{Entry, EntryKind, HardState, PersistTicket};
     use etchd_consensus::wal;
     use etchd_stdx::types::Term;
 
-    const IDENTITY: Identity = Identity { cluster_id: 8, member_id: 7 };
+    const IDENTITY: WalIdentity = WalIdentity { cluster_id: 8, member_id: 7 };
 
     fn entry(term: u64, index: u64) -> Entry {
         let payload = Bytes::from(format!("{term}.{index}"));
@@ -137,8 +137,8 @@ mod tests {
     }
 
     /// Appends an entry to the WAL, and returns the resulting batch.
-    fn batch(log: &mut wal::Writer, ticket: u64, term: u64, index: u64) -> Vec<u8> {
-        log.append(Ticket(ticket), Some(state(term)), vec![entry(term, index)]);
+    fn batch(log: &mut wal::WalWriter, ticket: u64, term: u64, index: u64) -> Vec<u8> {
+        log.append(PersistTicket(ticket), Some(state(term)), vec![entry(term, index)]);
         let mut batch = Vec::new();
         let write = log.poll_write(&mut batch).expect("there is an entry");
         log.handle_written(write.token, write.bytes).expect("is whole");
@@ -147,10 +147,10 @@ mod tests {
 
     #[test]
     fn nothing_is_missing_after_a_kill() {
-        let scratch = Scratch::new("mirror");
-        let open = |last| Mirror::open(&scratch.0, IDENTITY, LogIndex(last));
-        let (_, resume) = wal::NoLog::EMPTY.create(&wal::Config::standard(), 1, IDENTITY);
-        let mut log = wal::Writer::resume(wal::Config::standard(), resume);
+        let scratch = ScratchDir::new("mirror");
+        let open = |last| WalMirror::open(&scratch.0, IDENTITY, LogIndex(last));
+        let (_, resume) = wal::NoLog::EMPTY.create(&wal::WalConfig::standard(), 1, IDENTITY);
+        let mut log = wal::WalWriter::resume(wal::WalConfig::standard(), resume);
 
         assert!(!is_mirrored(&scratch.0));
         let mut mirror = open(0).expect("begins");
@@ -168,15 +168,15 @@ mod tests {
         assert_eq!(fs::read(&path).expect("reads"), whole);
         mirror.write(&batch(&mut log, 5, 2, 3)).expect("writes");
 
-        let segment = Segment { name: NAME, bytes: fs::read(&path).expect("reads").into() };
-        let read = Log::read(&[segment]).expect("is whole");
+        let segment = EtcdWalSegment { name: NAME, bytes: fs::read(&path).expect("reads").into() };
+        let read = EtcdWal::read(&[segment]).expect("is whole");
         assert_eq!((read.torn, read.hard_state), (None, state(2)));
         let entries = read.entries_after(LogIndex(0)).expect("has no gap");
         assert_eq!(entries, [entry(1, 1), entry(1, 2), entry(2, 3)]);
 
         let rejected = open(4).expect_err("entry 4 was not mirrored").to_string();
         assert!(rejected.contains("is missing WAL entries"), "{rejected}");
-        let other = Identity { member_id: 9, ..IDENTITY };
-        Mirror::open(&scratch.0, other, LogIndex(3)).expect_err("is of another member");
+        let other = WalIdentity { member_id: 9, ..IDENTITY };
+        WalMirror::open(&scratch.0, other, LogIndex(3)).expect_err("is of another member");
     }
 }

@@ -41,37 +41,37 @@ mod throttle;
 mod verify;
 mod writes;
 
-pub use directory::{DataDirectory, DiskError, DiskOptions, Syncs};
+pub use directory::{DataDirectory, DiskError, DiskOptions, SyncPolicy};
 pub use directory::{
     advice_on, may_have_data, outlives_placeholder, sync_directory, sync_parent, write_file,
 };
-use discarded::Discarded;
-pub use evidence::Evidence;
+use discarded::TrashDir;
+pub use evidence::CorruptionEvidence;
 pub use files::DataFiles;
-pub(crate) use flush::Durability;
+pub(crate) use flush::DurabilityMethod;
 pub use foreign::{
     files_of_etcd, has_data_of_etcd, has_database_of_etcd, has_wal_of_etcd, lock_for_take_over, wals_of_etcd,
 };
 pub use generation::{advance_generation, has_generation, outdated_wal, overwritten_by_older_copy};
 pub use imported::{OldCopy, delete_wal_of_etcd, retire_etcd_files};
-pub use incoming::{Incoming, Install, Transient};
+pub use incoming::{ReceiveRunner, SnapshotInstall, TransientDatabase};
 pub(crate) use jobs::FileThreads;
 pub use layout::{
-    IMPORTED, Layout, MEMBER, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, default_wal_dir,
+    IMPORTED, DataDirLayout, MEMBER, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, default_wal_dir,
     has_former_layout, home, is_own_link, own_directory, snap_dir,
 };
 pub use loading::{load_workers, while_loading};
 pub use lock::{is_in_use, share_lock};
-pub use mirror::{Mirror, is_mirrored};
-pub use notes::{Note, NoteFile};
+pub use mirror::{WalMirror, is_mirrored};
+pub use notes::{NoteKind, NoteFile};
 pub use paths::{create_directory, is_inside, is_there, move_directory, remove_if_there};
 pub use placeholder::{PlaceholderKind, has_note, write_placeholder};
 pub use received::ReceivedFiles;
-pub use relocate::{Relocated, Relocation, bytes_below, outlives_member, two_states};
+pub use relocate::{RelocationOutcome, Relocation, bytes_below, outlives_member, two_states};
 pub use rollback::{EtcdFiles, RollbackDirectory, is_rolling_back};
 #[cfg(any(test, feature = "testing"))]
-pub use scratch::Scratch;
+pub use scratch::ScratchDir;
 pub(crate) use segments::SegmentFile;
 pub use segments::{LogFiles, has_segments};
-pub use throttle::Throttle;
-pub(crate) use writes::{Left, LogWrites};
+pub use throttle::JobThrottle;
+pub(crate) use writes::{HeldWriteAction, LogWrites};

@@ -10,7 +10,7 @@ use super::paths::{is_there, remove_if_there};
 
 /// The kinds of note. `schema/disk/directory.md` has the formats.
 #[derive(Clone, Copy, Debug)]
-pub enum Note {
+pub enum NoteKind {
     /// The verdict of a shadow.
     Verdict,
     /// The last start had `--force-new-cluster`.
@@ -23,18 +23,18 @@ pub enum Note {
     Repairs,
 }
 
-impl Note {
+impl NoteKind {
     /// The notes that are valid only until the next rollback or takeover.
-    pub(super) const ALL: [Note; 5] =
-        [Note::Verdict, Note::ForcedStart, Note::Quota, Note::Expiry, Note::Repairs];
+    pub(super) const ALL: [NoteKind; 5] =
+        [NoteKind::Verdict, NoteKind::ForcedStart, NoteKind::Quota, NoteKind::Expiry, NoteKind::Repairs];
 
     pub(super) fn name(self) -> &'static str {
         match self {
-            Note::Verdict => "shadow.json",
-            Note::ForcedStart => "forced-new-cluster",
-            Note::Quota => "quota",
-            Note::Expiry => "imported-expiry",
-            Note::Repairs => "recent-repairs",
+            NoteKind::Verdict => "shadow.json",
+            NoteKind::ForcedStart => "forced-new-cluster",
+            NoteKind::Quota => "quota",
+            NoteKind::Expiry => "imported-expiry",
+            NoteKind::Repairs => "recent-repairs",
         }
     }
 

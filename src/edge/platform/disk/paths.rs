@@ -150,11 +150,11 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::disk::Scratch;
+    use crate::disk::ScratchDir;
 
     #[test]
     fn paths_are_compared_after_their_symlinks_are_resolved() {
-        let scratch = Scratch::new("paths");
+        let scratch = ScratchDir::new("paths");
         let path = |name| scratch.0.join(name);
         for directory in ["data/member/wal", "disk"] {
             create_directory(&path(directory)).expect("creates");
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn an_interrupted_move_is_finished() {
-        let scratch = Scratch::new("paths");
+        let scratch = ScratchDir::new("paths");
         let (from, to) = (scratch.0.join("from"), scratch.0.join("to"));
         for file in [from.join("inner/left"), partial(&to).join("inner/moved")] {
             create_directory(file.parent().expect("has one"))

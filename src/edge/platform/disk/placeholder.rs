@@ -166,7 +166,7 @@ pub fn write_placeholder(data_dir: &Path, kind: PlaceholderKind) -> io::Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{Scratch, has_data_of_etcd};
+    use crate::disk::{ScratchDir, has_data_of_etcd};
 
     fn names(directory: &Path) -> Vec<String> {
         let name = |path: PathBuf| path.file_name().expect("has one").to_string_lossy().into_owned();
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn there_are_the_directories_of_an_etcd_and_no_data() {
-        let scratch = Scratch::new("note");
+        let scratch = ScratchDir::new("note");
         let (data_dir, member) = (&scratch.0, scratch.0.join(MEMBER));
         assert!(!has_note(data_dir));
         let former = format!("{BELONGS} and lies in etchd/. ...\n");
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn what_somebody_else_has_put_there_is_left_alone() {
-        let scratch = Scratch::new("others");
+        let scratch = ScratchDir::new("others");
         for file in [scratch.0.join(MEMBER), path_in(&scratch.0)] {
             create_directory(file.parent().expect("has one"))
                 .and_then(|()| fs::write(&file, "mine"))

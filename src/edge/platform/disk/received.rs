@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::directory::{read_note, sync_directory, sync_parent, write_file};
 use super::layout::{CHECKPOINTS, OWN, RECEIVED, RECEIVED_MARK as MARK, REPLACED, UNFINISHED_IMPORT, home};
 use super::paths::{entries, is_apart, is_there};
-use super::{Discarded, Evidence};
+use super::{TrashDir, CorruptionEvidence};
 use crate::os::system;
 use etchd_stdx::limits::import::FREE_SPACE_BYTES;
 use etchd_store::files::FileName;
@@ -93,8 +93,8 @@ impl ReceivedFiles {
         self.directory.parent().expect("the folder is in a directory")
     }
 
-    fn discarded(&self) -> Discarded {
-        Discarded::new(self.home())
+    fn discarded(&self) -> TrashDir {
+        TrashDir::new(self.home())
     }
 
     pub(super) fn create(&self) -> io::Result<()> {
@@ -129,7 +129,7 @@ impl ReceivedFiles {
     }
 
     /// The disk space that deleting the records of the old state would free, also if a repair has set it aside.
-    pub fn reclaimable_bytes(&self, evidence: &Evidence) -> u64 {
+    pub fn reclaimable_bytes(&self, evidence: &CorruptionEvidence) -> u64 {
         self.freed_by([records_in(&self.directory.with_file_name(OWN)), evidence.intact_records()].concat())
     }
 

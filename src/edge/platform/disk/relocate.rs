@@ -44,7 +44,7 @@ const UNFINISHED: &str = "unfinished-move";
 
 /// The outcome of a relocation.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Relocated {
+pub enum RelocationOutcome {
     /// The data is below `member` now.
     Moved,
     /// The directory keeps the former layout for this reason, and can be served as it is.
@@ -93,15 +93,15 @@ impl Relocation {
     ///
     /// # Errors
     /// The data has left its old location, and a later step failed. The next start resumes the move.
-    pub fn carry_out(self) -> Result<Relocated, DiskError> {
+    pub fn carry_out(self) -> Result<RelocationOutcome, DiskError> {
         self.carry_out_in_steps(&mut |step| tracing::debug!(step, "moving the data to member/etchd"))
     }
 
-    fn carry_out_in_steps(self, on_step: OnStep<'_>) -> Result<Relocated, DiskError> {
+    fn carry_out_in_steps(self, on_step: OnStep<'_>) -> Result<RelocationOutcome, DiskError> {
         if let Err(error) = self.prepare(on_step).and_then(|()| self.leave(on_step)) {
             // A copy must not stay, because the original is going to change.
             self.discard_copy().map_err(|error| failed("remove", &self.to, error))?;
-            return Ok(Relocated::Stays(error.to_string()));
+            return Ok(RelocationOutcome::Stays(error.to_string()));
         }
         on_step("the data has left its former place");
         for directory in [&self.member, &self.data_dir] {
@@ -111,7 +111,7 @@ impl Relocation {
             // Never release the original's lock: a process waiting for it would go on to use the copy.
             std::mem::forget(self.lock);
         }
-        Ok(Relocated::Moved)
+        Ok(RelocationOutcome::Moved)
     }
 
     /// Clears the destination. This must precede rewriting the note, which shows which of two states is newer.

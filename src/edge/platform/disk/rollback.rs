@@ -21,7 +21,7 @@ use std::time::Duration;
 use super::directory::{ignore_failed_cleanup, sync_directory, sync_parent};
 use super::generation;
 use super::layout::{
-    DATABASE, DISCARDED, Layout, MEMBER, OWN, RECEIVED, ROLLED_BACK, UNFINISHED_IMPORT, UNFINISHED_ROLLBACK,
+    DATABASE, DISCARDED, DataDirLayout, MEMBER, OWN, RECEIVED, ROLLED_BACK, UNFINISHED_IMPORT, UNFINISHED_ROLLBACK,
     UNFINISHED_TAKEOVER, default_wal_dir, home, homes, is_own_link, own_directory, snap_dir,
 };
 use super::lock::{LOCK, lock_member};
@@ -29,7 +29,7 @@ use super::mirror::MIRROR_NOTE;
 use super::paths::{is_there, move_directory, partial, remove_if_there, replace, set_aside};
 use super::placeholder::{PlaceholderKind, has_note, write_placeholder};
 use super::segments::segment_number;
-use super::{DiskError, Note};
+use super::{DiskError, NoteKind};
 use crate::os::system;
 use etchd_sequencer::etcd::wal::SegmentName;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
@@ -86,7 +86,7 @@ impl RollbackDirectory {
     ///
     /// # Errors
     /// Another process is converting or opening the directory.
-    pub fn lock(layout: &Layout) -> Result<RollbackDirectory, DiskError> {
+    pub fn lock(layout: &DataDirLayout) -> Result<RollbackDirectory, DiskError> {
         let data_dir = &layout.data_dir;
         Ok(RollbackDirectory {
             _lock: lock_member(data_dir, Duration::from_millis(LOCK_RETRY_MILLISECONDS))?,
@@ -148,7 +148,7 @@ impl RollbackDirectory {
             set_aside(&earlier)?;
         }
         sync_directory(&home(&self.data_dir))?;
-        let owner = Owner::of(&own_directory(&self.data_dir))?;
+        let owner = FileOwner::of(&own_directory(&self.data_dir))?;
         let [snap, wal] = [&self.snap, &self.wal].map(|parent| parent.join(UNFINISHED_ROLLBACK));
         [&self.snap, &self.wal, &snap, &wal].into_iter().try_for_each(|path| owner.create_directory(path))?;
         if !has_note(&self.data_dir) {
@@ -196,7 +196,7 @@ impl RollbackDirectory {
                 || name.ends_with(".wal")
         };
         if !names(&staged, |_| true)?.is_empty() && !names(&self.wal, is_old)?.is_empty() {
-            Owner::of(&staged)?.create_directory(&backup)?;
+            FileOwner::of(&staged)?.create_directory(&backup)?;
             move_files(&self.wal, &backup, is_old)?;
         }
         move_files(&staged, &self.wal, |_| true)
@@ -207,7 +207,7 @@ impl RollbackDirectory {
         for home in homes(&self.data_dir) {
             let directories = [RECEIVED, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, DISCARDED];
             paths
-                .extend(directories.into_iter().chain(Note::ALL.map(Note::name)).map(|name| home.join(name)));
+                .extend(directories.into_iter().chain(NoteKind::ALL.map(NoteKind::name)).map(|name| home.join(name)));
         }
         paths.extend(Some(self.data_dir.join(OWN)).filter(|link| is_own_link(link)));
         paths.iter().try_for_each(|path| remove_if_there(path))?;
@@ -229,11 +229,11 @@ fn retire(home: &Path) -> Result<(), DiskError> {
 }
 
 /// The server's user, group and directory mode. New files get them even if root runs the rollback.
-struct Owner(Metadata);
+struct FileOwner(Metadata);
 
-impl Owner {
-    fn of(directory: &Path) -> io::Result<Owner> {
-        directory.metadata().map(Owner)
+impl FileOwner {
+    fn of(directory: &Path) -> io::Result<FileOwner> {
+        directory.metadata().map(FileOwner)
     }
 
     fn adopt(&self, file: &File) -> io::Result<()> {

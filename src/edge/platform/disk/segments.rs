@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::bulk::{BulkFile, PageCache, rejects_direct, sync_together};
-use super::directory::{DiskError, Syncs, ignore_failed_cleanup, no_space};
+use super::directory::{DiskError, SyncPolicy, ignore_failed_cleanup, no_space};
 use super::file_systems::{BTRFS, HONOURS_DSYNC};
 use super::paths::{entries, remove_if_there};
-use super::throttle::Throttle;
+use super::throttle::JobThrottle;
 use crate::io::FileError;
 use crate::os::buffer::AlignedBuffer;
 use crate::os::system;
@@ -24,7 +24,7 @@ use etchd_store::files::StoredFile;
 #[derive(Clone, Debug)]
 pub struct LogFiles {
     pub(super) path: PathBuf,
-    pub(super) syncs: Syncs,
+    pub(super) syncs: SyncPolicy,
     /// Simulates a file system that rejects O_DIRECT.
     pub(super) rejects_direct: bool,
     /// Overrides the file system type in tests.
@@ -43,7 +43,7 @@ pub(crate) struct SegmentFile {
 }
 
 /// Appends zeros up to this size.
-fn fill(segment: &mut BulkFile, bytes: u64, throttle: &Throttle) -> io::Result<()> {
+fn fill(segment: &mut BulkFile, bytes: u64, throttle: &JobThrottle) -> io::Result<()> {
     let mut zeros = AlignedBuffer::new(WRITE_BYTES_MAX);
     zeros.spare_capacity().fill(0);
     while segment.len() < bytes {
@@ -60,7 +60,7 @@ impl LogFiles {
     }
 
     /// Returns whether writes wait for the disk.
-    pub fn syncs(&self) -> Syncs {
+    pub fn syncs(&self) -> SyncPolicy {
         self.syncs
     }
 
@@ -113,7 +113,7 @@ impl LogFiles {
 
     /// Creates a segment of `bytes` zeros. On return, both its content and its name are durable.
     pub fn create_segment(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
-        self.make_segment(number, bytes, &Throttle::default()).map_err(|error| DiskError::Failed {
+        self.make_segment(number, bytes, &JobThrottle::default()).map_err(|error| DiskError::Failed {
             action: "create WAL segment",
             path: self.segment_path(number),
             error: error.into(),
@@ -151,7 +151,7 @@ impl LogFiles {
     }
 
     /// Like [`LogFiles::create_segment`], but throttled to leave the disk free for WAL writes.
-    pub(super) fn make_segment(&self, number: u64, bytes: u64, throttle: &Throttle) -> Result<(), FileError> {
+    pub(super) fn make_segment(&self, number: u64, bytes: u64, throttle: &JobThrottle) -> Result<(), FileError> {
         let path = self.segment_path(number);
         let unfinished = path.with_extension("tmp");
         let result = self.fill_and_name(&unfinished, &path, bytes, throttle);
@@ -192,13 +192,13 @@ impl LogFiles {
         unfinished: &Path,
         path: &Path,
         bytes: u64,
-        throttle: &Throttle,
+        throttle: &JobThrottle,
     ) -> io::Result<()> {
         if path.exists() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let cache =
-            if self.rejects_direct || self.syncs == Syncs::Off { PageCache::Fill } else { PageCache::Bypass };
+            if self.rejects_direct || self.syncs == SyncPolicy::Off { PageCache::Fill } else { PageCache::Bypass };
         let mut segment = BulkFile::create(unfinished, cache, self.syncs)?;
         let file = segment.file();
         // Check the free space first, because a failing attempt would take the last free bytes from other writers.
@@ -212,7 +212,7 @@ impl LogFiles {
                 fill(&mut segment, bytes, throttle)?
             }
             // Writing the zeros would only save each later fsync a journal commit.
-            Ok(()) if self.syncs == Syncs::Off => file.set_len(bytes)?,
+            Ok(()) if self.syncs == SyncPolicy::Off => file.set_len(bytes)?,
             other => other.and_then(|()| fill(&mut segment, bytes, throttle))?,
         }
         sync_together(&[segment])?;
@@ -229,7 +229,7 @@ impl LogFiles {
             Ok(SegmentFile { file: Arc::new(file), direct, keeps_flag: HONOURS_DSYNC.contains(&kind) })
         };
         let buffered = || opened(open(0)?, false);
-        if self.syncs == Syncs::Off {
+        if self.syncs == SyncPolicy::Off {
             return buffered();
         }
         let direct = match self.rejects_direct {
@@ -281,8 +281,8 @@ impl LogFiles {
 
     fn sync(&self, file: &File) -> io::Result<()> {
         match self.syncs {
-            Syncs::On => file.sync_all(),
-            Syncs::Off => Ok(()),
+            SyncPolicy::On => file.sync_all(),
+            SyncPolicy::Off => Ok(()),
         }
     }
 

@@ -8,25 +8,25 @@ use std::time::Duration;
 
 use crate::os::clock::Clock;
 use etchd_stdx::time::Monotonic;
-use etchd_store::pacing::Pacing;
+use etchd_store::pacing::WritePacing;
 
 /// The longest time for which a pause delays a shutdown.
 const CANCEL_POLL: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
-struct Shared {
-    pacing: Mutex<Pacing>,
+struct SharedPacing {
+    pacing: Mutex<WritePacing>,
     is_cancelled: AtomicBool,
 }
 
 /// The event loop's side: it observes the WAL.
 #[derive(Default)]
-pub(super) struct Pacer {
-    pacing: Pacing,
-    shared: Arc<Shared>,
+pub(super) struct WalPacer {
+    pacing: WritePacing,
+    shared: Arc<SharedPacing>,
 }
 
-impl Pacer {
+impl WalPacer {
     pub(super) fn note_wal_write(&mut self, bytes: usize, took: Duration, now: Monotonic) {
         self.pacing.note_wal_write(bytes, took, now);
         // The loop must not wait for a preempted thread. The next write publishes this one, too.
@@ -36,9 +36,9 @@ impl Pacer {
     }
 
     /// The throttle for a job that becomes urgent after `urgent_after` more bytes of WAL.
-    pub(super) fn throttle(&self, urgent_after: u64) -> Throttle {
+    pub(super) fn throttle(&self, urgent_after: u64) -> JobThrottle {
         let urgent_at = self.pacing.wal_bytes().saturating_add(urgent_after);
-        Throttle { shared: Arc::clone(&self.shared), urgent_at }
+        JobThrottle { shared: Arc::clone(&self.shared), urgent_at }
     }
 
     /// Fails all further steps, so that a long job does not delay a shutdown.
@@ -49,12 +49,12 @@ impl Pacer {
 
 /// A job's side. The default never pauses, which is for work while no WAL is open.
 #[derive(Clone, Default)]
-pub struct Throttle {
-    shared: Arc<Shared>,
+pub struct JobThrottle {
+    shared: Arc<SharedPacing>,
     urgent_at: u64,
 }
 
-impl Throttle {
+impl JobThrottle {
     /// Runs one step of I/O, which is given its size in bytes, and pauses if the WAL needs that. Returns how
     /// long the step took.
     pub(super) fn step(&self, step: impl FnOnce(usize) -> io::Result<()>) -> io::Result<Duration> {
@@ -82,7 +82,7 @@ impl Throttle {
     }
 
     /// The latest pacing, unless the jobs were cancelled.
-    fn pacing(&self) -> io::Result<Pacing> {
+    fn pacing(&self) -> io::Result<WritePacing> {
         if self.shared.is_cancelled.load(Ordering::Relaxed) {
             return Err(io::Error::from_raw_os_error(libc::ECANCELED));
         }

@@ -9,12 +9,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::bulk::rejects_direct;
-use super::{DataDirectory, Throttle};
+use super::{DataDirectory, JobThrottle};
 use crate::os::buffer::AlignedBuffer;
 use crate::os::system;
 use etchd_consensus::wal;
 use etchd_state::checkpoint::check_file;
-use etchd_stdx::append::Appender;
+use etchd_stdx::append::BufAppender;
 use etchd_stdx::limits::files::WRITE_BYTES;
 use etchd_store::files::StoredFile;
 
@@ -23,7 +23,7 @@ pub(super) fn verify(
     data: &DataDirectory,
     file: StoredFile,
     bytes: Option<u64>,
-    throttle: &Throttle,
+    throttle: &JobThrottle,
 ) -> io::Result<()> {
     let name = match file {
         StoredFile::Checkpoint(name) => name,
@@ -34,7 +34,7 @@ pub(super) fn verify(
     };
     let mut reader = UncachedReader::open(&data.files().path_of(name), throttle)?;
     let length = usize::try_from(reader.file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
-    let mut appender = Appender::new(length, system::PAGES);
+    let mut appender = BufAppender::new(length, system::PAGES);
     appender.append_with(|space| reader.read_exact(&mut space[..length]).map(|()| length))?;
     let checked = check_file(name, bytes, Arc::clone(appender.buffer()));
     checked.map_err(|corruption| io::Error::new(io::ErrorKind::InvalidData, corruption.to_string()))
@@ -48,11 +48,11 @@ struct UncachedReader {
     unread: Range<usize>,
     /// True after a short read. The position may then not be aligned any more.
     is_at_end: bool,
-    throttle: Throttle,
+    throttle: JobThrottle,
 }
 
 impl UncachedReader {
-    fn open(path: &Path, throttle: &Throttle) -> io::Result<UncachedReader> {
+    fn open(path: &Path, throttle: &JobThrottle) -> io::Result<UncachedReader> {
         let open = |file| {
             let (chunk, throttle) = (AlignedBuffer::new(WRITE_BYTES), throttle.clone());
             let mut reader = UncachedReader { file, chunk, unread: 0..0, is_at_end: false, throttle };

@@ -3,7 +3,7 @@
 //! Owns: the data directory with its lock, the open segments, the writes whose completion has not been returned
 //! yet, and the file I/O threads.
 //! Takes: aligned buffers with their segment and offset, and the results of writes.
-//! Gives: [`Submission`]s and completions.
+//! Gives: [`WriteSubmission`]s and completions.
 //! Always true: completions are returned in write order. After a failure every write fails. A write that is
 //! buffered, or not yet known to be durable by itself, is the only one in flight.
 //! Not here: system calls, and what is written.
@@ -19,11 +19,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::flush::Flush;
+use super::flush::FlushSelector;
 use super::inline_writes::InlineWrites;
-use super::{DataDirectory, Durability, FileThreads, SegmentFile, Syncs};
+use super::{DataDirectory, DurabilityMethod, FileThreads, SegmentFile, SyncPolicy};
 use crate::io::{Completion, SetupError, Waker};
-use crate::os::buffer::{AlignedBuffer, Pool};
+use crate::os::buffer::{AlignedBuffer, BufferPool};
 use crate::os::clock::Clock;
 use crate::os::system;
 use etchd_stdx::limits::log::{BLOCK_BYTES, LARGE_BUFFER_BYTES, POOLED_BUFFER_BYTES, POOLED_BUFFERS};
@@ -40,14 +40,14 @@ const DSYNC_BUSY_TURNS: u32 = 64;
 const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A write that the backend must start now.
-pub(crate) struct Submission<'a> {
+pub(crate) struct WriteSubmission<'a> {
     /// Identifies the write in [`LogWrites::completed`].
     pub(crate) number: u64,
     pub(crate) file: &'a Arc<File>,
     pub(crate) offset: u64,
     /// The buffer does not move before the completion.
     pub(crate) buffer: &'a mut AlignedBuffer,
-    pub(crate) durability: Durability,
+    pub(crate) durability: DurabilityMethod,
 }
 
 /// The writes of one WAL.
@@ -62,11 +62,11 @@ pub(crate) struct LogWrites {
     first: u64,
     /// The maximum number of writes in flight.
     depth: usize,
-    pool: Pool,
+    pool: BufferPool,
     /// One reused buffer for batches that are too large for `pool`. Allocating one per batch would cost more than
     /// the copy into it.
-    large: Pool,
-    flush: Flush,
+    large: BufferPool,
+    flush: FlushSelector,
     inline_writes: InlineWrites,
     /// How long the loop was blocked in an inline write in this turn.
     blocked: Duration,
@@ -80,7 +80,7 @@ pub(crate) struct LogWrites {
 
 /// What to do with a write that was held back to be written inline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Left {
+pub(crate) enum HeldWriteAction {
     /// There is no such write.
     Nothing,
     /// The loop writes it inline, with [`LogWrites::write_alone`].
@@ -102,7 +102,7 @@ struct LogWrite {
 enum WriteState {
     Waiting,
     /// How the write is made durable, and its start time if no other write was in flight then.
-    InFlight(Durability, Option<Monotonic>),
+    InFlight(DurabilityMethod, Option<Monotonic>),
     Done(Result<(), io::Error>),
 }
 
@@ -118,9 +118,9 @@ impl LogWrites {
             writes: VecDeque::new(),
             first: 0,
             depth,
-            pool: Pool::new(POOLED_BUFFERS, POOLED_BUFFER_BYTES),
-            large: Pool::new(1, LARGE_BUFFER_BYTES),
-            flush: Flush::new(),
+            pool: BufferPool::new(POOLED_BUFFERS, POOLED_BUFFER_BYTES),
+            large: BufferPool::new(1, LARGE_BUFFER_BYTES),
+            flush: FlushSelector::new(),
             inline_writes: InlineWrites::default(),
             blocked: Duration::ZERO,
             was_writing: false,
@@ -148,20 +148,20 @@ impl LogWrites {
     }
 
     /// Begins a turn of the loop, and returns what to do with a write that was held back to be written inline.
-    pub(crate) fn begin_turn(&mut self, may_sleep: bool) -> Left {
+    pub(crate) fn begin_turn(&mut self, may_sleep: bool) -> HeldWriteAction {
         self.was_writing = !self.writes.is_empty();
         self.blocked = Duration::ZERO;
         if !self.is_alone() {
             if !may_sleep && self.was_writing {
                 self.inline_writes.has_company();
             }
-            return Left::Nothing;
+            return HeldWriteAction::Nothing;
         }
         if may_sleep {
-            return Left::ToLoop;
+            return HeldWriteAction::ToLoop;
         }
         self.inline_writes.has_company();
-        Left::ToOthers
+        HeldWriteAction::ToOthers
     }
 
     /// Queues a write.
@@ -176,16 +176,16 @@ impl LogWrites {
     }
 
     /// Returns the next write that may start, and marks it as in flight.
-    pub(crate) fn submit(&mut self) -> Option<Submission<'_>> {
+    pub(crate) fn submit(&mut self) -> Option<WriteSubmission<'_>> {
         let durability = match self.data.log().syncs() {
-            Syncs::Off => Durability::None,
-            Syncs::On => self.flush.way(self.busy_turns >= DSYNC_BUSY_TURNS),
+            SyncPolicy::Off => DurabilityMethod::None,
+            SyncPolicy::On => self.flush.way(self.busy_turns >= DSYNC_BUSY_TURNS),
         };
         // A write may overlap others only if its durability does not depend on them.
         let overlaps = |durability| match durability {
-            Durability::None => true,
-            Durability::Write => !self.flush.is_untried(),
-            Durability::Sync => false,
+            DurabilityMethod::None => true,
+            DurabilityMethod::Write => !self.flush.is_untried(),
+            DurabilityMethod::Sync => false,
         };
         let mut in_flight = 0;
         for index in 0..self.writes.len() {
@@ -226,10 +226,10 @@ impl LogWrites {
         is_only && !self.failed && self.inline_durability().is_some() && self.inline_writes.is_likely()
     }
 
-    fn inline_durability(&self) -> Option<Durability> {
+    fn inline_durability(&self) -> Option<DurabilityMethod> {
         match self.data.log().syncs() {
-            Syncs::Off => None,
-            Syncs::On => self.flush.inline_durability(),
+            SyncPolicy::Off => None,
+            SyncPolicy::On => self.flush.inline_durability(),
         }
     }
 
@@ -278,10 +278,10 @@ impl LogWrites {
         }
     }
 
-    fn start(&mut self, index: usize, durability: Durability, is_alone: bool) -> Submission<'_> {
+    fn start(&mut self, index: usize, durability: DurabilityMethod, is_alone: bool) -> WriteSubmission<'_> {
         let write = &mut self.writes[index];
         write.state = WriteState::InFlight(durability, is_alone.then(|| Clock.now()));
-        Submission {
+        WriteSubmission {
             number: self.first + index as u64,
             file: &file(&self.segments, write.segment).file,
             offset: write.offset,
@@ -291,7 +291,7 @@ impl LogWrites {
     }
 
     /// Returns the file, buffer and durability method of an in-flight write.
-    pub(crate) fn in_flight(&mut self, number: u64) -> (&Arc<File>, &mut AlignedBuffer, Durability) {
+    pub(crate) fn in_flight(&mut self, number: u64) -> (&Arc<File>, &mut AlignedBuffer, DurabilityMethod) {
         let index = usize::try_from(number - self.first).expect("still in the list");
         let write = &mut self.writes[index];
         let WriteState::InFlight(durability, _) = write.state else {
@@ -321,7 +321,7 @@ impl LogWrites {
             }
             Err(error) => Err(error),
         };
-        if durability == Durability::Write && self.flush.is_untried() {
+        if durability == DurabilityMethod::Write && self.flush.is_untried() {
             // Only the very first write gets here, and no other is in flight. The kernel checks the flag before it
             // writes any byte.
             let rejected = |error: &io::Error| error.raw_os_error() == Some(libc::EOPNOTSUPP);
@@ -340,7 +340,7 @@ impl LogWrites {
             let time = Clock.now().since(since);
             self.flush.took(durability, time);
             self.inline_writes.took(time);
-            if durability != Durability::None {
+            if durability != DurabilityMethod::None {
                 self.files.pacer.note_wal_write(write.buffer.len(), time, since + time);
             }
         }
@@ -446,16 +446,16 @@ mod tests {
     use etchd_stdx::skip::skip;
 
     use super::*;
-    use crate::disk::Scratch;
-    use crate::io::Wake;
+    use crate::disk::ScratchDir;
+    use crate::io::WakeBackend;
 
     struct Nobody;
 
-    impl Wake for Nobody {
+    impl WakeBackend for Nobody {
         fn wake(&self) {}
     }
 
-    fn writes(scratch: &Scratch, depth: usize, direct: bool) -> LogWrites {
+    fn writes(scratch: &ScratchDir, depth: usize, direct: bool) -> LogWrites {
         let mut data = DataDirectory::open(&scratch.options()).expect("opens");
         if !direct {
             data.write_through_cache();
@@ -472,7 +472,7 @@ mod tests {
         }
     }
 
-    fn submitted(writes: &mut LogWrites) -> Vec<(u64, Durability)> {
+    fn submitted(writes: &mut LogWrites) -> Vec<(u64, DurabilityMethod)> {
         std::iter::from_fn(|| writes.submit().map(|next| (next.number, next.durability))).collect()
     }
 
@@ -488,7 +488,7 @@ mod tests {
         out.into_iter().map(token).collect()
     }
 
-    fn has_direct(scratch: &Scratch) -> bool {
+    fn has_direct(scratch: &ScratchDir) -> bool {
         let data = DataDirectory::open(&scratch.options()).expect("opens");
         data.log().create_segment(9, BLOCK_BYTES as u64).expect("creates");
         data.log().open_segment(9).expect("opens").direct
@@ -496,25 +496,25 @@ mod tests {
 
     #[test]
     fn direct_writes_overlap_up_to_the_depth_once_the_flag_is_known_to_work() {
-        let scratch = Scratch::new("overlap");
+        let scratch = ScratchDir::new("overlap");
         if !has_direct(&scratch) {
             return skip("no O_DIRECT here");
         }
         let mut writes = writes(&scratch, 2, true);
         push(&mut writes, 1..=4);
-        assert_eq!(submitted(&mut writes), [(0, Durability::Write)]);
+        assert_eq!(submitted(&mut writes), [(0, DurabilityMethod::Write)]);
         writes.completed(0, Ok(BLOCK_BYTES));
-        assert_eq!(submitted(&mut writes), [(1, Durability::Write), (2, Durability::Write)]);
+        assert_eq!(submitted(&mut writes), [(1, DurabilityMethod::Write), (2, DurabilityMethod::Write)]);
         writes.completed(2, Ok(BLOCK_BYTES));
         assert_eq!(given_out(&mut writes), [1], "in order");
-        assert_eq!(submitted(&mut writes), [(3, Durability::Write)]);
+        assert_eq!(submitted(&mut writes), [(3, DurabilityMethod::Write)]);
         writes.completed(1, Ok(BLOCK_BYTES));
         assert_eq!(given_out(&mut writes), [2, 3]);
     }
 
     #[test]
     fn large_batches_use_one_buffer_again() {
-        let scratch = Scratch::new("large");
+        let scratch = ScratchDir::new("large");
         let mut writes = writes(&scratch, 1, true);
         writes.buffer(2 * POOLED_BUFFER_BYTES).spare_capacity()[0] = 7;
         assert_eq!(writes.buffer(3 * POOLED_BUFFER_BYTES).spare_capacity()[0], 7);
@@ -523,7 +523,7 @@ mod tests {
 
     #[test]
     fn buffered_writes_go_one_by_one() {
-        let scratch = Scratch::new("buffered");
+        let scratch = ScratchDir::new("buffered");
         let mut writes = writes(&scratch, usize::MAX, false);
         assert!(!writes.give_way());
         push(&mut writes, 1..=3);
@@ -540,15 +540,15 @@ mod tests {
     #[test]
     fn where_the_flag_is_rejected_the_same_write_is_done_with_a_sync() {
         let rejected = || Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP));
-        let scratch = Scratch::new("flag");
+        let scratch = ScratchDir::new("flag");
         let mut writes = writes(&scratch, usize::MAX, true);
         push(&mut writes, 1..=2);
-        assert_eq!(submitted(&mut writes), [(0, Durability::Write)]);
+        assert_eq!(submitted(&mut writes), [(0, DurabilityMethod::Write)]);
         writes.completed(0, rejected());
         assert!(given_out(&mut writes).is_empty());
-        assert_eq!(submitted(&mut writes), [(0, Durability::Sync)], "alone");
+        assert_eq!(submitted(&mut writes), [(0, DurabilityMethod::Sync)], "alone");
         writes.completed(0, Ok(BLOCK_BYTES));
-        assert_eq!(submitted(&mut writes), [(1, Durability::Sync)]);
+        assert_eq!(submitted(&mut writes), [(1, DurabilityMethod::Sync)]);
         // After the first write, this error is a failure like any other.
         writes.completed(1, rejected());
         assert_eq!(given_out(&mut writes), [1, -2]);
@@ -561,9 +561,9 @@ mod tests {
         const FUSE: i64 = 0x6573_5546;
         const VIRTUAL_9P: i64 = 0x0102_1997;
         for (kind, way) in
-            [(EXT4, Durability::Write), (FUSE, Durability::Sync), (VIRTUAL_9P, Durability::Sync)]
+            [(EXT4, DurabilityMethod::Write), (FUSE, DurabilityMethod::Sync), (VIRTUAL_9P, DurabilityMethod::Sync)]
         {
-            let scratch = Scratch::new("kind");
+            let scratch = ScratchDir::new("kind");
             let mut data = DataDirectory::open(&scratch.options()).expect("opens");
             data.assume_file_system(kind);
             data.log().create_segment(1, 1 << 20).expect("creates");
@@ -578,7 +578,7 @@ mod tests {
 
     #[test]
     fn an_interrupted_write_is_made_again_alone() {
-        let scratch = Scratch::new("interrupted");
+        let scratch = ScratchDir::new("interrupted");
         if !has_direct(&scratch) {
             return skip("no O_DIRECT here");
         }
@@ -587,9 +587,9 @@ mod tests {
         push(&mut writes, 1..=4);
         submitted(&mut writes);
         writes.completed(0, interrupted(libc::EINTR));
-        assert_eq!(submitted(&mut writes), [(0, Durability::Write)]);
+        assert_eq!(submitted(&mut writes), [(0, DurabilityMethod::Write)]);
         writes.completed(0, Ok(BLOCK_BYTES));
-        assert_eq!(submitted(&mut writes), [(1, Durability::Write), (2, Durability::Write)]);
+        assert_eq!(submitted(&mut writes), [(1, DurabilityMethod::Write), (2, DurabilityMethod::Write)]);
         writes.completed(1, interrupted(libc::ECANCELED));
         assert!(submitted(&mut writes).is_empty(), "2 is under way");
         writes.completed(2, Ok(BLOCK_BYTES));
@@ -605,20 +605,20 @@ mod tests {
 
     #[test]
     fn a_write_with_a_sync_is_alone_whatever_comes_after_it() {
-        let scratch = Scratch::new("pause");
+        let scratch = ScratchDir::new("pause");
         if !has_direct(&scratch) {
             return skip("no O_DIRECT here");
         }
         let mut writes = writes(&scratch, usize::MAX, true);
         push(&mut writes, 1..=6);
-        assert_eq!(submitted(&mut writes), [(0, Durability::Write)]);
+        assert_eq!(submitted(&mut writes), [(0, DurabilityMethod::Write)]);
         writes.completed(0, Ok(BLOCK_BYTES));
-        while writes.flush.way(false) == Durability::Write {
-            writes.flush.took(Durability::Write, Duration::from_secs(60));
+        while writes.flush.way(false) == DurabilityMethod::Write {
+            writes.flush.took(DurabilityMethod::Write, Duration::from_secs(60));
         }
-        assert_eq!(submitted(&mut writes), [(1, Durability::Sync)]);
-        while writes.flush.way(false) == Durability::Sync {
-            writes.flush.took(Durability::Sync, Duration::from_secs(60));
+        assert_eq!(submitted(&mut writes), [(1, DurabilityMethod::Sync)]);
+        while writes.flush.way(false) == DurabilityMethod::Sync {
+            writes.flush.took(DurabilityMethod::Sync, Duration::from_secs(60));
         }
         assert!(submitted(&mut writes).is_empty(), "the sync of 1 says nothing of a later write");
         writes.completed(1, Ok(BLOCK_BYTES));
@@ -628,7 +628,7 @@ mod tests {
 
     #[test]
     fn a_loop_that_does_not_sleep_for_long_writes_without_the_flag() {
-        let scratch = Scratch::new("busy");
+        let scratch = ScratchDir::new("busy");
         let mut writes = writes(&scratch, 1, true);
         push(&mut writes, 1..=4);
         let mut way_after = |number: u64, busy_turns: u32| {
@@ -638,12 +638,12 @@ mod tests {
             writes.completed(number, Ok(BLOCK_BYTES));
             way
         };
-        assert_eq!(way_after(0, 0), Durability::Write);
-        assert_eq!(way_after(1, DSYNC_BUSY_TURNS - 1), Durability::Write);
-        assert_eq!(way_after(2, 1), Durability::Sync);
+        assert_eq!(way_after(0, 0), DurabilityMethod::Write);
+        assert_eq!(way_after(1, DSYNC_BUSY_TURNS - 1), DurabilityMethod::Write);
+        assert_eq!(way_after(2, 1), DurabilityMethod::Sync);
         writes.note_turn(true);
         let last = submitted(&mut writes);
-        assert_eq!(last, [(3, Durability::Write)]);
+        assert_eq!(last, [(3, DurabilityMethod::Write)]);
     }
 
     /// Completes writes one by one until the next would be inline.
@@ -659,7 +659,7 @@ mod tests {
 
     #[test]
     fn only_a_write_without_company_is_made_by_the_loop() {
-        let scratch = Scratch::new("alone");
+        let scratch = ScratchDir::new("alone");
         let mut writes = writes(&scratch, usize::MAX, true);
         until_alone(&mut writes);
         push(&mut writes, 2..=2);
@@ -669,7 +669,7 @@ mod tests {
         assert_eq!(given_out(&mut writes), [1]);
 
         until_alone(&mut writes);
-        assert_eq!(writes.begin_turn(true), Left::ToLoop);
+        assert_eq!(writes.begin_turn(true), HeldWriteAction::ToLoop);
         writes.look_for_company::<()>(&[Completion::FileDone {
             token: JobToken::LogRemoval,
             result: Ok(()),
@@ -680,9 +680,9 @@ mod tests {
         assert!(!writes.is_alone());
 
         until_alone(&mut writes);
-        assert_eq!(writes.begin_turn(false), Left::ToOthers);
+        assert_eq!(writes.begin_turn(false), HeldWriteAction::ToOthers);
         assert!(!writes.is_alone(), "the loop has other work");
-        assert_eq!(writes.begin_turn(true), Left::Nothing);
+        assert_eq!(writes.begin_turn(true), HeldWriteAction::Nothing);
 
         until_alone(&mut writes);
         writes.write_alone(|result| result.map(|count| count - 1));
@@ -693,7 +693,7 @@ mod tests {
 
     #[test]
     fn a_rejection_after_a_success_is_a_failure() {
-        let scratch = Scratch::new("late");
+        let scratch = ScratchDir::new("late");
         let mut writes = writes(&scratch, 1, true);
         push(&mut writes, 1..=3);
         assert_eq!(submitted(&mut writes).len(), 1);

@@ -32,9 +32,9 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Registry, reload};
 
 pub use self::outputs::LogOutput;
-use self::outputs::Outputs;
-pub use self::rotation::Rotation;
-use self::terminal::Terminal;
+use self::outputs::LogOutputs;
+pub use self::rotation::LogRotation;
+use self::terminal::TerminalState;
 use crate::os::clock::Clock;
 pub use etchd_sequencer::node::LogLevel;
 
@@ -52,11 +52,11 @@ pub const ROUTINE: &str = "routine";
 pub const SUMMARY: &str = "summary";
 
 /// Set if the log uses the human-readable format.
-static TERMINAL: OnceLock<Terminal> = OnceLock::new();
+static TERMINAL: OnceLock<TerminalState> = OnceLock::new();
 
 /// Switches to the human-readable format, regardless of the log settings.
 pub fn write_for_people() {
-    TERMINAL.get_or_init(Terminal::default);
+    TERMINAL.get_or_init(TerminalState::default);
 }
 
 /// True after [`write_for_people`].
@@ -74,7 +74,7 @@ pub struct LogConfig {
     /// The outputs. Without any, the log goes to standard error.
     pub outputs: Vec<LogOutput>,
     /// The rotation settings of the file output (`--enable-log-rotation`).
-    pub rotation: Option<Rotation>,
+    pub rotation: Option<LogRotation>,
 }
 
 /// The format of a log line.
@@ -98,7 +98,7 @@ impl LogConfig {
 /// # Errors
 /// An output can't be opened. Logging is then not set up.
 pub fn set_up(config: &LogConfig) -> Result<(), String> {
-    let outputs = Outputs::open(&config.outputs, config.rotation)?;
+    let outputs = LogOutputs::open(&config.outputs, config.rotation)?;
     if tracing::dispatcher::has_been_set() {
         tracing::debug!("logging is already initialized");
         return Ok(());
@@ -133,7 +133,7 @@ fn begin(config: &LogConfig, writer: impl for<'a> MakeWriter<'a> + Send + Sync +
         .with_writer(writer)
         // The library would report errors to standard error, and panic if that can't be written.
         .log_internal_errors(false)
-        .event_format(Lines { format: config.format });
+        .event_format(LineFormatter { format: config.format });
     // In tests, another thread may have set up logging since the caller checked.
     if tracing_subscriber::registry().with(filter).with(lines).try_init().is_ok() {
         FILTER.get_or_init(|| handle);
@@ -141,7 +141,7 @@ fn begin(config: &LogConfig, writer: impl for<'a> MakeWriter<'a> + Send + Sync +
 }
 
 /// The handle for changing the log filter at run time.
-static FILTER: OnceLock<reload::Handle<Filter, Registry>> = OnceLock::new();
+static FILTER: OnceLock<reload::Handle<LogFilter, Registry>> = OnceLock::new();
 
 /// Changes the least important level that is written.
 pub fn set_level(level: LogLevel) {
@@ -153,9 +153,9 @@ pub fn set_level(level: LogLevel) {
 }
 
 /// Selects the events that are written.
-type Filter = FilterFn<fn(&Metadata<'_>) -> bool>;
+type LogFilter = FilterFn<fn(&Metadata<'_>) -> bool>;
 
-fn filter(level: LogLevel) -> Filter {
+fn filter(level: LogLevel) -> LogFilter {
     let (most, passes): (_, fn(&Metadata<'_>) -> bool) = match level {
         LogLevel::Debug => (LevelFilter::DEBUG, |metadata| *metadata.level() <= Level::DEBUG),
         LogLevel::Info => (LevelFilter::INFO, |metadata| *metadata.level() <= Level::INFO),
@@ -166,11 +166,11 @@ fn filter(level: LogLevel) -> Filter {
     FilterFn::new(passes).with_max_level_hint(most)
 }
 
-struct Lines {
+struct LineFormatter {
     format: LogFormat,
 }
 
-impl<S, N> FormatEvent<S, N> for Lines
+impl<S, N> FormatEvent<S, N> for LineFormatter
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -182,7 +182,7 @@ where
         event: &Event<'_>,
     ) -> fmt::Result {
         let metadata = event.metadata();
-        let mut fields = Fields::default();
+        let mut fields = EventFields::default();
         event.record(&mut fields);
         let now = Clock.unix_time();
         let time = timestamp(now.as_secs(), now.subsec_micros());
@@ -214,12 +214,12 @@ fn caller(metadata: &Metadata<'_>) -> String {
 
 /// The message and the fields of an event, in their order.
 #[derive(Default)]
-struct Fields {
+struct EventFields {
     message: String,
     others: Vec<(String, Value)>,
 }
 
-impl Fields {
+impl EventFields {
     fn add(&mut self, field: &Field, value: Value) {
         if field.name() == "message" {
             self.message = value.as_str().map(str::to_owned).unwrap_or_else(|| value.to_string());
@@ -229,7 +229,7 @@ impl Fields {
     }
 }
 
-impl Visit for Fields {
+impl Visit for EventFields {
     fn record_str(&mut self, field: &Field, value: &str) {
         self.add(field, Value::from(value));
     }
@@ -262,7 +262,7 @@ impl Visit for Fields {
     }
 }
 
-fn line(format: LogFormat, time: &str, level: &str, caller: &str, fields: &Fields) -> String {
+fn line(format: LogFormat, time: &str, level: &str, caller: &str, fields: &EventFields) -> String {
     let mut line = String::with_capacity(160);
     match format {
         LogFormat::Json => {
@@ -315,8 +315,8 @@ pub(crate) fn timestamp(unix_seconds: u64, microseconds: u32) -> String {
 mod tests {
     use super::*;
 
-    fn fields() -> Fields {
-        Fields {
+    fn fields() -> EventFields {
+        EventFields {
             message: "a \"b\"".to_owned(),
             others: vec![
                 ("data-dir".to_owned(), Value::from("x")),

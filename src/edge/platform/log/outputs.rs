@@ -18,8 +18,8 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
 use super::FATAL;
-use super::queue::{CRITICAL, Line, Queue};
-use super::rotation::{RotatedFile, Rotation};
+use super::queue::{CRITICAL, LogLine, LineQueue};
+use super::rotation::{RotatedFile, LogRotation};
 use super::sink;
 use crate::net::reason;
 use crate::os::clock::Clock;
@@ -40,7 +40,7 @@ pub enum LogOutput {
 /// The socket on which systemd's journal listens.
 const JOURNAL: &str = "/run/systemd/journal/socket";
 
-enum Open {
+enum OpenOutput {
     Journal(UnixDatagram),
     File(File),
     /// All threads write to this file. A line is short, so they hardly wait for each other.
@@ -48,7 +48,7 @@ enum Open {
 }
 
 /// All outputs of a log, opened.
-pub(crate) struct Outputs(Vec<Open>);
+pub(crate) struct LogOutputs(Vec<OpenOutput>);
 
 impl LogOutput {
     /// Parses `--log-outputs`.
@@ -78,19 +78,19 @@ impl LogOutput {
         names.iter().map(place).collect()
     }
 
-    fn open(&self, rotation: Option<Rotation>) -> Result<Open, String> {
+    fn open(&self, rotation: Option<LogRotation>) -> Result<OpenOutput, String> {
         match self {
             LogOutput::Stderr => duplicate(&io::stderr()),
             LogOutput::Stdout => duplicate(&io::stdout()),
-            LogOutput::Journal => connect(Path::new(JOURNAL)).map(Open::Journal).map_err(|error| {
+            LogOutput::Journal => connect(Path::new(JOURNAL)).map(OpenOutput::Journal).map_err(|error| {
                 let reason = reason(&error);
                 format!("can't find journal (dial unixgram {JOURNAL}: connect: {reason})")
             }),
             LogOutput::File(path) => {
                 let opened = match rotation {
-                    None => File::options().append(true).create(true).open(path).map(Open::File),
+                    None => File::options().append(true).create(true).open(path).map(OpenOutput::File),
                     Some(rotation) => {
-                        RotatedFile::open(path, rotation).map(|file| Open::Rotated(Mutex::new(file)))
+                        RotatedFile::open(path, rotation).map(|file| OpenOutput::Rotated(Mutex::new(file)))
                     }
                 };
                 opened.map_err(|error| {
@@ -104,10 +104,10 @@ impl LogOutput {
 
 /// Duplicates standard output or standard error to bypass the standard library's lock, which a thread would hold
 /// while it blocks on the output.
-fn duplicate(stream: &impl AsFd) -> Result<Open, String> {
+fn duplicate(stream: &impl AsFd) -> Result<OpenOutput, String> {
     let duplicate = stream.as_fd().try_clone_to_owned();
     duplicate
-        .map(|stream| Open::File(stream.into()))
+        .map(|stream| OpenOutput::File(stream.into()))
         .map_err(|error| format!("open sink: {}", reason(&error)))
 }
 
@@ -117,24 +117,24 @@ fn connect(journal: &Path) -> io::Result<UnixDatagram> {
     Ok(socket)
 }
 
-impl Outputs {
+impl LogOutputs {
     /// Opens all outputs. An empty list means standard error.
     ///
     /// # Errors
     /// Returns the first error, with etcd's text.
-    pub(crate) fn open(outputs: &[LogOutput], rotation: Option<Rotation>) -> Result<Outputs, String> {
+    pub(crate) fn open(outputs: &[LogOutput], rotation: Option<LogRotation>) -> Result<LogOutputs, String> {
         let outputs = if outputs.is_empty() { &[LogOutput::Stderr][..] } else { outputs };
-        outputs.iter().map(|output| output.open(rotation)).collect::<Result<Vec<Open>, _>>().map(Outputs)
+        outputs.iter().map(|output| output.open(rotation)).collect::<Result<Vec<OpenOutput>, _>>().map(LogOutputs)
     }
 
     /// Gives each output a queue and a thread that writes its lines.
     ///
     /// # Errors
     /// Returns an error if a thread can't be started.
-    pub(super) fn queued(self) -> Result<Queues, String> {
+    pub(super) fn queued(self) -> Result<FanOutWriter, String> {
         let mut queues = Vec::new();
         for output in self.0 {
-            let queue = Arc::new(Queue::default());
+            let queue = Arc::new(LineQueue::default());
             let lines = Arc::clone(&queue);
             let write = move || {
                 loop {
@@ -145,7 +145,7 @@ impl Outputs {
             thread.map_err(|error| format!("cannot start the logging thread: {}", reason(&error)))?;
             queues.push(queue);
         }
-        Ok(Queues(QUEUES.get_or_init(|| queues)))
+        Ok(FanOutWriter(QUEUES.get_or_init(|| queues)))
     }
 }
 
@@ -154,7 +154,7 @@ fn report_lost(lines: u64) {
 }
 
 /// The queues of the server's log, one for each output.
-static QUEUES: OnceLock<Vec<Arc<Queue>>> = OnceLock::new();
+static QUEUES: OnceLock<Vec<Arc<LineQueue>>> = OnceLock::new();
 
 /// An output counts as stuck if no line was written to it for this long.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -168,12 +168,12 @@ pub(super) fn flush_queues() -> bool {
 
 /// A writer that puts each line into all queues.
 #[derive(Clone, Copy)]
-pub(super) struct Queues(&'static [Arc<Queue>]);
+pub(super) struct FanOutWriter(&'static [Arc<LineQueue>]);
 
 /// Puts lines into the queues with this priority.
-pub(super) struct QueueWriter(Queues, u8);
+pub(super) struct QueueWriter(FanOutWriter, u8);
 
-impl<'a> MakeWriter<'a> for Queues {
+impl<'a> MakeWriter<'a> for FanOutWriter {
     type Writer = QueueWriter;
 
     fn make_writer(&'a self) -> QueueWriter {
@@ -187,9 +187,9 @@ impl<'a> MakeWriter<'a> for Queues {
 
 impl Write for QueueWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let QueueWriter(Queues(queues), priority) = self;
+        let QueueWriter(FanOutWriter(queues), priority) = self;
         let text: Arc<[u8]> = line.into();
-        queues.iter().for_each(|queue| queue.push(Line { priority: *priority, text: Arc::clone(&text) }));
+        queues.iter().for_each(|queue| queue.push(LogLine { priority: *priority, text: Arc::clone(&text) }));
         Ok(line.len())
     }
 
@@ -198,7 +198,7 @@ impl Write for QueueWriter {
     }
 }
 
-impl fmt::Debug for Outputs {
+impl fmt::Debug for LogOutputs {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_tuple("Outputs").field(&self.0.len()).finish()
     }
@@ -218,15 +218,15 @@ fn priority(metadata: &Metadata<'_>) -> u8 {
     }
 }
 
-impl Open {
+impl OpenOutput {
     /// Writes a line. If that fails, the line is lost.
     fn write(&self, priority: u8, line: &[u8]) {
         drop(match self {
-            Open::Rotated(file) => {
+            OpenOutput::Rotated(file) => {
                 file.lock().unwrap_or_else(PoisonError::into_inner).write(line, Clock.unix_millis())
             }
-            Open::File(file) => { file }.write_all(line),
-            Open::Journal(socket) => socket.send(&entry(priority, line)).map(|_| ()),
+            OpenOutput::File(file) => { file }.write_all(line),
+            OpenOutput::Journal(socket) => socket.send(&entry(priority, line)).map(|_| ()),
         });
     }
 }
@@ -242,10 +242,10 @@ fn entry(priority: u8, line: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::Scratch;
+    use crate::disk::ScratchDir;
 
     fn error(text: &str) -> String {
-        LogOutput::parse_list(text).and_then(|outputs| Outputs::open(&outputs, None)).expect_err(text)
+        LogOutput::parse_list(text).and_then(|outputs| LogOutputs::open(&outputs, None)).expect_err(text)
     }
 
     #[test]
@@ -292,21 +292,21 @@ mod tests {
 
     #[test]
     fn a_line_goes_everywhere_and_where_it_can() {
-        let scratch = Scratch::new("outputs");
+        let scratch = ScratchDir::new("outputs");
         let path = scratch.0.join("log");
         std::fs::write(&path, "before\n").expect("writes");
         let list = format!("/dev/full,{}", path.display());
-        let outputs = Outputs::open(&LogOutput::parse_list(&list).expect("a list"), None).expect("opens");
+        let outputs = LogOutputs::open(&LogOutput::parse_list(&list).expect("a list"), None).expect("opens");
         outputs.0.iter().for_each(|output| output.write(INFORMATIONAL, b"line\n"));
         assert_eq!(std::fs::read(&path).expect("reads"), b"before\nline\n");
     }
 
     #[test]
     fn the_journal_gets_a_priority() {
-        let scratch = Scratch::new("journal");
+        let scratch = ScratchDir::new("journal");
         let path = scratch.0.join("socket");
         let journal = UnixDatagram::bind(&path).expect("binds");
-        let outputs = Outputs(vec![Open::Journal(connect(&path).expect("connects"))]);
+        let outputs = LogOutputs(vec![OpenOutput::Journal(connect(&path).expect("connects"))]);
         outputs.0.iter().for_each(|output| output.write(INFORMATIONAL, b"{}\n"));
         let mut buffer = [0; 64];
         let length = journal.recv(&mut buffer).expect("receives");

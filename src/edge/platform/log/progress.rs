@@ -19,7 +19,7 @@ const BAR_EVERY: Duration = Duration::from_millis(100);
 
 /// The unit in which progress is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
+pub enum ProgressUnit {
     /// Bytes, shown as MiB.
     Bytes,
     /// WAL entries.
@@ -30,20 +30,20 @@ pub enum Unit {
     Keys,
 }
 
-impl Unit {
+impl ProgressUnit {
     fn show(self, count: u64) -> String {
         match self {
-            Unit::Bytes => format!("{} MiB", count >> 20),
-            Unit::Entries => format!("{count} entries"),
-            Unit::Objects => format!("{count} objects"),
-            Unit::Keys => format!("{count} keys"),
+            ProgressUnit::Bytes => format!("{} MiB", count >> 20),
+            ProgressUnit::Entries => format!("{count} entries"),
+            ProgressUnit::Objects => format!("{count} objects"),
+            ProgressUnit::Keys => format!("{count} keys"),
         }
     }
 }
 
 /// The display of the work in progress.
-pub struct Progress {
-    unit: Unit,
+pub struct ProgressDisplay {
+    unit: ProgressUnit,
     what: &'static str,
     began: Monotonic,
     /// The count at the beginning. It is not zero if an import continues an earlier one.
@@ -56,11 +56,11 @@ pub struct Progress {
     reported: (Monotonic, u64),
 }
 
-impl Progress {
+impl ProgressDisplay {
     /// A display for work that has not begun yet.
-    pub fn of(unit: Unit) -> Progress {
+    pub fn of(unit: ProgressUnit) -> ProgressDisplay {
         let now = Clock.now();
-        Progress {
+        ProgressDisplay {
             unit,
             what: "",
             began: now,
@@ -73,8 +73,8 @@ impl Progress {
     }
 
     /// A display for a program whose output scripts may read. Without a terminal it shows nothing.
-    pub fn on_terminal(unit: Unit) -> Progress {
-        Progress { is_logged: false, ..Progress::of(unit) }
+    pub fn on_terminal(unit: ProgressUnit) -> ProgressDisplay {
+        ProgressDisplay { is_logged: false, ..ProgressDisplay::of(unit) }
     }
 
     /// Shows that `done` of `total` units of the work `what` are done.
@@ -89,7 +89,7 @@ impl Progress {
             return;
         }
         self.shown = Some(now);
-        let Estimate { percent, per_second, seconds_left } =
+        let ProgressEstimate { percent, per_second, seconds_left } =
             estimate(now.since(self.began), self.from, done, total);
         let per_second = self.unit.show(per_second);
         if !self.on_terminal {
@@ -150,14 +150,14 @@ fn notify_systemd(what: &str) {
 
 /// Keeps notifying systemd that startup is progressing, until dropped. This is for blocking requests to other
 /// machines, each of which has a timeout.
-pub struct Waiting {
+pub struct StartupNotifier {
     working: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Waiting {
+impl StartupNotifier {
     /// Starts notifying systemd that startup is waiting for `what`.
-    pub fn begin(what: &'static str) -> Waiting {
+    pub fn begin(what: &'static str) -> StartupNotifier {
         let (working, over) = channel::<()>();
         let report = move || {
             while over.recv_timeout(SILENT) == Err(RecvTimeoutError::Timeout) {
@@ -167,11 +167,11 @@ impl Waiting {
         // If the thread can't be started, systemd's usual time limit applies.
         let spawn = || thread::Builder::new().name("waiting".to_owned()).spawn(report).ok();
         let thread = systemd::is_notified().then(spawn).flatten();
-        Waiting { working: Some(working), thread }
+        StartupNotifier { working: Some(working), thread }
     }
 }
 
-impl Drop for Waiting {
+impl Drop for StartupNotifier {
     fn drop(&mut self) {
         self.working = None;
         let ended = self.thread.take().map(JoinHandle::join);
@@ -180,19 +180,19 @@ impl Drop for Waiting {
 }
 
 #[derive(Debug, PartialEq)]
-struct Estimate {
+struct ProgressEstimate {
     percent: u64,
     per_second: u64,
     seconds_left: u64,
 }
 
 /// Extrapolates from the rate since `from`.
-fn estimate(taken: Duration, from: u64, done: u64, total: u64) -> Estimate {
+fn estimate(taken: Duration, from: u64, done: u64, total: u64) -> ProgressEstimate {
     let total = total.max(1);
     let done = done.min(total);
     let per_second = done.saturating_sub(from).max(1) as f64 / taken.as_secs_f64().max(0.001);
     let seconds_left = ((total - done) as f64 / per_second).ceil() as u64;
-    Estimate { percent: done * 100 / total, per_second: per_second as u64, seconds_left }
+    ProgressEstimate { percent: done * 100 / total, per_second: per_second as u64, seconds_left }
 }
 
 #[cfg(test)]
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn the_rest_takes_as_long_as_what_was_done() {
         let after_ten_seconds = |from, done, total| {
-            let Estimate { percent, per_second, seconds_left } =
+            let ProgressEstimate { percent, per_second, seconds_left } =
                 estimate(Duration::from_secs(10), from, done, total);
             (percent, per_second, seconds_left)
         };

@@ -12,7 +12,7 @@ use etchd_stdx::limits::logging::QUEUE_BYTES_MAX;
 
 /// A complete line with its syslog priority.
 #[derive(Clone)]
-pub(super) struct Line {
+pub(super) struct LogLine {
     pub priority: u8,
     pub text: Arc<[u8]>,
 }
@@ -22,15 +22,15 @@ pub(super) const CRITICAL: u8 = 2;
 
 /// The lines queued for one output.
 #[derive(Default)]
-pub(super) struct Queue {
-    state: Mutex<State>,
+pub(super) struct LineQueue {
+    state: Mutex<LineQueueState>,
     has_lines: Condvar,
     has_written: Condvar,
 }
 
 #[derive(Default)]
-struct State {
-    lines: VecDeque<Line>,
+struct LineQueueState {
+    lines: VecDeque<LogLine>,
     /// The number of bytes in `lines`.
     bytes: usize,
     /// True while a line that was taken out of `lines` is being written.
@@ -41,9 +41,9 @@ struct State {
     lost: u64,
 }
 
-impl Queue {
+impl LineQueue {
     /// Adds a line unless the queue is full. A fatal line is always added.
-    pub(super) fn push(&self, line: Line) {
+    pub(super) fn push(&self, line: LogLine) {
         let mut state = self.lock();
         if state.bytes >= QUEUE_BYTES_MAX && line.priority > CRITICAL {
             state.lost += 1;
@@ -56,9 +56,9 @@ impl Queue {
 
     /// Waits for the next line and passes it to `write`, which may block indefinitely. Once the queue is at most
     /// half full, `report` gets the number of dropped lines.
-    pub(super) fn write_next(&self, write: impl FnOnce(&Line), report: impl FnOnce(u64)) {
+    pub(super) fn write_next(&self, write: impl FnOnce(&LogLine), report: impl FnOnce(u64)) {
         let state = self.lock();
-        let is_empty = |state: &mut State| state.lines.is_empty();
+        let is_empty = |state: &mut LineQueueState| state.lines.is_empty();
         let mut state = self.has_lines.wait_while(state, is_empty).unwrap_or_else(PoisonError::into_inner);
         let line = state.lines.pop_front().expect("it was waited for");
         state.bytes -= line.text.len();
@@ -82,7 +82,7 @@ impl Queue {
         let mut state = self.lock();
         while state.is_writing || !state.lines.is_empty() {
             let written = state.written;
-            let is_stuck = |state: &mut State| state.written == written;
+            let is_stuck = |state: &mut LineQueueState| state.written == written;
             let waited = self.has_written.wait_timeout_while(state, wait_max, is_stuck);
             let (after, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
             if timeout.timed_out() {
@@ -93,7 +93,7 @@ impl Queue {
         true
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, LineQueueState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -105,8 +105,8 @@ mod tests {
 
     use super::*;
 
-    fn line(priority: u8, number: usize) -> Line {
-        Line { priority, text: format!("{number:>1023}\n").into_bytes().into() }
+    fn line(priority: u8, number: usize) -> LogLine {
+        LogLine { priority, text: format!("{number:>1023}\n").into_bytes().into() }
     }
 
     /// The output is stuck at first. Later all lines that fitted in the queue come out in order, and so does the
@@ -114,13 +114,13 @@ mod tests {
     #[test]
     fn a_place_that_takes_nothing_holds_nobody_up() {
         const MORE: usize = 100;
-        let (queue, fits) = (Arc::new(Queue::default()), QUEUE_BYTES_MAX / 1_024);
+        let (queue, fits) = (Arc::new(LineQueue::default()), QUEUE_BYTES_MAX / 1_024);
         let ((open, opened), (report, reported)) = (channel::<()>(), channel());
         let writer = Arc::clone(&queue);
         let thread = thread::spawn(move || {
             let (mut written, mut lost) = (Vec::new(), 0);
             while written.len() < fits + 2 {
-                let write = |line: &Line| {
+                let write = |line: &LogLine| {
                     if written.is_empty() {
                         report.send(()).expect("the test waits");
                         opened.recv().expect("the test opens it");

@@ -15,12 +15,12 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The reasons of recent warnings, each with the time it was last logged and the number suppressed since.
 #[derive(Default)]
-pub struct Repeats(Mutex<BTreeMap<String, (Monotonic, u64)>>);
+pub struct RepeatedWarnings(Mutex<BTreeMap<String, (Monotonic, u64)>>);
 
-impl Repeats {
+impl RepeatedWarnings {
     /// Creates an empty table.
-    pub const fn new() -> Repeats {
-        Repeats(Mutex::new(BTreeMap::new()))
+    pub const fn new() -> RepeatedWarnings {
+        RepeatedWarnings(Mutex::new(BTreeMap::new()))
     }
 
     /// Returns how many warnings with this reason were suppressed before this one, or `None` to suppress it too.
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn one_in_ten_seconds_for_each_reason() {
-        let repeats = Repeats::new();
+        let repeats = RepeatedWarnings::new();
         let at = |milliseconds| Monotonic(0) + Duration::from_millis(milliseconds);
         let count = |reason: &str, milliseconds| repeats.count(reason.to_owned(), at(milliseconds));
         assert_eq!((count("a", 0), count("b", 1)), (Some(0), Some(0)));

@@ -16,7 +16,7 @@ use etchd_stdx::time::timestamp;
 
 /// When to rotate the file, and which old files to keep (`--log-rotation-config-json`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rotation {
+pub struct LogRotation {
     /// The maximum size of a file.
     pub bytes_max: u64,
     /// The number of old files to keep. 0 keeps all of them.
@@ -30,12 +30,12 @@ pub struct Rotation {
 const MEBIBYTES_DEFAULT: u64 = 100;
 const DAY_MILLISECONDS: u64 = 86_400_000;
 
-impl Rotation {
+impl LogRotation {
     /// Parses `--log-rotation-config-json`.
     ///
     /// # Errors
     /// Returns an error if the text is not JSON, or if a field has the wrong type.
-    pub fn parse(json: &str) -> Result<Rotation, String> {
+    pub fn parse(json: &str) -> Result<LogRotation, String> {
         let value: Value = serde_json::from_str(json)
             .map_err(|error| format!("improperly formatted log rotation config: {error}"))?;
         let field = |name: &str| value.get(name).filter(|value| !value.is_null());
@@ -54,7 +54,7 @@ impl Rotation {
             0 => MEBIBYTES_DEFAULT,
             number => number,
         };
-        Ok(Rotation {
+        Ok(LogRotation {
             bytes_max: mebibytes.saturating_mul(1 << 20),
             old_max: usize::try_from(number("maxbackups")?).unwrap_or(usize::MAX),
             days_max: number("maxage")?,
@@ -68,7 +68,7 @@ pub(crate) struct RotatedFile {
     path: PathBuf,
     file: File,
     bytes: u64,
-    rotation: Rotation,
+    rotation: LogRotation,
 }
 
 impl RotatedFile {
@@ -76,7 +76,7 @@ impl RotatedFile {
     ///
     /// # Errors
     /// The file can't be opened.
-    pub(crate) fn open(path: &Path, rotation: Rotation) -> io::Result<RotatedFile> {
+    pub(crate) fn open(path: &Path, rotation: LogRotation) -> io::Result<RotatedFile> {
         let file = open(path)?;
         let bytes = file.metadata()?.len();
         Ok(RotatedFile { path: path.to_path_buf(), file, bytes, rotation })
@@ -130,7 +130,7 @@ fn stamp(unix_milliseconds: u64) -> String {
 }
 
 /// Removes surplus and expired files, and compresses the others if `compress` is set.
-fn tidy(path: &Path, rotation: Rotation, now: u64) -> io::Result<()> {
+fn tidy(path: &Path, rotation: LogRotation, now: u64) -> io::Result<()> {
     const COMPRESSED: &str = ".gz";
     let (before, behind) = around_time(path);
     let directory =
@@ -167,9 +167,9 @@ fn tidy(path: &Path, rotation: Rotation, now: u64) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::Scratch;
+    use crate::disk::ScratchDir;
 
-    const KEPT: Rotation = Rotation { bytes_max: 10, old_max: 0, days_max: 0, compress: false };
+    const KEPT: LogRotation = LogRotation { bytes_max: 10, old_max: 0, days_max: 0, compress: false };
 
     fn names(directory: &Path) -> Vec<String> {
         let entries = fs::read_dir(directory).expect("lists");
@@ -183,19 +183,19 @@ mod tests {
     fn settings() {
         let default =
             r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
-        let rotation = Rotation { bytes_max: 100 << 20, ..KEPT };
-        assert_eq!(Rotation::parse(default), Ok(rotation));
-        assert_eq!(Rotation::parse("{}"), Ok(rotation));
+        let rotation = LogRotation { bytes_max: 100 << 20, ..KEPT };
+        assert_eq!(LogRotation::parse(default), Ok(rotation));
+        assert_eq!(LogRotation::parse("{}"), Ok(rotation));
         let some = r#"{"maxsize": 1, "maxage": 3, "maxbackups": 2, "compress": true}"#;
-        let rotation = Rotation { bytes_max: 1 << 20, old_max: 2, days_max: 3, compress: true };
-        assert_eq!(Rotation::parse(some), Ok(rotation));
-        assert!(Rotation::parse("{").is_err_and(|error| error.starts_with("improperly formatted")));
-        assert!(Rotation::parse(r#"{"maxsize": "1"}"#).is_err_and(|error| error.starts_with("invalid")));
+        let rotation = LogRotation { bytes_max: 1 << 20, old_max: 2, days_max: 3, compress: true };
+        assert_eq!(LogRotation::parse(some), Ok(rotation));
+        assert!(LogRotation::parse("{").is_err_and(|error| error.starts_with("improperly formatted")));
+        assert!(LogRotation::parse(r#"{"maxsize": "1"}"#).is_err_and(|error| error.starts_with("invalid")));
     }
 
     #[test]
     fn a_full_file_makes_space_and_nothing_is_lost() {
-        let scratch = Scratch::new("rotation");
+        let scratch = ScratchDir::new("rotation");
         let path = scratch.0.join("etcd.log");
         fs::write(&path, "before\n").expect("writes");
         let mut file = RotatedFile::open(&path, KEPT).expect("opens");
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn old_files_go_or_are_compressed() {
-        let scratch = Scratch::new("old");
+        let scratch = ScratchDir::new("old");
         let path = scratch.0.join("etcd.log");
         let now = 1_795_263_013_699;
         for days in 0..5 {
@@ -220,9 +220,9 @@ mod tests {
         for other in ["etcd.log", "etcd-notes.log", "other-2026-11-21T12-10-13.699.log"] {
             fs::write(scratch.0.join(other), "other").expect("writes");
         }
-        tidy(&path, Rotation { days_max: 3, ..KEPT }, now).expect("removes");
+        tidy(&path, LogRotation { days_max: 3, ..KEPT }, now).expect("removes");
         assert_eq!(names(&scratch.0).len(), 3 + 4);
-        tidy(&path, Rotation { old_max: 2, compress: true, ..KEPT }, now).expect("compresses");
+        tidy(&path, LogRotation { old_max: 2, compress: true, ..KEPT }, now).expect("compresses");
         let expected = [
             "etcd-2026-11-20T12-10-13.699.log.gz",
             "etcd-2026-11-21T12-10-13.699.log.gz",

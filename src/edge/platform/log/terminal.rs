@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::Value;
 
-use super::{Fields, ROUTINE, SUMMARY};
+use super::{EventFields, ROUTINE, SUMMARY};
 use etchd_stdx::text::{visible, wrapped};
 
 /// These fields are the same in every line of a server.
@@ -16,13 +16,13 @@ const CONSTANT: [&str; 3] = ["local-member-id", "cluster-id", "local-member-clus
 
 /// The state of the log in a terminal.
 #[derive(Default)]
-pub(super) struct Terminal {
+pub(super) struct TerminalState {
     has_started: AtomicBool,
 }
 
-impl Terminal {
+impl TerminalState {
     /// Formats an event as zero or more lines. `time` is a [`timestamp`](super::timestamp).
-    pub(super) fn lines(&self, time: &str, level: &str, target: &str, fields: &Fields) -> String {
+    pub(super) fn lines(&self, time: &str, level: &str, target: &str, fields: &EventFields) -> String {
         if target == SUMMARY {
             self.has_started.store(true, Ordering::Relaxed);
             // Do not wrap these lines: they contain commands to copy.
@@ -76,15 +76,15 @@ fn shown(value: &Value) -> String {
 mod tests {
     use super::*;
 
-    fn fields(message: &str, others: &[(&str, &str)]) -> Fields {
+    fn fields(message: &str, others: &[(&str, &str)]) -> EventFields {
         let others = others.iter().map(|(name, value)| ((*name).to_owned(), Value::from(*value))).collect();
-        Fields { message: message.to_owned(), others }
+        EventFields { message: message.to_owned(), others }
     }
 
     #[test]
     fn a_start_is_brief_and_later_lines_are_whole() {
-        let terminal = Terminal::default();
-        let lines = |level, target, fields: &Fields| {
+        let terminal = TerminalState::default();
+        let lines = |level, target, fields: &EventFields| {
             terminal.lines("2026-11-21T12:10:13.699000Z", level, target, fields)
         };
         let added = fields("added member", &[("cluster-id", "c"), ("name", "a\x1b[2J\nerror: b")]);

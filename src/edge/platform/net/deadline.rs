@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::reason;
 use crate::os::clock::Clock;
-use etchd_protocol::wire::client::{CallResult, Client};
+use etchd_protocol::wire::client::{CallResult, GrpcClient};
 use etchd_stdx::time::Monotonic;
 
 /// The time at which an operation times out.
@@ -90,7 +90,7 @@ pub const NO_RESPONSE: &str = "timed out waiting for a response";
 /// Sends a call that `client` has begun, and waits for its response. After any error but [`NO_RESPONSE`], the
 /// connection is unusable.
 pub fn finish_call(
-    client: &mut Client,
+    client: &mut GrpcClient,
     stream: &mut (impl Read + Write + ?Sized),
 ) -> Result<CallResult, String> {
     let failed = |error: io::Error| if is_over(&error) { NO_RESPONSE.to_owned() } else { reason(&error) };

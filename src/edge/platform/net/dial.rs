@@ -34,13 +34,13 @@ pub fn set_peer_source(address: IpAddr) {
     PEER_SOURCE.get_or_init(|| address);
 }
 
-type Dialled = (u64, Result<OwnedFd, DialError>);
+type DialResult = (u64, Result<OwnedFd, DialError>);
 
 /// Resolves `HOST:PORT`. It may block for a long time.
 type LookUp = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
 /// A message to the connecting thread.
-enum Order {
+enum DialCommand {
     Dial(u64, String),
     Cancel(u64),
     /// The lookup of this host name and port has ended.
@@ -50,14 +50,14 @@ enum Order {
 
 /// The channel to the connecting thread.
 #[derive(Clone)]
-struct Orders {
-    queue: Sender<Order>,
+struct DialChannel {
+    queue: Sender<DialCommand>,
     waker: Arc<mio::Waker>,
 }
 
-impl Orders {
-    fn send(&self, order: Order) {
-        // The thread exits only after `Order::Stop`.
+impl DialChannel {
+    fn send(&self, order: DialCommand) {
+        // The thread exits only after `DialCommand::Stop`.
         if self.queue.send(order).is_ok() {
             self.waker.wake().expect("an eventfd can be written to");
         }
@@ -66,9 +66,9 @@ impl Orders {
 
 /// A loop's handle to its connecting thread, which starts with the first dial.
 pub(crate) struct Dialler {
-    orders: Option<Orders>,
-    report: Sender<Dialled>,
-    done: Receiver<Dialled>,
+    orders: Option<DialChannel>,
+    report: Sender<DialResult>,
+    done: Receiver<DialResult>,
     nudger: Waker,
     look_up: LookUp,
 }
@@ -84,7 +84,7 @@ impl Dialler {
     /// Implements [`crate::io::SocketIo::dial`].
     pub(crate) fn dial(&mut self, token: u64, url: &str) {
         match self.orders.take().map_or_else(|| self.start(), Ok) {
-            Ok(orders) => self.orders.insert(orders).send(Order::Dial(token, url.to_owned())),
+            Ok(orders) => self.orders.insert(orders).send(DialCommand::Dial(token, url.to_owned())),
             Err(error) => {
                 tracing::error!(%error, "cannot start a thread to connect to peers: raise the process and open file limits");
                 self.report.send((token, Err(failure("dial", &error)))).expect("this has the receiver");
@@ -95,13 +95,13 @@ impl Dialler {
 
     /// Implements [`crate::io::SocketIo::cancel_dial`].
     pub(crate) fn cancel(&self, token: u64) {
-        self.orders.iter().for_each(|orders| orders.send(Order::Cancel(token)));
+        self.orders.iter().for_each(|orders| orders.send(DialCommand::Cancel(token)));
     }
 
-    fn start(&self) -> io::Result<Orders> {
+    fn start(&self) -> io::Result<DialChannel> {
         let (poll, (queue, received)) = (Poll::new()?, channel());
-        let orders = Orders { queue, waker: Arc::new(mio::Waker::new(poll.registry(), ORDERS)?) };
-        let connector = Connector {
+        let orders = DialChannel { queue, waker: Arc::new(mio::Waker::new(poll.registry(), ORDERS)?) };
+        let connector = DialThread {
             poll,
             orders: orders.clone(),
             attempts: HashMap::new(),
@@ -122,7 +122,7 @@ impl Dialler {
 
 impl Drop for Dialler {
     fn drop(&mut self) {
-        self.orders.iter().for_each(|orders| orders.send(Order::Stop));
+        self.orders.iter().for_each(|orders| orders.send(DialCommand::Stop));
     }
 }
 
@@ -130,19 +130,19 @@ impl Drop for Dialler {
 const ORDERS: Token = Token(usize::MAX);
 
 /// The state of the connecting thread.
-struct Connector {
+struct DialThread {
     poll: Poll,
-    orders: Orders,
-    attempts: HashMap<u64, Attempt>,
+    orders: DialChannel,
+    attempts: HashMap<u64, DialAttempt>,
     /// The names that are being looked up, each with the attempts that wait for it.
     lookups: HashMap<String, Vec<u64>>,
     look_up: LookUp,
-    report: Sender<Dialled>,
+    report: Sender<DialResult>,
     nudger: Waker,
 }
 
 /// An attempt to reach a host at any of its addresses.
-struct Attempt {
+struct DialAttempt {
     untried: VecDeque<SocketAddr>,
     /// The time at which the next address is tried, although the earlier ones have not failed.
     next_at: Monotonic,
@@ -151,8 +151,8 @@ struct Attempt {
     failure: Option<DialError>,
 }
 
-impl Connector {
-    fn run(mut self, orders: &Receiver<Order>) {
+impl DialThread {
+    fn run(mut self, orders: &Receiver<DialCommand>) {
         let mut events = Events::with_capacity(64);
         loop {
             let untried = self.attempts.values().filter(|attempt| !attempt.untried.is_empty());
@@ -162,17 +162,17 @@ impl Connector {
             }
             for order in orders.try_iter() {
                 match order {
-                    Order::Dial(token, url) => self.begin(token, &url),
-                    Order::Cancel(token) => {
+                    DialCommand::Dial(token, url) => self.begin(token, &url),
+                    DialCommand::Cancel(token) => {
                         self.attempts.remove(&token);
                         self.lookups.values_mut().for_each(|waiting| waiting.retain(|of| *of != token));
                     }
-                    Order::Found(name, addresses) => {
+                    DialCommand::Found(name, addresses) => {
                         for token in self.lookups.remove(&name).unwrap_or_default() {
                             self.resolved(token, &name, &addresses);
                         }
                     }
-                    Order::Stop => return,
+                    DialCommand::Stop => return,
                 }
             }
             // There are few attempts, so check them all.
@@ -196,12 +196,12 @@ impl Connector {
             return self.finish(token, made.map_err(|error| failure("dial unix", &error)));
         }
         if let Ok(address) = url.authority.parse() {
-            self.attempts.insert(token, Attempt::new(&[address]));
+            self.attempts.insert(token, DialAttempt::new(&[address]));
         } else if let Some(waiting) = self.lookups.get_mut(&url.authority) {
             waiting.push(token);
         } else {
             let (name, orders, look_up) = (url.authority.clone(), self.orders.clone(), self.look_up);
-            let work = move || orders.send(Order::Found(name.clone(), look_up(&name)));
+            let work = move || orders.send(DialCommand::Found(name.clone(), look_up(&name)));
             match Builder::new().name("etchd-lookup".into()).spawn(work) {
                 Ok(_) => drop(self.lookups.insert(url.authority, vec![token])),
                 // Without a thread, a blocking lookup is better than none.
@@ -212,7 +212,7 @@ impl Connector {
 
     fn resolved(&mut self, token: u64, authority: &str, addresses: &io::Result<Vec<SocketAddr>>) {
         match addresses {
-            Ok(addresses) => drop(self.attempts.insert(token, Attempt::new(addresses))),
+            Ok(addresses) => drop(self.attempts.insert(token, DialAttempt::new(addresses))),
             Err(error) => {
                 let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
                 let reason = format!("dial tcp: lookup {host}: {}", super::reason(error));
@@ -229,10 +229,10 @@ impl Connector {
     }
 }
 
-impl Attempt {
-    fn new(addresses: &[SocketAddr]) -> Attempt {
+impl DialAttempt {
+    fn new(addresses: &[SocketAddr]) -> DialAttempt {
         let untried = addresses.iter().copied().collect();
-        Attempt { untried, next_at: Monotonic::default(), connecting: Vec::new(), failure: None }
+        DialAttempt { untried, next_at: Monotonic::default(), connecting: Vec::new(), failure: None }
     }
 
     /// Checks the sockets, and tries further addresses that are due. Returns the result once there is one.
@@ -353,14 +353,14 @@ mod tests {
     use std::os::fd::AsFd;
 
     use super::*;
-    use crate::io::Wake;
+    use crate::io::WakeBackend;
     use crate::os::system;
 
     const LONG: Duration = Duration::from_secs(30);
 
     struct Nobody;
 
-    impl Wake for Nobody {
+    impl WakeBackend for Nobody {
         fn wake(&self) {}
     }
 

@@ -7,24 +7,24 @@ use std::time::Duration;
 
 use super::{Deadline, DeadlineStream, is_over, reason};
 use crate::os::clock::Clock;
-use etchd_protocol::wire::dns::{self, Answer, Service, Settings};
+use etchd_protocol::wire::dns::{self, DnsOutcome, SrvRecord, ResolverSettings};
 use etchd_stdx::limits::discovery::DATAGRAM_BYTES_MAX;
 
 const PORT: u16 = 53;
 
 /// Encodes the query with this ID for one record type of a name.
-type Query = fn(u16, &str) -> Option<Vec<u8>>;
+type QueryEncoder = fn(u16, &str) -> Option<Vec<u8>>;
 
 /// Looks up the SRV records of a name. The result is never empty.
 ///
 /// # Errors
 /// There is no record, or no server gave a usable response. The error texts are Go's.
-pub fn services(name: &str) -> Result<Vec<Service>, String> {
+pub fn services(name: &str) -> Result<Vec<SrvRecord>, String> {
     let settings = settings();
     let mut failed = format!("lookup {name}: no such host");
     for whole in settings.names(name) {
         match query_all(&settings, &whole, dns::query) {
-            Ok(Answer::Services(services)) => return Ok(services),
+            Ok(DnsOutcome::Services(services)) => return Ok(services),
             Ok(_) => {}
             Err((server, why)) => failed = format!("lookup {name} on {server}: {why}"),
         }
@@ -49,7 +49,7 @@ pub(crate) fn has_name(address: IpAddr, is_wanted: impl Fn(&str) -> bool) -> boo
         return names_in_hosts(&hosts, address).any(is_wanted);
     }
     let answer = query_all(&settings(), &reverse_name(address), dns::query_reverse);
-    matches!(answer, Ok(Answer::Hosts(names)) if names.iter().any(|name| is_wanted(name)))
+    matches!(answer, Ok(DnsOutcome::Hosts(names)) if names.iter().any(|name| is_wanted(name)))
 }
 
 /// The names and aliases of an address on all lines of a hosts(5) file.
@@ -72,21 +72,21 @@ fn reverse_name(address: IpAddr) -> String {
     }
 }
 
-fn settings() -> Settings {
+fn settings() -> ResolverSettings {
     // Without this file, the name server on localhost is used.
-    Settings::read(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
+    ResolverSettings::read(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
 }
 
 /// Queries the servers in turn for a fully qualified name, until one gives a definite result. The error has the
 /// last server and the reason.
-fn query_all(settings: &Settings, name: &str, query: Query) -> Result<Answer, (String, String)> {
+fn query_all(settings: &ResolverSettings, name: &str, query: QueryEncoder) -> Result<DnsOutcome, (String, String)> {
     let mut failed = None;
     for server in settings.servers.iter().cycle().take(settings.servers.len() * settings.attempts as usize) {
         let why = match query_server(settings, server, name, query) {
-            Ok(found @ (Answer::Services(_) | Answer::Hosts(_))) => return Ok(found),
-            Ok(Answer::None) => return Err((server.clone(), "no such host".to_owned())),
-            Ok(Answer::Failed(why)) => why.to_owned(),
-            Ok(Answer::Truncated | Answer::Foreign) => "no answer from DNS server".to_owned(),
+            Ok(found @ (DnsOutcome::Services(_) | DnsOutcome::Hosts(_))) => return Ok(found),
+            Ok(DnsOutcome::None) => return Err((server.clone(), "no such host".to_owned())),
+            Ok(DnsOutcome::Failed(why)) => why.to_owned(),
+            Ok(DnsOutcome::Truncated | DnsOutcome::Foreign) => "no answer from DNS server".to_owned(),
             Err(error) if is_over(&error) => "i/o timeout".to_owned(),
             Err(error) => reason(&error),
         };
@@ -95,17 +95,17 @@ fn query_all(settings: &Settings, name: &str, query: Query) -> Result<Answer, (S
     Err(failed.expect("there is a server and an attempt"))
 }
 
-fn query_server(settings: &Settings, server: &str, name: &str, query: Query) -> io::Result<Answer> {
+fn query_server(settings: &ResolverSettings, server: &str, name: &str, query: QueryEncoder) -> io::Result<DnsOutcome> {
     // `to_socket_addrs` also handles the interface suffix that link-local addresses have.
     let server = (server, PORT).to_socket_addrs()?.next().ok_or(io::ErrorKind::InvalidInput)?;
     // The ID is random, so that only an attacker who sees the query can forge a response.
     let number = Clock.entropy_u64() as u16;
-    let Some(question) = query(number, name) else { return Ok(Answer::None) };
+    let Some(question) = query(number, name) else { return Ok(DnsOutcome::None) };
     if !settings.uses_tcp {
         let answer = query_by_datagram(server, &question, settings.timeout, |message| {
             dns::read_answer(number, name, message, true)
         })?;
-        if answer != Answer::Truncated {
+        if answer != DnsOutcome::Truncated {
             return Ok(answer);
         }
     }
@@ -118,8 +118,8 @@ fn query_by_datagram(
     server: SocketAddr,
     question: &[u8],
     timeout: Duration,
-    read: impl Fn(&[u8]) -> Answer,
-) -> io::Result<Answer> {
+    read: impl Fn(&[u8]) -> DnsOutcome,
+) -> io::Result<DnsOutcome> {
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;
@@ -132,7 +132,7 @@ fn query_by_datagram(
             end.wait(|rest| socket.set_read_timeout(Some(rest)).and_then(|()| socket.recv(&mut message)))?;
         match read(&message[..length]) {
             // A response to an earlier query, or a forgery.
-            Answer::Foreign => {}
+            DnsOutcome::Foreign => {}
             answer => return Ok(answer),
         }
     }

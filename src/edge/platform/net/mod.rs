@@ -293,7 +293,7 @@ mod tests {
     use etchd_stdx::skip::skip;
 
     use super::*;
-    use crate::disk::Scratch;
+    use crate::disk::ScratchDir;
 
     #[test]
     fn a_busy_address_is_reported_in_the_words_of_etcd() {
@@ -373,7 +373,7 @@ mod tests {
 
     #[test]
     fn a_stale_socket_file_is_replaced_and_a_living_one_is_not() {
-        let scratch = Scratch::new("unix");
+        let scratch = ScratchDir::new("unix");
         let path = scratch.0.join("localhost:2379");
         let address = ListenAddress::Unix(path.clone());
         drop(UnixListener::bind(&path).expect("binds"));

@@ -17,9 +17,9 @@ use crate::os::system;
 /// The queue's capacity. Most jobs unmap a segment. When the queue is full, a loop runs its jobs itself.
 const BACKGROUND_JOBS_MAX: usize = 4_096;
 
-type Job = Box<dyn FnOnce() + Send>;
+type BackgroundJob = Box<dyn FnOnce() + Send>;
 
-static JOBS: OnceLock<SyncSender<Job>> = OnceLock::new();
+static JOBS: OnceLock<SyncSender<BackgroundJob>> = OnceLock::new();
 
 thread_local! {
     static IS_LOOP: Cell<bool> = const { Cell::new(false) };
@@ -30,7 +30,7 @@ thread_local! {
 /// # Errors
 /// No thread can be started.
 pub fn start() -> io::Result<()> {
-    let (jobs, job_receiver) = sync_channel::<Job>(BACKGROUND_JOBS_MAX);
+    let (jobs, job_receiver) = sync_channel::<BackgroundJob>(BACKGROUND_JOBS_MAX);
     std::thread::Builder::new().name("etchd-backgr".into()).spawn(move || {
         // If this fails, the thread may preempt a loop when it wakes.
         let _ = system::never_preempt();
@@ -62,16 +62,16 @@ pub fn run(job: impl FnOnce() + Send + 'static) {
 }
 
 /// A value that is dropped in the background.
-pub struct Dropped<T: Send + 'static>(Option<T>);
+pub struct DeferredDrop<T: Send + 'static>(Option<T>);
 
-impl<T: Send> Dropped<T> {
+impl<T: Send> DeferredDrop<T> {
     /// Keeps a value until this is dropped.
-    pub fn new(value: T) -> Dropped<T> {
-        Dropped(Some(value))
+    pub fn new(value: T) -> DeferredDrop<T> {
+        DeferredDrop(Some(value))
     }
 }
 
-impl<T: Send> Drop for Dropped<T> {
+impl<T: Send> Drop for DeferredDrop<T> {
     fn drop(&mut self) {
         let value = self.0.take();
         run(move || drop(value));

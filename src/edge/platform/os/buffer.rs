@@ -19,7 +19,7 @@ use super::system;
 use etchd_stdx::limits::log::BLOCK_BYTES;
 
 /// An owned, zero-initialized allocation, aligned to at least [`BLOCK_BYTES`].
-pub(crate) struct Block {
+pub(crate) struct AlignedBlock {
     address: NonNull<u8>,
     bytes: usize,
     /// The address is a multiple of this power of two.
@@ -29,32 +29,32 @@ pub(crate) struct Block {
 }
 
 // SAFETY: a block is the only owner of its memory, like a box, and any thread may use and free it.
-unsafe impl Send for Block {}
+unsafe impl Send for AlignedBlock {}
 
-impl Block {
+impl AlignedBlock {
     /// Allocates `bytes`, rounded up to a positive multiple of [`BLOCK_BYTES`].
-    pub(crate) fn new(bytes: usize) -> Block {
-        Block::aligned(bytes, BLOCK_BYTES)
+    pub(crate) fn new(bytes: usize) -> AlignedBlock {
+        AlignedBlock::aligned(bytes, BLOCK_BYTES)
     }
 
     /// Allocates a block whose address is a multiple of `alignment`, a power of two. Some structures that are
     /// shared with the kernel must be page-aligned, and a page may be larger than a disk block.
-    pub(crate) fn aligned(bytes: usize, alignment: usize) -> Block {
+    pub(crate) fn aligned(bytes: usize, alignment: usize) -> AlignedBlock {
         let (bytes, alignment) = (bytes.max(1).next_multiple_of(BLOCK_BYTES), alignment.max(BLOCK_BYTES));
-        let layout = Block::layout(bytes, alignment);
+        let layout = AlignedBlock::layout(bytes, alignment);
         // SAFETY: the layout's size is not zero.
         let address = unsafe { alloc_zeroed(layout) };
         let Some(address) = NonNull::new(address) else { handle_alloc_error(layout) };
-        Block { address, bytes, alignment, is_mapped: false }
+        AlignedBlock { address, bytes, alignment, is_mapped: false }
     }
 
     /// Maps a long-lived block that may never be used. Its pages take memory only once they are written to.
-    pub(crate) fn untouched(bytes: usize) -> Block {
+    pub(crate) fn untouched(bytes: usize) -> AlignedBlock {
         let bytes = bytes.max(1).next_multiple_of(BLOCK_BYTES);
         let Some(address) = system::map_pages(bytes) else {
-            handle_alloc_error(Block::layout(bytes, BLOCK_BYTES))
+            handle_alloc_error(AlignedBlock::layout(bytes, BLOCK_BYTES))
         };
-        Block { address, bytes, alignment: BLOCK_BYTES, is_mapped: true }
+        AlignedBlock { address, bytes, alignment: BLOCK_BYTES, is_mapped: true }
     }
 
     /// Returns the size of the block in bytes.
@@ -73,18 +73,18 @@ impl Block {
     }
 }
 
-impl Drop for Block {
+impl Drop for AlignedBlock {
     fn drop(&mut self) {
         if self.is_mapped {
             // SAFETY: the block owns the mapping, and no borrow outlives it.
             return unsafe { system::unmap_pages(self.address, self.bytes) };
         }
         // SAFETY: the memory was allocated in `aligned` with the same layout, and it is freed only once.
-        unsafe { dealloc(self.address.as_ptr(), Block::layout(self.bytes, self.alignment)) }
+        unsafe { dealloc(self.address.as_ptr(), AlignedBlock::layout(self.bytes, self.alignment)) }
     }
 }
 
-impl Deref for Block {
+impl Deref for AlignedBlock {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -94,7 +94,7 @@ impl Deref for Block {
     }
 }
 
-impl DerefMut for Block {
+impl DerefMut for AlignedBlock {
     fn deref_mut(&mut self) -> &mut [u8] {
         // SAFETY: the reasons in `deref` apply, and `&mut self` excludes other references.
         unsafe { std::slice::from_raw_parts_mut(self.address.as_ptr(), self.bytes) }
@@ -103,15 +103,15 @@ impl DerefMut for Block {
 
 /// A pool's free list. Only one thread uses it.
 #[derive(Clone, Default)]
-pub(crate) struct Home(Rc<RefCell<Vec<(u16, Block)>>>);
+pub(crate) struct FreeList(Rc<RefCell<Vec<(u16, AlignedBlock)>>>);
 
-impl Home {
+impl FreeList {
     /// Takes a free block, with its number in the pool.
-    pub(crate) fn take(&self) -> Option<(u16, Block)> {
+    pub(crate) fn take(&self) -> Option<(u16, AlignedBlock)> {
         self.0.borrow_mut().pop()
     }
 
-    fn put(&self, number: u16, block: Block) {
+    fn put(&self, number: u16, block: AlignedBlock) {
         self.0.borrow_mut().push((number, block));
     }
 
@@ -121,17 +121,17 @@ impl Home {
 }
 
 /// A bounded LIFO pool of equally sized buffers, which are allocated on first use.
-pub(crate) struct Pool {
-    home: Home,
+pub(crate) struct BufferPool {
+    home: FreeList,
     made: u16,
     count: u16,
     bytes: usize,
 }
 
-impl Pool {
+impl BufferPool {
     /// Creates a pool of at most `count` buffers of `bytes` bytes.
-    pub(crate) fn new(count: u16, bytes: usize) -> Pool {
-        Pool { home: Home::default(), made: 0, count, bytes }
+    pub(crate) fn new(count: u16, bytes: usize) -> BufferPool {
+        BufferPool { home: FreeList::default(), made: 0, count, bytes }
     }
 
     /// Returns an empty buffer, which returns to the pool when it is dropped. Returns `None` if all are in
@@ -141,7 +141,7 @@ impl Pool {
             Some(returned) => returned,
             None if self.made < self.count => {
                 self.made += 1;
-                (self.made - 1, Block::untouched(self.bytes))
+                (self.made - 1, AlignedBlock::untouched(self.bytes))
             }
             None => return None,
         };
@@ -158,20 +158,20 @@ impl Pool {
 /// unspecified.
 pub struct AlignedBuffer {
     /// `None` while the memory is lent to another thread, and during the drop.
-    block: Option<Block>,
+    block: Option<AlignedBlock>,
     length: usize,
     /// The pool of a pooled block, and the block's number there.
-    home: Option<(Home, u16)>,
+    home: Option<(FreeList, u16)>,
 }
 
 impl AlignedBuffer {
     /// Creates a buffer that belongs to no pool.
     pub fn new(capacity: usize) -> AlignedBuffer {
-        AlignedBuffer { block: Some(Block::new(capacity)), length: 0, home: None }
+        AlignedBuffer { block: Some(AlignedBlock::new(capacity)), length: 0, home: None }
     }
 
     /// Creates a buffer that returns to its pool when it is dropped.
-    pub(crate) fn pooled(block: Block, length: usize, home: Home, number: u16) -> AlignedBuffer {
+    pub(crate) fn pooled(block: AlignedBlock, length: usize, home: FreeList, number: u16) -> AlignedBuffer {
         assert!(length <= block.bytes());
         AlignedBuffer { block: Some(block), length, home: Some((home, number)) }
     }
@@ -218,12 +218,12 @@ impl AlignedBuffer {
     }
 
     /// Takes out the memory for an operation on another thread. [`AlignedBuffer::give_back`] returns it.
-    pub(crate) fn lend(&mut self) -> Block {
+    pub(crate) fn lend(&mut self) -> AlignedBlock {
         self.block.take().expect("lent once")
     }
 
     /// Returns the memory that [`AlignedBuffer::lend`] took out.
-    pub(crate) fn give_back(&mut self, block: Block) {
+    pub(crate) fn give_back(&mut self, block: AlignedBlock) {
         let former = self.block.replace(block);
         assert!(former.is_none(), "was lent");
     }
@@ -244,11 +244,11 @@ impl AlignedBuffer {
         self.block().address()
     }
 
-    fn block(&self) -> &Block {
+    fn block(&self) -> &AlignedBlock {
         self.block.as_ref().expect("is not lent")
     }
 
-    fn block_mut(&mut self) -> &mut Block {
+    fn block_mut(&mut self) -> &mut AlignedBlock {
         self.block.as_mut().expect("is not lent")
     }
 }
@@ -278,7 +278,7 @@ impl DerefMut for AlignedBuffer {
 
 impl fmt::Debug for AlignedBuffer {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let capacity = self.block.as_ref().map_or(0, Block::bytes);
+        let capacity = self.block.as_ref().map_or(0, AlignedBlock::bytes);
         write!(formatter, "AlignedBuffer({} of {capacity} bytes)", self.length)
     }
 }
@@ -323,8 +323,8 @@ mod tests {
 
     #[test]
     fn a_dropped_pooled_buffer_comes_home_with_its_number() {
-        let home = Home::default();
-        let block = Block::new(100);
+        let home = FreeList::default();
+        let block = AlignedBlock::new(100);
         let address = block.address();
         assert_eq!(address as usize % BLOCK_BYTES, 0);
         let mut buffer = AlignedBuffer::pooled(block, 0, home.clone(), 7);
@@ -339,14 +339,14 @@ mod tests {
     #[test]
     fn a_block_begins_with_a_page_of_any_size() {
         for page in [4 << 10, 16 << 10, 64 << 10] {
-            let blocks: Vec<Block> = (0..8).map(|_| Block::aligned(100, page)).collect();
+            let blocks: Vec<AlignedBlock> = (0..8).map(|_| AlignedBlock::aligned(100, page)).collect();
             assert!(blocks.iter().all(|block| (block.address() as usize).is_multiple_of(page)), "{page}");
         }
     }
 
     #[test]
     fn a_pool_has_so_many_buffers_and_no_more() {
-        let mut pool = Pool::new(2, 100);
+        let mut pool = BufferPool::new(2, 100);
         let (first, second) = (pool.take().expect("one"), pool.take().expect("two"));
         assert!(pool.is_empty() && pool.take().is_none());
         drop(first);

@@ -28,10 +28,10 @@ const NODES_ALIGNMENT: usize = 64;
 const NODES_BYTES_MIN: usize = 256 * 1024;
 
 /// The allocator.
-pub struct Heap;
+pub struct HeapAllocator;
 
 /// The free lists of one thread.
-struct Lists {
+struct ThreadFreeLists {
     /// The head of each class's list. Each free block begins with the address of the next one.
     first: [Cell<*mut u8>; CLASSES],
     /// The remaining capacity in bytes. It is 0 outside of [`with_free_lists`].
@@ -42,8 +42,8 @@ struct Lists {
 }
 
 thread_local! {
-    static LISTS: Lists = const {
-        Lists {
+    static LISTS: ThreadFreeLists = const {
+        ThreadFreeLists {
             first: [const { Cell::new(null_mut()) }; CLASSES],
             space: Cell::new(0),
             is_kept: Cell::new(false),
@@ -114,7 +114,7 @@ fn layout_of(class: usize) -> Layout {
     Layout::from_size_align(bytes_of(class), STEP).expect("classes are small")
 }
 
-impl Lists {
+impl ThreadFreeLists {
     #[inline]
     fn take(&self, class: usize) -> Option<*mut u8> {
         let block = Some(self.first[class].get()).filter(|block| !block.is_null())?;
@@ -141,7 +141,7 @@ impl Lists {
     /// registers.
     ///
     /// # Safety
-    /// As for [`Lists::keep`].
+    /// As for [`ThreadFreeLists::keep`].
     #[inline(never)]
     unsafe fn overflow(&self, class: usize, block: *mut u8) {
         // SAFETY: the caller promises that.
@@ -172,7 +172,7 @@ impl Lists {
 // SAFETY: a block of nodes is a zeroed, page-aligned mapping. Every other block comes from the system allocator
 // with the layout `outer(layout)`, which is at least as large and as aligned as `layout`, and is freed with the
 // same one. A block is in at most one list, and only while it is unused.
-unsafe impl GlobalAlloc for Heap {
+unsafe impl GlobalAlloc for HeapAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let kept = class_of(layout).and_then(|class| LISTS.with(|lists| lists.take(class)));
@@ -237,7 +237,7 @@ mod tests {
         fn new(size: usize, align: usize, byte: u8) -> Filled {
             let layout = Layout::from_size_align(size, align).expect("is small");
             // SAFETY: the tests never request an empty block.
-            Filled::fill(unsafe { Heap.alloc(layout) }, layout, byte)
+            Filled::fill(unsafe { HeapAllocator.alloc(layout) }, layout, byte)
         }
 
         fn fill(block: *mut u8, layout: Layout, byte: u8) -> Filled {
@@ -255,7 +255,7 @@ mod tests {
 
         fn resize(self, size: usize) -> Filled {
             // SAFETY: the block has this layout, and the tests never request an empty block.
-            let moved = Filled(unsafe { Heap.realloc(self.0, self.1, size) }, self.1, self.2);
+            let moved = Filled(unsafe { HeapAllocator.realloc(self.0, self.1, size) }, self.1, self.2);
             moved.check(size.min(self.1.size()));
             Filled::fill(moved.0, Layout::from_size_align(size, self.1.align()).expect("is small"), self.2)
         }
@@ -263,7 +263,7 @@ mod tests {
         fn free(self) {
             self.check(self.1.size());
             // SAFETY: the block has this layout, and `self` was its only owner.
-            unsafe { Heap.dealloc(self.0, self.1) };
+            unsafe { HeapAllocator.dealloc(self.0, self.1) };
         }
     }
 

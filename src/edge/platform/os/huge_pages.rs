@@ -59,12 +59,12 @@ static SMALL_BYTES_LEFT: AtomicUsize = AtomicUsize::new(0);
 
 /// A range of pages that can be sent to the background thread.
 #[derive(Clone, Copy)]
-struct Pages(NonNull<u8>, usize);
+struct PageRange(NonNull<u8>, usize);
 
 // SAFETY: the address is only passed to the kernel, for which it is the same on all threads.
-unsafe impl Send for Pages {}
+unsafe impl Send for PageRange {}
 
-impl Pages {
+impl PageRange {
     /// Prefaults the pages, and returns the CPU time that this took. It is harmless if they were unmapped
     /// meanwhile.
     fn populate(self) -> Duration {
@@ -78,7 +78,7 @@ impl Pages {
     /// # Safety
     /// The caller owns these pages, and they are never used again.
     unsafe fn unmap(self) {
-        let Pages(mut start, mut left) = self;
+        let PageRange(mut start, mut left) = self;
         while left > 0 {
             let step = left.min(HUGE_PAGE_BYTES - start.addr().get() % HUGE_PAGE_BYTES);
             // SAFETY: the step is within the pages that the caller owns and no longer uses.
@@ -90,7 +90,7 @@ impl Pages {
 }
 
 /// Mapped memory that has not been handed out yet.
-struct Region {
+struct UnusedRegion {
     start: NonNull<u8>,
     bytes: usize,
     /// The addresses up to which prefaulting was requested from the background thread, and up to which it is done.
@@ -98,12 +98,12 @@ struct Region {
     prepared_to: Arc<AtomicUsize>,
 }
 
-impl Region {
-    fn new() -> Option<Region> {
+impl UnusedRegion {
+    fn new() -> Option<UnusedRegion> {
         let start = system::map_pages(REGION_BYTES)?;
         // SAFETY: the memory was just mapped with this size, is zeroed, and has no other user.
         system::prefer_huge_pages(unsafe { std::slice::from_raw_parts_mut(start.as_ptr(), REGION_BYTES) });
-        Some(Region {
+        Some(UnusedRegion {
             start,
             bytes: REGION_BYTES,
             requested_to: start.addr().get(),
@@ -120,7 +120,7 @@ impl Region {
             return;
         }
         self.requested_to = to;
-        let pages = Pages(self.start.map_addr(|address| address.saturating_add(from - start)), to - from);
+        let pages = PageRange(self.start.map_addr(|address| address.saturating_add(from - start)), to - from);
         let prepared_to = Arc::clone(&self.prepared_to);
         background::run(move || {
             note_huge_fault(pages.populate());
@@ -145,10 +145,10 @@ impl Region {
     }
 }
 
-impl Drop for Region {
+impl Drop for UnusedRegion {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            let pages = Pages(self.start, self.bytes);
+            let pages = PageRange(self.start, self.bytes);
             // SAFETY: this part of the region was never handed out.
             background::run(move || unsafe { pages.unmap() });
         }
@@ -157,7 +157,7 @@ impl Drop for Region {
 
 thread_local! {
     static IS_LOADING: Cell<bool> = const { Cell::new(false) };
-    static REGION: Cell<Option<Region>> = const { Cell::new(None) };
+    static REGION: Cell<Option<UnusedRegion>> = const { Cell::new(None) };
 }
 
 fn whole_pages(bytes: usize) -> usize {
@@ -184,7 +184,7 @@ fn note_huge_fault(took: Duration) {
 }
 
 fn prepare(start: NonNull<u8>, bytes: usize) {
-    let pages = Pages(start, bytes);
+    let pages = PageRange(start, bytes);
     background::run(move || _ = pages.populate());
 }
 
@@ -197,8 +197,8 @@ fn map_small(bytes: usize) -> Option<NonNull<u8>> {
 
 /// Returns a mapping in huge pages, if some can be used at once.
 fn cut_from_region(bytes: usize, is_loading: bool) -> Option<NonNull<u8>> {
-    let cut = |place: &Cell<Option<Region>>| {
-        let mut region = place.take().filter(|region| region.bytes >= bytes).or_else(Region::new)?;
+    let cut = |place: &Cell<Option<UnusedRegion>>| {
+        let mut region = place.take().filter(|region| region.bytes >= bytes).or_else(UnusedRegion::new)?;
         // No request waits for a load, and the loaded data is read for a long time, so take the faults here.
         let start = if is_loading { Some(region.cut(bytes)) } else { region.cut_prepared(bytes) };
         place.set(Some(region));
@@ -215,7 +215,7 @@ fn cut_from_region(bytes: usize, is_loading: bool) -> Option<NonNull<u8>> {
 pub(crate) unsafe fn unmap(start: NonNull<u8>, bytes: usize) {
     MAPPED_BYTES.fetch_sub(whole_pages(bytes), Ordering::Relaxed);
     LEAVING_BYTES.fetch_add(whole_pages(bytes), Ordering::Relaxed);
-    let pages = Pages(start, whole_pages(bytes));
+    let pages = PageRange(start, whole_pages(bytes));
     background::run(move || {
         // SAFETY: the caller guarantees this.
         unsafe { pages.unmap() };
@@ -231,7 +231,7 @@ pub(super) fn forget(bytes: usize) {
 /// # Safety
 /// The caller owns these pages, and they are never used again.
 unsafe fn unmap_file(start: NonNull<u8>, bytes: usize) {
-    let pages = Pages(start, whole_pages(bytes));
+    let pages = PageRange(start, whole_pages(bytes));
     // SAFETY: the caller guarantees this.
     background::run(move || unsafe { pages.unmap() });
 }
@@ -272,7 +272,7 @@ mod tests {
     use std::sync::mpsc::channel;
 
     use super::*;
-    use etchd_stdx::append::Appender;
+    use etchd_stdx::append::BufAppender;
 
     #[test]
     fn mappings_of_a_region_lie_side_by_side_and_end_one_by_one() {
@@ -280,10 +280,10 @@ mod tests {
         let sizes = [1, page, page + 1, 0, 3 * page, REGION_BYTES - page, 5, 7, REGION_BYTES + 1];
         let buffers = RefCell::new(Vec::new());
         load_into_huge_pages(|| {
-            *buffers.borrow_mut() = sizes.map(|bytes| Appender::new(bytes, STORE_PAGES)).into()
+            *buffers.borrow_mut() = sizes.map(|bytes| BufAppender::new(bytes, STORE_PAGES)).into()
         });
         assert!(REGION.take().is_none(), "the rest is unmapped");
-        let mut buffers: Vec<Appender> = buffers.into_inner();
+        let mut buffers: Vec<BufAppender> = buffers.into_inner();
         let address = |nth: usize| buffers[nth].buffer().bytes().as_ptr().addr();
         assert_eq!([1, 2, 3, 4].map(|nth| (address(nth) - address(0)) / page), [1, 2, 4, 5]);
         assert_eq!(address(6) - address(5), REGION_BYTES - page, "the second region is used to its end");
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_large_store_grows_in_a_region_but_not_after_a_slow_fault() {
-        let _large = Appender::new(HUGE_PAGES_FROM_BYTES, STORE_PAGES);
+        let _large = BufAppender::new(HUGE_PAGES_FROM_BYTES, STORE_PAGES);
         let page = system::page_bytes();
         let space = || {
             let region = REGION.take();
@@ -325,7 +325,7 @@ mod tests {
     #[test]
     fn a_loop_gets_only_huge_pages_that_are_prepared() {
         background::start().expect("there is a thread");
-        let mut region = Region::new().expect("there is memory");
+        let mut region = UnusedRegion::new().expect("there is memory");
         let (first, half) = (region.start, HUGE_PAGE_BYTES / 2);
         // Counts the mappings that a loop gets while the background thread is busy, and then waits for that
         // thread.
@@ -345,7 +345,7 @@ mod tests {
 
     #[test]
     fn a_byte_of_a_region_takes_no_more_memory_than_a_usual_huge_page() {
-        let region = Region::new().expect("there is memory");
+        let region = UnusedRegion::new().expect("there is memory");
         // SAFETY: the byte is inside the region, which has no other user.
         unsafe { region.start.add(REGION_BYTES / 2).write_volatile(1) };
         // The file has one word per page, whose highest bit is set if the page is resident.
@@ -361,7 +361,7 @@ mod tests {
     #[test]
     fn a_short_lived_buffer_lies_in_no_region() {
         load_into_huge_pages(|| {
-            let mut appender = Appender::short_lived(200_001, STORE_PAGES);
+            let mut appender = BufAppender::short_lived(200_001, STORE_PAGES);
             assert!(REGION.take().is_none());
             appender.append(&[&[7; 200_001]]);
             assert_eq!(appender.buffer().bytes(), [7; 200_001]);
@@ -372,7 +372,7 @@ mod tests {
     fn a_buffer_that_has_ended_keeps_only_the_pages_that_it_uses() {
         let page = system::page_bytes();
         for (used, kept) in [(0, page), (page, page), (page + 1, 2 * page), (4 * page + 1, 4 * page + 9)] {
-            let mut appender = Appender::new(4 * page + 9, STORE_PAGES);
+            let mut appender = BufAppender::new(4 * page + 9, STORE_PAGES);
             appender.append(&[&vec![7; used]]);
             let buffer = Arc::clone(appender.buffer());
             drop(appender);

@@ -20,7 +20,7 @@ use crate::os::huge_pages::{self, STORE_PAGES};
 use crate::os::restart;
 use crate::os::system::{self, HUGE_PAGE_BYTES};
 use bytes::Bytes;
-use etchd_stdx::append::{AppendBuf, Backing};
+use etchd_stdx::append::{AppendBuf, FileBacking};
 use etchd_store::files::FileName;
 
 /// The exit code when the data directory fails.
@@ -68,21 +68,21 @@ pub fn is_possible() -> bool {
 
 /// The file of a segment.
 #[derive(Debug)]
-struct Mapped(FileName);
+struct MappedSegment(FileName);
 
-impl Mapped {
-    fn new(name: FileName) -> Box<Mapped> {
+impl MappedSegment {
+    fn new(name: FileName) -> Box<MappedSegment> {
         if COUNT.fetch_add(1, Ordering::Relaxed) + 1 == *COUNT_MAX {
             tracing::warn!(
                 what_to_do = "raise the sysctl vm.max_map_count",
                 "cannot mmap any more files: newer values stay in memory"
             );
         }
-        Box::new(Mapped(name))
+        Box::new(MappedSegment(name))
     }
 }
 
-impl Drop for Mapped {
+impl Drop for MappedSegment {
     fn drop(&mut self) {
         COUNT.fetch_sub(1, Ordering::Relaxed);
     }
@@ -97,7 +97,7 @@ fn runs(bytes: &[u8], run_bytes: usize) -> impl Iterator<Item = (*mut libc::c_vo
         .map(move |at| (start.wrapping_add(at).cast_mut().cast(), run_bytes.min(length - at)))
 }
 
-impl Backing for Mapped {
+impl FileBacking for MappedSegment {
     fn is_resident(&self, bytes: &[u8]) -> bool {
         const PAGES_MAX: usize = 256;
         *MAY_CALL_MINCORE
@@ -201,19 +201,19 @@ fn map(file: &File, bytes: usize) -> Option<NonNull<u8>> {
 }
 
 /// The address and length of a mapped, unnamed file.
-struct Temporary(NonNull<u8>, usize);
+struct TemporaryMapping(NonNull<u8>, usize);
 
 // SAFETY: the pages never change, and are the same for all threads.
-unsafe impl Send for Temporary {}
+unsafe impl Send for TemporaryMapping {}
 
-impl AsRef<[u8]> for Temporary {
+impl AsRef<[u8]> for TemporaryMapping {
     fn as_ref(&self) -> &[u8] {
         // SAFETY: the pages stay mapped until the drop, and the unnamed file cannot be opened for writing.
         unsafe { std::slice::from_raw_parts(self.0.as_ptr(), self.1) }
     }
 }
 
-impl Drop for Temporary {
+impl Drop for TemporaryMapping {
     fn drop(&mut self) {
         // SAFETY: this value owns the mapping, and no borrow outlives it.
         unsafe { system::unmap_pages(self.0, self.1) };
@@ -231,14 +231,14 @@ pub fn temporary_copy(directory: &Path, bytes: &[u8]) -> io::Result<Bytes> {
     file.write_all(bytes)?;
     // The kernel can evict only clean pages.
     file.sync_data()?;
-    Ok(Bytes::from_owner(Temporary(map_anywhere(&file, bytes.len())?, bytes.len())))
+    Ok(Bytes::from_owner(TemporaryMapping(map_anywhere(&file, bytes.len())?, bytes.len())))
 }
 
 /// Maps the first `bytes` bytes of a file as a segment, or returns `None` if that fails.
 pub(crate) fn open(file: &File, name: FileName, bytes: usize) -> Option<Arc<AppendBuf>> {
     // SAFETY: checkpoint files are immutable, and `STORE_PAGES` can unmap any pages.
     let buffer = unsafe { AppendBuf::adopt(map(file, bytes)?, bytes, STORE_PAGES) };
-    buffer.set_backing(Mapped::new(name));
+    buffer.set_backing(MappedSegment::new(name));
     Some(Arc::new(buffer))
 }
 
@@ -246,7 +246,7 @@ pub(crate) fn open(file: &File, name: FileName, bytes: usize) -> Option<Arc<Appe
 /// from [`STORE_PAGES`].
 pub(crate) fn replace(image: &AppendBuf, file: &File, name: FileName) {
     let Some(mapped) = map(file, image.len()) else { return };
-    image.set_backing(Mapped::new(name));
+    image.set_backing(MappedSegment::new(name));
     huge_pages::forget(image.mapped_bytes());
     let (start, mut done) = (image.bytes().as_ptr(), 0);
     // Work in small steps, because no thread of the process can map memory during one.

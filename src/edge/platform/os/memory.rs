@@ -29,22 +29,22 @@ pub fn choose(bytes: u64) {
 
 /// The parts of [`MemoryUse`] that do not depend on the process's usage, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Limits {
+struct MemoryLimits {
     hard: u64,
     soft: u64,
     budget: u64,
 }
 
-impl Limits {
+impl MemoryLimits {
     /// Reads the limits of the machine and the cgroups, and applies `--memory-bytes`.
-    fn read() -> Limits {
+    fn read() -> MemoryLimits {
         let (root, chosen) = (Path::new("/"), CHOSEN.get().copied());
-        let Limits { hard, soft, budget } = limits_in(root);
+        let MemoryLimits { hard, soft, budget } = limits_in(root);
         let soft = soft.min(chosen.filter(|chosen| *chosen >= LIMIT_BYTES_MIN).unwrap_or(u64::MAX));
         let (budget, left_by_others) =
             (chosen.unwrap_or(budget), used_in(root).saturating_add(available_in(root)));
         // Allow some slack: the kernel's figures differ a little even without other processes.
-        Limits {
+        MemoryLimits {
             hard,
             soft,
             budget: if left_by_others < budget - budget / 16 { left_by_others } else { budget },
@@ -59,19 +59,19 @@ impl Limits {
 
 /// Measures a running member's memory periodically.
 #[derive(Default)]
-pub struct Gauge {
+pub struct MemoryGauge {
     /// The limits, and when they were read.
-    limit: Option<(Limits, Monotonic)>,
+    limit: Option<(MemoryLimits, Monotonic)>,
     /// The bytes in use after the last heap trim, and its time.
     trimmed: Option<(u64, Monotonic)>,
 }
 
-impl Gauge {
+impl MemoryGauge {
     /// Measures the memory. If it is low, or if the member `is_rejecting` writes, the allocator's cached memory is
     /// released first. A member needs more than its margin to accept writes again.
     pub fn measure(&mut self, is_rejecting: bool, now: Monotonic) -> MemoryUse {
         let known = self.limit.filter(|(_, at)| now.since(*at) < REFRESH);
-        let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (Limits::read(), now)));
+        let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (MemoryLimits::read(), now)));
         let leaving = huge_pages::leaving_bytes();
         let measure = || limit.with(used_in(Path::new("/")).saturating_sub(leaving));
         let memory = measure();
@@ -113,7 +113,7 @@ pub fn system_limit() -> u64 {
 
 /// Measures the memory once.
 pub fn measure() -> MemoryUse {
-    Limits::read().with(used_in(Path::new("/")))
+    MemoryLimits::read().with(used_in(Path::new("/")))
 }
 
 /// Returns how many more bytes this process can use without harming others, given the machine's memory and the
@@ -133,8 +133,8 @@ fn free_if_shared_in(root: &Path) -> Option<u64> {
     let swap = limits.soft.saturating_sub(limits.budget);
     let others = (limits.hard - swap).saturating_sub(available).saturating_sub(used_in(root));
     let swapped = groups(root).into_iter().find_map(|group| match group {
-        Group::V1(directory) => field(&read(&directory.join("memory.stat")), "total_swap "),
-        Group::V2(directory) => number(&directory.join("memory.swap.current")),
+        Cgroup::V1(directory) => field(&read(&directory.join("memory.stat")), "total_swap "),
+        Cgroup::V2(directory) => number(&directory.join("memory.swap.current")),
     });
     let machine_swap = kilobytes(&read(&root.join("proc/meminfo")), "SwapFree:").unwrap_or(0);
     let free_swap = swap.saturating_sub(swapped.unwrap_or(0)).min(machine_swap);
@@ -142,14 +142,14 @@ fn free_if_shared_in(root: &Path) -> Option<u64> {
 }
 
 /// The directory of a cgroup.
-enum Group {
+enum Cgroup {
     V1(PathBuf),
     V2(PathBuf),
 }
 
 /// Returns this process's cgroups and their ancestors. `root` contains `proc` and `sys`; it is `/` except in
 /// tests.
-fn groups(root: &Path) -> Vec<Group> {
+fn groups(root: &Path) -> Vec<Cgroup> {
     let mut groups = Vec::new();
     for line in read(&root.join("proc/self/cgroup")).lines() {
         // The line is "0::/path" in version 2, and "9:memory:/path" or "4:cpu,memory:/path" in version 1.
@@ -157,15 +157,15 @@ fn groups(root: &Path) -> Vec<Group> {
         // A container may see the host's path here although its own group is mounted at the top.
         let paths = Path::new(path.trim_start_matches('/')).ancestors();
         if controllers.is_empty() {
-            groups.extend(paths.map(|path| Group::V2(root.join("sys/fs/cgroup").join(path))));
+            groups.extend(paths.map(|path| Cgroup::V2(root.join("sys/fs/cgroup").join(path))));
         } else if controllers.split(',').any(|name| name == "memory") {
-            groups.extend(paths.map(|path| Group::V1(root.join("sys/fs/cgroup/memory").join(path))));
+            groups.extend(paths.map(|path| Cgroup::V1(root.join("sys/fs/cgroup/memory").join(path))));
         }
     }
     groups
 }
 
-fn limits_in(root: &Path) -> Limits {
+fn limits_in(root: &Path) -> MemoryLimits {
     let machine = read(&root.join("proc/meminfo"));
     let mut memory = kilobytes(&machine, "MemTotal:").unwrap_or(u64::MAX);
     let (mut swap, mut both, mut high) = (kilobytes(&machine, "SwapTotal:").unwrap_or(0), u64::MAX, u64::MAX);
@@ -173,7 +173,7 @@ fn limits_in(root: &Path) -> Limits {
     for group in groups(root) {
         match group {
             // The hierarchical figures cover ancestor cgroups, which a container may not see.
-            Group::V1(directory) => {
+            Cgroup::V1(directory) => {
                 let stat = read(&directory.join("memory.stat"));
                 let inherited = |name| field(&stat, name).unwrap_or(u64::MAX);
                 memory = memory
@@ -184,7 +184,7 @@ fn limits_in(root: &Path) -> Limits {
                     .min(inherited("hierarchical_memsw_limit "));
                 swappiness = swappiness.or(number(&directory.join("memory.swappiness")));
             }
-            Group::V2(directory) => {
+            Cgroup::V2(directory) => {
                 memory = memory.min(limit(&directory, "memory.max"));
                 high = high.min(limit(&directory, "memory.high"));
                 swap = swap.min(limit(&directory, "memory.swap.max"));
@@ -196,7 +196,7 @@ fn limits_in(root: &Path) -> Limits {
     let is_locked = kilobytes(&read(&root.join("proc/self/status")), "VmLck:").is_some_and(|bytes| bytes > 0);
     let with_swap =
         |bytes: u64| bytes.saturating_add(if shuns_swap || is_locked { 0 } else { swap }).min(both);
-    Limits { hard: with_swap(memory), soft: with_swap(memory.min(high)), budget: memory.min(high) }
+    MemoryLimits { hard: with_swap(memory), soft: with_swap(memory.min(high)), budget: memory.min(high) }
 }
 
 fn used_in(root: &Path) -> u64 {
@@ -208,8 +208,8 @@ fn available_in(root: &Path) -> u64 {
     let of_machine = kilobytes(&read(&root.join("proc/meminfo")), "MemAvailable:").unwrap_or(u64::MAX);
     let of_groups = groups(root).into_iter().map(|group| {
         let (directory, most, used) = match group {
-            Group::V1(directory) => (directory, "memory.limit_in_bytes", "total_rss "),
-            Group::V2(directory) => (directory, "memory.max", "anon "),
+            Cgroup::V1(directory) => (directory, "memory.limit_in_bytes", "total_rss "),
+            Cgroup::V2(directory) => (directory, "memory.max", "anon "),
         };
         limit(&directory, most)
             .saturating_sub(field(&read(&directory.join("memory.stat")), used).unwrap_or(0))
@@ -237,9 +237,9 @@ fn kilobytes(text: &str, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::Scratch;
+    use crate::disk::ScratchDir;
 
-    fn write(scratch: &Scratch, path: &str, text: &str) {
+    fn write(scratch: &ScratchDir, path: &str, text: &str) {
         let path = scratch.0.join(path);
         std::fs::create_dir_all(path.parent().expect("is in a folder")).expect("makes a folder");
         std::fs::write(path, text).expect("writes a file");
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn growth_allows_a_trim_before_the_interval_has_passed() {
-        let gauge = Gauge { limit: None, trimmed: Some((70 << 20, Monotonic(0))) };
+        let gauge = MemoryGauge { limit: None, trimmed: Some((70 << 20, Monotonic(0))) };
         for (mib, after, expected) in
             [(72, REFRESH / 2, false), (73, Duration::ZERO, true), (70, REFRESH, true)]
         {
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn the_least_limit_of_all_groups_counts() {
-        let scratch = Scratch::new("groups");
+        let scratch = ScratchDir::new("groups");
         let write = |path, text| write(&scratch, path, text);
         let found = || (available_in(&scratch.0) >> 20, limits_in(&scratch.0).hard >> 20);
         assert_eq!(found(), (u64::MAX >> 20, u64::MAX >> 20), "nothing is known");
@@ -288,7 +288,7 @@ mod tests {
 
     #[test]
     fn memory_is_shared_only_with_processes_under_the_same_limit() {
-        let scratch = Scratch::new("shared");
+        let scratch = ScratchDir::new("shared");
         let write = |path, text| write(&scratch, path, text);
         let free = || free_if_shared_in(&scratch.0).map(|bytes| bytes >> 20);
         write("proc/meminfo", "MemTotal: 9216000 kB\nMemAvailable: 4096000 kB\n");
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn swap_is_space_and_cached_files_take_none() {
-        let scratch = Scratch::new("swap");
+        let scratch = ScratchDir::new("swap");
         let write = |path, text| write(&scratch, path, text);
         let limit = || limits_in(&scratch.0).hard >> 20;
         write("proc/meminfo", "MemTotal: 9216000 kB\nSwapTotal: 1024000 kB\n");

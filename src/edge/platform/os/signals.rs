@@ -39,31 +39,31 @@ const IGNORED: [i32; 10] = [
 
 /// A signal that requests a graceful stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Signal {
+pub enum StopSignal {
     /// SIGINT, from a terminal.
     Interrupt,
     /// SIGTERM, from an init daemon.
     Terminate,
 }
 
-impl Signal {
+impl StopSignal {
     /// The name of the signal as Go prints it.
     pub fn name(self) -> &'static str {
         match self {
-            Signal::Interrupt => "interrupt",
-            Signal::Terminate => "terminated",
+            StopSignal::Interrupt => "interrupt",
+            StopSignal::Terminate => "terminated",
         }
     }
 
     fn number(self) -> i32 {
         match self {
-            Signal::Interrupt => libc::SIGINT,
-            Signal::Terminate => libc::SIGTERM,
+            StopSignal::Interrupt => libc::SIGINT,
+            StopSignal::Terminate => libc::SIGTERM,
         }
     }
 }
 
-/// The eventfd that the handler writes to, from the first [`Signals::install`] on. It is never closed,
+/// The eventfd that the handler writes to, from the first [`StopSignals::install`] on. It is never closed,
 /// because a handler may run at any time.
 static EVENT: OnceLock<OwnedFd> = OnceLock::new();
 /// The number of the first signal that arrived, or 0.
@@ -78,28 +78,28 @@ static IS_SERVER: AtomicBool = AtomicBool::new(false);
 /// Graceful signal handling for a ready server. Only one exists at a time. When it is dropped, signals end the
 /// process at once again, unless it is already stopping.
 #[derive(Debug)]
-pub struct Signals {
+pub struct StopSignals {
     event: &'static OwnedFd,
     /// The thread that waits for a signal.
     thread: Option<JoinHandle<()>>,
 }
 
 /// The first SIGTERM or SIGINT that was handled, if any.
-pub fn received() -> Option<Signal> {
+pub fn received() -> Option<StopSignal> {
     match RECEIVED.load(Ordering::SeqCst) {
-        libc::SIGINT => Some(Signal::Interrupt),
-        libc::SIGTERM => Some(Signal::Terminate),
+        libc::SIGINT => Some(StopSignal::Interrupt),
+        libc::SIGTERM => Some(StopSignal::Terminate),
         _ => None,
     }
 }
 
-impl Signals {
+impl StopSignals {
     /// Makes the next signal start a graceful stop. Call this when the member is ready. Until then a signal ends
     /// the process at once, as with etcd.
     ///
     /// # Errors
     /// There are too many open files.
-    pub fn install() -> io::Result<Signals> {
+    pub fn install() -> io::Result<StopSignals> {
         let event = match EVENT.get() {
             Some(event) => event,
             None => {
@@ -113,7 +113,7 @@ impl Signals {
         for signal in [libc::SIGTERM, libc::SIGINT] {
             set_handler(signal, handle);
         }
-        Ok(Signals { event, thread: None })
+        Ok(StopSignals { event, thread: None })
     }
 
     /// Calls `wake` from a dedicated thread when a signal arrives.
@@ -138,7 +138,7 @@ impl Signals {
     }
 }
 
-impl Drop for Signals {
+impl Drop for StopSignals {
     fn drop(&mut self) {
         IS_AWAITED.store(false, Ordering::SeqCst);
         if let Some(thread) = self.thread.take() {
@@ -204,7 +204,7 @@ extern "C" fn quit(_: libc::c_int) {
 
 /// Replaces the inherited signal actions and mask. Call this first in a process, because threads inherit the mask.
 ///
-/// SIGTERM and SIGINT end the process at once, even as PID 1, until a server calls [`Signals::install`]. PID 1
+/// SIGTERM and SIGINT end the process at once, even as PID 1, until a server calls [`StopSignals::install`]. PID 1
 /// exits with 128 plus the signal's number, so that an interrupted command does not look successful.
 pub fn set_up() {
     for signal in IGNORED.into_iter().chain(libc::SIGRTMIN()..=libc::SIGRTMAX()) {
@@ -234,7 +234,7 @@ pub fn exit_as_server() {
 
 /// Ends the process with `signal`, so that the parent sees the cause: a shell shows 143 or 130. PID 1 cannot be
 /// killed by its own signals, so there this returns the exit code 0.
-pub fn end_by(signal: Signal) -> i32 {
+pub fn end_by(signal: StopSignal) -> i32 {
     if std::process::id() == 1 {
         return 0;
     }
@@ -295,7 +295,7 @@ mod tests {
             println!("installed");
             std::thread::sleep(std::time::Duration::from_secs(10));
         }
-        let signals = Signals::install().unwrap();
+        let signals = StopSignals::install().unwrap();
         assert_eq!(received(), None);
         println!("installed");
         let mut poll = libc::pollfd { fd: signals.descriptor(), events: libc::POLLIN, revents: 0 };
@@ -306,7 +306,7 @@ mod tests {
             unsafe { libc::poll(&raw mut poll, 1, 100) };
             std::thread::yield_now();
         }
-        assert_eq!(received().map(Signal::name), Some("terminated"));
+        assert_eq!(received().map(StopSignal::name), Some("terminated"));
         // The handler may run on another thread. It first stores the signal, and then makes the descriptor
         // readable.
         // SAFETY: as above.
@@ -329,7 +329,7 @@ mod tests {
             // SAFETY: as above.
             unsafe { libc::raise(libc::SIGUSR1) };
         }
-        std::process::exit(end_by(Signal::Terminate));
+        std::process::exit(end_by(StopSignal::Terminate));
     }
 
     /// Starts [`child`], sends it `signals` one by one, and returns the signal that ended it.

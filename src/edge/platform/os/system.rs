@@ -22,7 +22,7 @@ use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, sockopt};
 use rustix::thread::CpuSet;
 
-use etchd_state::usage::ProcessorWaits;
+use etchd_state::usage::RunQueueWaits;
 use etchd_stdx::append::PageSource;
 
 /// The memory source for record segments that are built outside of a loop. Each segment has its own mapping, so
@@ -46,7 +46,7 @@ pub(crate) fn page_bytes() -> usize {
 /// pages at its two ends.
 pub(crate) fn map_pages(bytes: usize) -> Option<NonNull<u8>> {
     let (access, kind) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
-    let mapping = Mapping::of(bytes, page_bytes());
+    let mapping = MappingSizes::of(bytes, page_bytes());
     // SAFETY: this creates a new mapping at an address that the kernel chooses.
     let start =
         unsafe { libc::mmap(std::ptr::null_mut(), mapping.bytes + mapping.spare, access, kind, -1, 0) };
@@ -69,18 +69,18 @@ pub(crate) fn map_pages(bytes: usize) -> Option<NonNull<u8>> {
 /// The sizes of a mapping. All of them are multiples of the page size, because the kernel unmaps only whole
 /// pages.
 #[derive(Clone, Copy, Debug)]
-struct Mapping {
+struct MappingSizes {
     /// The bytes that are kept.
     bytes: usize,
     /// Extra bytes that are mapped at first, so that the kept part can be aligned to a huge page.
     spare: usize,
 }
 
-impl Mapping {
-    fn of(bytes: usize, page_bytes: usize) -> Mapping {
+impl MappingSizes {
+    fn of(bytes: usize, page_bytes: usize) -> MappingSizes {
         let bytes = bytes.max(1).next_multiple_of(page_bytes);
         let spare = if bytes < HUGE_PAGE_BYTES { 0 } else { HUGE_PAGE_BYTES - page_bytes };
-        Mapping { bytes, spare }
+        MappingSizes { bytes, spare }
     }
 
     /// Returns how many bytes to unmap in front of the kept part if the mapping begins at `start`.
@@ -155,13 +155,13 @@ pub fn thread_major_faults() -> u64 {
 
 /// Returns how long the calling thread has waited for a CPU. The numbers are zero if the kernel does not report
 /// them.
-pub fn processor_waits() -> ProcessorWaits {
+pub fn run_queue_waits() -> RunQueueWaits {
     let mut text = [0; 64];
     let length = std::fs::File::open("/proc/thread-self/schedstat").and_then(|mut file| file.read(&mut text));
     // The first of the three numbers is the CPU time.
     let words = str::from_utf8(&text[..length.unwrap_or(0)]).unwrap_or("").split_ascii_whitespace();
     let mut numbers = words.skip(1).map(|word| word.parse().unwrap_or(0));
-    ProcessorWaits { nanoseconds: numbers.next().unwrap_or(0), count: numbers.next().unwrap_or(0) }
+    RunQueueWaits { nanoseconds: numbers.next().unwrap_or(0), count: numbers.next().unwrap_or(0) }
 }
 
 /// Pins the allocator's mmap threshold. Otherwise glibc raises it whenever a large block is freed, and then keeps
@@ -307,16 +307,16 @@ pub(crate) fn punch_hole(file: BorrowedFd<'_>, range: &std::ops::Range<u64>) -> 
 
 /// Whether [`write_back`] waits for the disk.
 #[derive(Clone, Copy)]
-pub(crate) enum Writeback {
+pub(crate) enum WritebackMode {
     Start,
     Wait,
 }
 
 /// Writes a file's dirty pages, but no metadata, and flushes no disk cache. So it makes nothing durable.
-pub(crate) fn write_back(file: BorrowedFd<'_>, mode: Writeback) -> io::Result<()> {
+pub(crate) fn write_back(file: BorrowedFd<'_>, mode: WritebackMode) -> io::Result<()> {
     let waits = match mode {
-        Writeback::Start => 0,
-        Writeback::Wait => libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WAIT_AFTER,
+        WritebackMode::Start => 0,
+        WritebackMode::Wait => libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WAIT_AFTER,
     };
     let flags = libc::SYNC_FILE_RANGE_WRITE | waits;
     // SAFETY: the call takes no pointers.
@@ -588,7 +588,7 @@ pub(crate) fn semaphore() -> io::Result<OwnedFd> {
 }
 
 /// An entry that [`epoll_wait`] fills: a set of `EPOLL*` bits, and the token of the descriptor.
-pub(crate) type Readiness = libc::epoll_event;
+pub(crate) type EpollReadiness = libc::epoll_event;
 
 /// Creates an epoll instance.
 pub fn epoll() -> io::Result<OwnedFd> {
@@ -613,7 +613,7 @@ pub(crate) fn epoll_control(
 /// milliseconds; without one, the wait may last forever.
 pub(crate) fn epoll_wait(
     epoll: BorrowedFd<'_>,
-    ready: &mut [Readiness],
+    ready: &mut [EpollReadiness],
     timeout: Option<Duration>,
 ) -> io::Result<usize> {
     let count = i32::try_from(ready.len()).unwrap_or(i32::MAX);
@@ -702,7 +702,7 @@ mod tests {
     fn all_that_is_unmapped_is_whole_pages_of_any_size() {
         for page in [4 << 10, 16 << 10, 64 << 10] {
             for bytes in [0, 1, 4_096, HUGE_PAGE_BYTES, HUGE_PAGE_BYTES + 4_096, 5 * HUGE_PAGE_BYTES - 1] {
-                let mapping = Mapping::of(bytes, page);
+                let mapping = MappingSizes::of(bytes, page);
                 assert!(
                     bytes <= mapping.bytes && mapping.bytes < bytes + page + 1,
                     "{mapping:?} for {bytes}"

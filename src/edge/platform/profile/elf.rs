@@ -8,7 +8,7 @@ use std::path::Path;
 const SECTION_BYTES_MAX: u64 = 256 << 20;
 
 /// An ELF section. Its address does not include the load bias.
-pub(super) struct Section {
+pub(super) struct ElfSection {
     name: Vec<u8>,
     kind: u32,
     pub address: u64,
@@ -19,23 +19,23 @@ pub(super) struct Section {
 }
 
 /// A 64-bit ELF file.
-pub(super) struct Elf {
+pub(super) struct ElfFile {
     file: File,
-    sections: Vec<Section>,
+    sections: Vec<ElfSection>,
     /// The file offset, file size and virtual address of each `PT_LOAD` segment.
     segments: Vec<(u64, u64, u64)>,
 }
 
 /// The location of the program or section header table, from the ELF header.
-struct Table {
+struct HeaderTable {
     offset: u64,
     entry_bytes: usize,
     entries: usize,
 }
 
-impl Elf {
+impl ElfFile {
     /// Reads the header tables, or returns `None` if the file has another format.
-    pub(crate) fn open(path: &Path) -> Option<Elf> {
+    pub(crate) fn open(path: &Path) -> Option<ElfFile> {
         let file = File::open(path).ok()?;
         let head = read(&file, 0, 64)?;
         // 64-bit, little-endian.
@@ -43,14 +43,14 @@ impl Elf {
             return None;
         }
         let table = |offset: usize, numbers: usize| {
-            Some(Table {
+            Some(HeaderTable {
                 offset: long(&head, offset)?,
                 entry_bytes: short(&head, numbers)?.into(),
                 entries: short(&head, numbers + 2)?.into(),
             })
         };
         let (segments, sections) = (table(32, 54)?, table(40, 58)?);
-        let entries = |table: Table| {
+        let entries = |table: HeaderTable| {
             let bytes = read(&file, table.offset, (table.entry_bytes * table.entries) as u64)?;
             Some(bytes.chunks_exact(table.entry_bytes.max(1)).map(<[u8]>::to_vec).collect::<Vec<_>>())
         };
@@ -59,10 +59,10 @@ impl Elf {
         let segments =
             segments.filter_map(|entry| Some((long(&entry, 8)?, long(&entry, 32)?, long(&entry, 16)?)));
         let segments = segments.collect();
-        let sections: Option<Vec<(u32, Section)>> = entries(sections)?
+        let sections: Option<Vec<(u32, ElfSection)>> = entries(sections)?
             .iter()
             .map(|entry| {
-                let section = Section {
+                let section = ElfSection {
                     name: Vec::new(),
                     kind: word(entry, 4)?,
                     address: long(entry, 16)?,
@@ -77,9 +77,9 @@ impl Elf {
         let names = &sections.get(usize::from(short(&head, 62)?))?.1;
         let names = read(&file, names.offset, names.size)?;
         let named =
-            |(name, section): (u32, Section)| Section { name: text(&names, name).to_vec(), ..section };
+            |(name, section): (u32, ElfSection)| ElfSection { name: text(&names, name).to_vec(), ..section };
         let sections = sections.into_iter().map(named).collect();
-        Some(Elf { file, sections, segments })
+        Some(ElfFile { file, sections, segments })
     }
 
     /// The load bias, given that the file offset `position` is mapped at the address `start`.
@@ -93,17 +93,17 @@ impl Elf {
     }
 
     /// A section and its content.
-    pub(crate) fn section(&self, name: &str) -> Option<(&Section, Vec<u8>)> {
+    pub(crate) fn section(&self, name: &str) -> Option<(&ElfSection, Vec<u8>)> {
         let section = self.sections.iter().find(|section| section.name == name.as_bytes())?;
         Some((section, self.content(section)?))
     }
 
-    fn content(&self, section: &Section) -> Option<Vec<u8>> {
+    fn content(&self, section: &ElfSection) -> Option<Vec<u8>> {
         read(&self.file, section.offset, section.size)
     }
 
     /// The function symbols. A stripped file still has its dynamic symbols.
-    pub(crate) fn functions(&self) -> Functions {
+    pub(crate) fn functions(&self) -> FunctionSymbols {
         const ALL: u32 = 2;
         const SHARED: u32 = 11;
         let found = [ALL, SHARED].into_iter().find_map(|kind| {
@@ -118,11 +118,11 @@ impl Elf {
             .filter_map(|symbol| Some((long(symbol, 8)?, long(symbol, 16)?, word(symbol, 0)?)))
             .collect();
         all.sort_unstable();
-        Functions { all, names }
+        FunctionSymbols { all, names }
     }
 }
 
-impl Section {
+impl ElfSection {
     /// The addresses of the section.
     pub(crate) fn addresses(&self) -> std::ops::Range<u64> {
         self.address..self.address.saturating_add(self.size)
@@ -130,13 +130,13 @@ impl Section {
 }
 
 /// The function symbols of a file.
-pub(super) struct Functions {
+pub(super) struct FunctionSymbols {
     /// Address, size and name offset, sorted.
     all: Vec<(u64, u64, u32)>,
     names: Vec<u8>,
 }
 
-impl Functions {
+impl FunctionSymbols {
     /// The mangled name of the function that contains this address.
     pub(crate) fn name(&self, address: u64) -> Option<&[u8]> {
         let next = self.all.partition_point(|(begin, _, _)| *begin <= address);

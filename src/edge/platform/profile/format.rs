@@ -10,15 +10,15 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use prost::Message;
 
-use super::stacks::Stacks;
+use super::stacks::ProfileStacks;
 
 /// The string table, which the rest of the message refers to by index. The first string is empty.
-struct Texts {
+struct StringTable {
     numbers: HashMap<String, u64>,
     all: Vec<String>,
 }
 
-impl Texts {
+impl StringTable {
     fn number(&mut self, text: &str) -> u64 {
         if let Some(number) = self.numbers.get(text) {
             return *number;
@@ -31,9 +31,9 @@ impl Texts {
 }
 
 /// Encodes samples that were taken once per `period` of a thread's CPU time.
-pub(super) fn encode(stacks: &Stacks, period: Duration, begun: Duration, took: Duration) -> Vec<u8> {
+pub(super) fn encode(stacks: &ProfileStacks, period: Duration, begun: Duration, took: Duration) -> Vec<u8> {
     let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-    let mut texts = Texts { numbers: HashMap::new(), all: Vec::new() };
+    let mut texts = StringTable { numbers: HashMap::new(), all: Vec::new() };
     texts.number("");
     let mut value_type = |kind, unit| ValueType { kind: texts.number(kind), unit: texts.number(unit) };
     let mut profile = Profile {

@@ -19,7 +19,7 @@ use std::thread::{Builder, sleep};
 use std::time::Duration;
 
 use self::sampler::{Sampler, TakenSample};
-use self::stacks::Stacks;
+use self::stacks::ProfileStacks;
 use crate::os::clock::Clock;
 
 /// The sampling period for a running thread, as in Go.
@@ -42,26 +42,26 @@ pub fn is_enabled() -> bool {
 }
 
 /// A profile that is being recorded. If this is dropped, the recording ends.
-pub struct Recording {
+pub struct ProfileRecording {
     result: Receiver<Result<Vec<u8>, String>>,
     wanted: Option<Arc<()>>,
 }
 
-impl Recording {
+impl ProfileRecording {
     /// Starts recording for `time`, and calls `report` at the end.
     ///
     /// # Errors
     /// A thread cannot be started.
-    pub fn begin(time: Duration, report: impl FnOnce() + Send + 'static) -> std::io::Result<Recording> {
+    pub fn begin(time: Duration, report: impl FnOnce() + Send + 'static) -> std::io::Result<ProfileRecording> {
         let (give, result) = channel();
         let wanted = Arc::new(());
         let is_wanted = Arc::downgrade(&wanted);
         Builder::new().name("etchd-profile".into()).spawn(move || {
-            // This fails if the `Recording` was dropped.
+            // This fails if the `ProfileRecording` was dropped.
             drop(give.send(record(time, &is_wanted)));
             report();
         })?;
-        Ok(Recording { result, wanted: Some(wanted) })
+        Ok(ProfileRecording { result, wanted: Some(wanted) })
     }
 
     /// Stops the recording early. The partial profile is still delivered.
@@ -80,7 +80,7 @@ impl Recording {
 }
 
 fn record(time: Duration, is_wanted: &Weak<()>) -> Result<Vec<u8>, String> {
-    let mut stacks = Stacks::new();
+    let mut stacks = ProfileStacks::new();
     let requested = Clock.now();
     while sampler::is_in_use() && Clock.now().since(requested) < PREVIOUS_PROFILE_WAIT {
         sleep(PERIOD);
@@ -137,7 +137,7 @@ mod tests {
         let busy = Builder::new().name("busy-thread".into()).spawn(move || caller_of_this_test(&until));
         let (report, reported) = channel();
         let wake = move || report.send(()).expect("the test waits");
-        let recording = Recording::begin(Duration::from_secs(1), wake).expect("begins");
+        let recording = ProfileRecording::begin(Duration::from_secs(1), wake).expect("begins");
         reported.recv_timeout(Duration::from_secs(60)).expect("it ends");
         ends.store(true, Ordering::Relaxed);
         busy.expect("was started").join().expect("ends");

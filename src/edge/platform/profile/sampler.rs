@@ -20,15 +20,15 @@ const SLOTS_COUNT: usize = 256;
 const STACK_BYTES: usize = 32 << 10;
 
 /// Storage for one sample.
-struct Slot {
+struct SampleSlot {
     /// The number of stack bytes plus one, or 0 while the slot is empty.
     filled: AtomicU64,
     thread: AtomicI32,
     registers: [AtomicU64; 4],
 }
 
-static SLOTS: [Slot; SLOTS_COUNT] = [const {
-    Slot { filled: AtomicU64::new(0), thread: AtomicI32::new(0), registers: [const { AtomicU64::new(0) }; 4] }
+static SLOTS: [SampleSlot; SLOTS_COUNT] = [const {
+    SampleSlot { filled: AtomicU64::new(0), thread: AtomicI32::new(0), registers: [const { AtomicU64::new(0) }; 4] }
 }; SLOTS_COUNT];
 /// The number of samples that were begun, and of those that were collected.
 static BEGUN: AtomicU64 = AtomicU64::new(0);
@@ -61,7 +61,7 @@ pub(super) fn is_in_use() -> bool {
 /// The running profiler. The process has at most one.
 pub(super) struct Sampler {
     period: Duration,
-    timers: BTreeMap<i32, Timer>,
+    timers: BTreeMap<i32, CpuTimer>,
     own_thread: i32,
 }
 
@@ -80,7 +80,7 @@ impl Sampler {
         // The main thread always exists, so its timer shows whether timers are allowed at all.
         // SAFETY: the call takes no arguments.
         let first = unsafe { libc::getpid() };
-        sampler.timers.insert(first, Timer::start(first, period).map_err(failed)?);
+        sampler.timers.insert(first, CpuTimer::start(first, period).map_err(failed)?);
         sampler.follow_threads();
         Ok(sampler)
     }
@@ -115,7 +115,7 @@ impl Sampler {
         for thread in names.filter_map(|name| name.to_str()?.parse::<i32>().ok()) {
             if thread != self.own_thread && !self.timers.contains_key(&thread) {
                 // This fails if the thread has just ended.
-                if let Ok(timer) = Timer::start(thread, self.period) {
+                if let Ok(timer) = CpuTimer::start(thread, self.period) {
                     self.timers.insert(thread, timer);
                 }
             }
@@ -225,10 +225,10 @@ fn registers(context: &libc::ucontext_t) -> [u64; 4] {
 }
 
 /// A timer on the CPU time of one thread.
-struct Timer(libc::c_int);
+struct CpuTimer(libc::c_int);
 
-impl Timer {
-    fn start(thread: i32, period: Duration) -> io::Result<Timer> {
+impl CpuTimer {
+    fn start(thread: i32, period: Duration) -> io::Result<CpuTimer> {
         /// The low bits of the clock id for a thread's CPU time. The other bits encode the thread id.
         const OF_THREAD: i32 = 0b110;
         let clock = !thread << 3 | OF_THREAD;
@@ -244,7 +244,7 @@ impl Timer {
         if made < 0 {
             return Err(io::Error::last_os_error());
         }
-        let timer = Timer(timer);
+        let timer = CpuTimer(timer);
         let nanos = libc::c_long::try_from(period.as_nanos()).expect("less than a second");
         let every = libc::timespec { tv_sec: 0, tv_nsec: nanos };
         let times = libc::itimerspec { it_interval: every, it_value: every };
@@ -256,7 +256,7 @@ impl Timer {
     }
 }
 
-impl Drop for Timer {
+impl Drop for CpuTimer {
     fn drop(&mut self) {
         // SAFETY: this value owns the timer, and it is not used again.
         unsafe { libc::syscall(libc::SYS_timer_delete, self.0) };

@@ -9,24 +9,24 @@ use framehop::{
     CacheNative, ExplicitModuleSectionInfo, FrameAddress, Module, UnwindRegsNative, UnwinderNative,
 };
 
-use super::elf::{Elf, Functions};
+use super::elf::{ElfFile, FunctionSymbols};
 use super::sampler::TakenSample;
 
 /// The most frames that are kept of a stack, innermost first.
 const FRAMES_MAX: usize = 256;
 
 /// The program or one of its libraries.
-pub(super) struct Code {
+pub(super) struct CodeObject {
     /// The addresses of its executable mapping.
     pub addresses: Range<u64>,
     /// The file offset of that mapping.
     pub position: u64,
     pub path: String,
     bias: u64,
-    functions: Functions,
+    functions: FunctionSymbols,
 }
 
-impl Code {
+impl CodeObject {
     /// The mangled name of the function that contains this address.
     pub(crate) fn symbol(&self, address: u64) -> Option<&[u8]> {
         self.functions.name(address.wrapping_sub(self.bias))
@@ -34,8 +34,8 @@ impl Code {
 }
 
 /// The stacks of a profile.
-pub(super) struct Stacks {
-    pub code: Vec<Code>,
+pub(super) struct ProfileStacks {
+    pub code: Vec<CodeObject>,
     unwinder: UnwinderNative<Vec<u8>>,
     cache: CacheNative,
     /// The names of the threads.
@@ -44,10 +44,10 @@ pub(super) struct Stacks {
     pub counts: HashMap<(i32, Vec<u64>), u64>,
 }
 
-impl Stacks {
+impl ProfileStacks {
     /// Reads the program and its libraries.
-    pub(crate) fn new() -> Stacks {
-        let mut stacks = Stacks {
+    pub(crate) fn new() -> ProfileStacks {
+        let mut stacks = ProfileStacks {
             code: Vec::new(),
             unwinder: UnwinderNative::new(),
             cache: CacheNative::new(),
@@ -74,7 +74,7 @@ impl Stacks {
         // The program may have been replaced by another version.
         let own = Path::new("/proc/self/exe");
         let is_own = fs::read_link(own).is_ok_and(|program| program == Path::new(path));
-        let elf = Elf::open(&if is_own { own.to_owned() } else { PathBuf::from(path) })?;
+        let elf = ElfFile::open(&if is_own { own.to_owned() } else { PathBuf::from(path) })?;
         let bias = elf.bias(position, addresses.start)?;
         let (table, frames) = (elf.section(".eh_frame_hdr"), elf.section(".eh_frame"));
         let text = elf.section(".text");
@@ -88,7 +88,7 @@ impl Stacks {
             ..ExplicitModuleSectionInfo::default()
         };
         self.unwinder.add_module(Module::new(path.to_owned(), addresses.clone(), bias, sections));
-        self.code.push(Code { addresses, position, path: path.to_owned(), bias, functions: elf.functions() });
+        self.code.push(CodeObject { addresses, position, path: path.to_owned(), bias, functions: elf.functions() });
         Some(())
     }
 

@@ -25,13 +25,13 @@ type TicketedResult = (u64, CredentialResult);
 /// One loop's handle to the threads.
 pub(crate) struct CredentialJobs {
     /// The CPUs on which the loop's thread could run before it was pinned.
-    processors: Vec<usize>,
+    cpus: Vec<usize>,
     response: Sender<TicketedResult>,
     responses: Receiver<TicketedResult>,
     nudger: Waker,
 }
 
-struct Requested {
+struct CredentialRequest {
     job: CredentialJob,
     requester: CredentialRequester,
 }
@@ -47,9 +47,9 @@ struct CredentialRequester {
 ///
 /// The semaphores count the queued jobs. With them, a loop never takes a lock that a preempted thread may hold.
 /// These threads are often preempted.
-struct Queue {
-    sender: Sender<Requested>,
-    receiver: Mutex<Receiver<Requested>>,
+struct CredentialQueue {
+    sender: Sender<CredentialRequest>,
+    receiver: Mutex<Receiver<CredentialRequest>>,
     /// The semaphores of the first thread, which has the loops' priority, and of all the lower-priority threads.
     first: File,
     nicer: File,
@@ -58,7 +58,7 @@ struct Queue {
 }
 
 /// Empty until the first job.
-static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
+static QUEUE: OnceLock<Arc<CredentialQueue>> = OnceLock::new();
 /// This lock is held while the threads are started.
 static STARTING: Mutex<()> = Mutex::new(());
 
@@ -66,15 +66,15 @@ impl CredentialJobs {
     /// Creates a handle without starting any threads. Call this before the loop's thread is pinned to a CPU.
     pub(crate) fn new(nudger: Waker) -> CredentialJobs {
         let (response, responses) = channel();
-        CredentialJobs { processors: system::allowed_cpus(), response, responses, nudger }
+        CredentialJobs { cpus: system::allowed_cpus(), response, responses, nudger }
     }
 
     /// Queues a job.
     pub(crate) fn submit(&self, token: u64, job: CredentialJob) {
         let requester =
             CredentialRequester { token, response: self.response.clone(), nudger: self.nudger.clone() };
-        let requested = Requested { job, requester };
-        match queue(&self.processors) {
+        let requested = CredentialRequest { job, requester };
+        match queue(&self.cpus) {
             Ok(queue) => queue.push(requested),
             Err(error) => {
                 tracing::error!(
@@ -102,11 +102,11 @@ impl CredentialRequester {
     }
 }
 
-impl Queue {
-    fn new() -> io::Result<Queue> {
+impl CredentialQueue {
+    fn new() -> io::Result<CredentialQueue> {
         let (sender, receiver) = channel();
         let (first, nicer) = (File::from(system::semaphore()?), File::from(system::semaphore()?));
-        Ok(Queue {
+        Ok(CredentialQueue {
             sender,
             receiver: Mutex::new(receiver),
             first,
@@ -115,21 +115,21 @@ impl Queue {
         })
     }
 
-    fn push(&self, requested: Requested) {
+    fn push(&self, requested: CredentialRequest) {
         self.sender.send(requested).expect("the queue has its receiver");
         let mut semaphore =
             if self.is_first_idle.swap(false, Ordering::Relaxed) { &self.first } else { &self.nicer };
         semaphore.write_all(&1_u64.to_ne_bytes()).expect("a semaphore counts to 2^64");
     }
 
-    fn pop(&self, mut semaphore: &File) -> Requested {
+    fn pop(&self, mut semaphore: &File) -> CredentialRequest {
         semaphore.read_exact(&mut [0; size_of::<u64>()]).expect("a semaphore can be waited for");
         let receiver = self.receiver.lock().unwrap_or_else(PoisonError::into_inner);
         receiver.recv().expect("the queue has its sender")
     }
 
     fn carry_out(&self, semaphore: &File) {
-        let Requested { job, requester } = self.pop(semaphore);
+        let CredentialRequest { job, requester } = self.pop(semaphore);
         let mut random = [0; 16];
         Clock.entropy(&mut random);
         requester.notify(job.carry_out(random));
@@ -143,7 +143,7 @@ impl Queue {
 }
 
 /// Returns the queue. The first call starts the threads.
-fn queue(processors: &[usize]) -> io::Result<&'static Queue> {
+fn queue(cpus: &[usize]) -> io::Result<&'static CredentialQueue> {
     if let Some(queue) = QUEUE.get() {
         return Ok(queue);
     }
@@ -151,14 +151,14 @@ fn queue(processors: &[usize]) -> io::Result<&'static Queue> {
     if let Some(queue) = QUEUE.get() {
         return Ok(queue);
     }
-    let queue = Arc::new(Queue::new()?);
-    let (first, processors) = (Arc::clone(&queue), processors.to_vec());
+    let queue = Arc::new(CredentialQueue::new()?);
+    let (first, cpus) = (Arc::clone(&queue), cpus.to_vec());
     start_thread(move || {
-        leave_the_loops_alone(&processors, 0);
+        leave_the_loops_alone(&cpus, 0);
         for started in 0..thread::available_parallelism().map_or(1, usize::from) {
-            let (next, processors) = (Arc::clone(&first), processors.clone());
+            let (next, cpus) = (Arc::clone(&first), cpus.clone());
             let work = move || {
-                leave_the_loops_alone(&processors, NICENESS);
+                leave_the_loops_alone(&cpus, NICENESS);
                 next.work();
             };
             if let Err(error) = start_thread(work) {
@@ -185,8 +185,8 @@ fn start_thread(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
 }
 
 /// Resets what the thread inherited from the loop that started it: the CPU affinity and the short time slices.
-fn leave_the_loops_alone(processors: &[usize], niceness: i32) {
-    let (placed, nicer) = (system::run_thread_on(processors), system::make_thread_nicer(niceness));
+fn leave_the_loops_alone(cpus: &[usize], niceness: i32) {
+    let (placed, nicer) = (system::run_thread_on(cpus), system::make_thread_nicer(niceness));
     if let Err(error) = placed.and(nicer) {
         tracing::warn!(%error, "password verification will slow down other requests: allow sched_setaffinity and sched_setattr");
     }

@@ -17,7 +17,7 @@ use etchd_stdx::histogram::Histogram;
 use etchd_stdx::limits::fetch::THREADS;
 use etchd_stdx::time::Monotonic;
 
-struct Queue {
+struct FetchQueue {
     waiting: VecDeque<(Fetch, Waker, Monotonic)>,
     threads: usize,
     /// The threads that wait for a fetch.
@@ -25,8 +25,8 @@ struct Queue {
     seconds: Histogram,
 }
 
-static QUEUE: LazyLock<Mutex<Queue>> = LazyLock::new(|| {
-    Mutex::new(Queue {
+static QUEUE: LazyLock<Mutex<FetchQueue>> = LazyLock::new(|| {
+    Mutex::new(FetchQueue {
         waiting: VecDeque::new(),
         threads: 0,
         idle: 0,
@@ -35,7 +35,7 @@ static QUEUE: LazyLock<Mutex<Queue>> = LazyLock::new(|| {
 });
 static IS_REQUESTED: Condvar = Condvar::new();
 
-fn queue() -> MutexGuard<'static, Queue> {
+fn queue() -> MutexGuard<'static, FetchQueue> {
     QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -45,24 +45,24 @@ pub fn fetch_seconds() -> Histogram {
 }
 
 /// One loop's handle to the threads.
-pub(crate) struct Fetches {
+pub(crate) struct FetchHandle {
     /// The CPUs on which the loop's thread could run before it was pinned.
-    processors: Vec<usize>,
+    cpus: Vec<usize>,
     waker: Waker,
 }
 
-impl Fetches {
+impl FetchHandle {
     /// Creates a handle. Call this before the loop's thread is pinned to a CPU.
-    pub(crate) fn new(waker: Waker) -> Fetches {
-        Fetches { processors: system::allowed_cpus(), waker }
+    pub(crate) fn new(waker: Waker) -> FetchHandle {
+        FetchHandle { cpus: system::allowed_cpus(), waker }
     }
 
     /// Queues a fetch. If there is no thread and none can be started, the loop reads the records itself.
     pub(crate) fn submit(&self, fetch: Fetch) {
         let mut queue = queue();
         if queue.waiting.len() >= queue.idle && queue.threads < THREADS {
-            let processors = self.processors.clone();
-            let thread = Builder::new().name("etchd-fetch".into()).spawn(move || work(&processors));
+            let cpus = self.cpus.clone();
+            let thread = Builder::new().name("etchd-fetch".into()).spawn(move || work(&cpus));
             queue.threads += usize::from(thread.is_ok());
         }
         if queue.threads == 0 {
@@ -75,9 +75,9 @@ impl Fetches {
     }
 }
 
-fn work(processors: &[usize]) {
+fn work(cpus: &[usize]) {
     // If this fails, the thread shares the CPU of the loop that started it.
-    let _ = system::run_thread_on(processors);
+    let _ = system::run_thread_on(cpus);
     let mut locked = queue();
     loop {
         let Some((fetch, waker, since)) = locked.waiting.pop_front() else {

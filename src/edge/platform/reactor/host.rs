@@ -42,7 +42,7 @@ impl HostOptions {
 /// Kinds of operations, for the fault hook and for the tokens of a ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
-pub enum Operation {
+pub enum IoOperation {
     /// Accepting a connection from a listener.
     Accept = 1,
     /// Receiving on a connection.
@@ -66,25 +66,25 @@ pub enum Operation {
 
 /// A hook with which a test changes the result of an operation, which is a count or a negated error number.
 /// The result of a send may only be changed into an error.
-pub type FaultHook = Box<dyn FnMut(Operation, i32) -> i32>;
+pub type FaultHook = Box<dyn FnMut(IoOperation, i32) -> i32>;
 
 /// The hook of a test, if there is one.
 #[derive(Default)]
-pub struct Fault(Option<FaultHook>);
+pub struct OptionalFaultHook(Option<FaultHook>);
 
-impl Fault {
+impl OptionalFaultHook {
     /// Wraps an optional hook.
-    pub fn new(hook: Option<FaultHook>) -> Fault {
-        Fault(hook)
+    pub fn new(hook: Option<FaultHook>) -> OptionalFaultHook {
+        OptionalFaultHook(hook)
     }
 
     /// Returns the result of an operation, a count or a negated error number, after the hook has changed it.
-    pub(crate) fn rewrite(&mut self, operation: Operation, result: i32) -> i32 {
+    pub(crate) fn rewrite(&mut self, operation: IoOperation, result: i32) -> i32 {
         self.0.as_mut().map_or(result, |hook| hook(operation, result))
     }
 
-    /// Like [`Fault::rewrite`], for an [`io::Result`]. `WouldBlock` bypasses the hook.
-    pub(crate) fn pass(&mut self, operation: Operation, result: io::Result<usize>) -> io::Result<usize> {
+    /// Like [`OptionalFaultHook::rewrite`], for an [`io::Result`]. `WouldBlock` bypasses the hook.
+    pub(crate) fn pass(&mut self, operation: IoOperation, result: io::Result<usize>) -> io::Result<usize> {
         if self.0.is_none() {
             return result;
         }
@@ -100,7 +100,7 @@ impl Fault {
 
 /// A reactor in which tests can make operations fail.
 #[cfg(any(test, feature = "internals"))]
-pub trait Faults {
+pub trait FaultInjection {
     /// Sets the hook that changes results from here on.
     fn set_fault_hook(&mut self, hook: Option<FaultHook>);
 }

@@ -8,11 +8,11 @@
 //! Not here: probing the kernel (`platform::reactor::ring`), and logging.
 
 use crate::io::SetupError;
-use crate::reactor::ring::Features;
+use crate::reactor::ring::RingFeatures;
 
 /// The operator's preference (`--io`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Preference {
+pub enum ReactorPreference {
     /// Use the best available reactor.
     Auto,
     /// Use `platform::reactor::ring`, or fail.
@@ -23,7 +23,7 @@ pub enum Preference {
 
 /// The kinds of reactors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ReactorKind {
     /// io_uring, in `platform::reactor::ring`.
     Uring,
     /// epoll, in `platform::reactor::epoll`.
@@ -32,38 +32,38 @@ pub enum Kind {
 
 /// The result of a choice.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Choice {
+pub struct ReactorChoice {
     /// The reactor to use.
-    pub kind: Kind,
+    pub kind: ReactorKind,
     /// A warning for the log if a better reactor was wanted. It gives the reason and what to do about it.
     pub warning: Option<String>,
 }
 
-impl Kind {
+impl ReactorKind {
     /// Returns the name that appears in the log.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Uring => "io_uring",
-            Kind::Epoll => "epoll",
+            ReactorKind::Uring => "io_uring",
+            ReactorKind::Epoll => "epoll",
         }
     }
 }
 
-/// Chooses a reactor. `probe`, usually [`Features::probe`], is called only if the preference leaves a choice.
+/// Chooses a reactor. `probe`, usually [`RingFeatures::probe`], is called only if the preference leaves a choice.
 ///
 /// # Errors
 /// The operator requested io_uring, but it can't be used.
 pub fn choose(
-    preference: Preference,
-    probe: impl FnOnce() -> Result<Features, SetupError>,
-) -> Result<Choice, SetupError> {
-    if preference == Preference::Epoll {
-        return Ok(Choice { kind: Kind::Epoll, warning: None });
+    preference: ReactorPreference,
+    probe: impl FnOnce() -> Result<RingFeatures, SetupError>,
+) -> Result<ReactorChoice, SetupError> {
+    if preference == ReactorPreference::Epoll {
+        return Ok(ReactorChoice { kind: ReactorKind::Epoll, warning: None });
     }
     match probe().and_then(|features| features.suffice()) {
-        Ok(()) => Ok(Choice { kind: Kind::Uring, warning: None }),
-        Err(error) if preference == Preference::Uring => Err(error),
-        Err(error) => Ok(Choice { kind: Kind::Epoll, warning: Some(falls_back(&error)) }),
+        Ok(()) => Ok(ReactorChoice { kind: ReactorKind::Uring, warning: None }),
+        Err(error) if preference == ReactorPreference::Uring => Err(error),
+        Err(error) => Ok(ReactorChoice { kind: ReactorKind::Epoll, warning: Some(falls_back(&error)) }),
     }
 }
 
@@ -92,35 +92,35 @@ mod tests {
 
     #[test]
     fn the_ring_is_taken_where_it_can_be() {
-        for preference in [Preference::Auto, Preference::Uring] {
-            for features in [Features::ALL, Features::LEAST] {
+        for preference in [ReactorPreference::Auto, ReactorPreference::Uring] {
+            for features in [RingFeatures::ALL, RingFeatures::LEAST] {
                 let choice = choose(preference, || Ok(features)).expect("can be granted");
-                assert_eq!(choice, Choice { kind: Kind::Uring, warning: None });
+                assert_eq!(choice, ReactorChoice { kind: ReactorKind::Uring, warning: None });
             }
         }
     }
 
     #[test]
     fn epoll_is_taken_by_name_without_a_look_at_the_ring() {
-        let choice = choose(Preference::Epoll, || panic!("nothing is tried")).expect("can be granted");
-        assert_eq!(choice, Choice { kind: Kind::Epoll, warning: None });
+        let choice = choose(ReactorPreference::Epoll, || panic!("nothing is tried")).expect("can be granted");
+        assert_eq!(choice, ReactorChoice { kind: ReactorKind::Epoll, warning: None });
     }
 
     #[test]
     fn any_reason_against_the_ring_leads_to_epoll_and_is_reported_once() {
         for (error, advice) in reasons() {
-            let choice = choose(Preference::Auto, || Err(error)).expect("falls back");
+            let choice = choose(ReactorPreference::Auto, || Err(error)).expect("falls back");
             let warning = choice.warning.expect("says why");
-            assert_eq!(choice.kind, Kind::Epoll);
+            assert_eq!(choice.kind, ReactorKind::Epoll);
             assert!(warning.contains("epoll") && warning.contains(advice), "{warning}");
             assert!(!warning.contains('\n'), "one line");
         }
         for features in [
-            Features { multishot_receive: false, ..Features::ALL },
-            Features { buffer_rings: false, ..Features::ALL },
+            RingFeatures { multishot_receive: false, ..RingFeatures::ALL },
+            RingFeatures { buffer_rings: false, ..RingFeatures::ALL },
         ] {
-            let choice = choose(Preference::Auto, || Ok(features)).expect("falls back");
-            assert_eq!(choice.kind, Kind::Epoll);
+            let choice = choose(ReactorPreference::Auto, || Ok(features)).expect("falls back");
+            assert_eq!(choice.kind, ReactorKind::Epoll);
             assert!(choice.warning.expect("says why").contains("lacks"));
         }
     }
@@ -128,10 +128,10 @@ mod tests {
     #[test]
     fn a_ring_by_name_is_never_replaced() {
         for (error, advice) in reasons() {
-            let text = choose(Preference::Uring, || Err(error)).expect_err("is refused").to_string();
+            let text = choose(ReactorPreference::Uring, || Err(error)).expect_err("is refused").to_string();
             assert!(text.contains(advice), "{text}");
         }
-        let features = Features { multishot_receive: false, ..Features::ALL };
-        choose(Preference::Uring, || Ok(features)).expect_err("is refused");
+        let features = RingFeatures { multishot_receive: false, ..RingFeatures::ALL };
+        choose(ReactorPreference::Uring, || Ok(features)).expect_err("is refused");
     }
 }

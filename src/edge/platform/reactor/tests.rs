@@ -15,10 +15,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use etchd_stdx::skip::in_time;
 
-use super::epoll::Epoll;
-use super::host::{Faults, HostIo, HostOptions, Operation};
-use super::ring::{Features, Ring};
-use crate::disk::{DataDirectory, DiskOptions, LogFiles, LogWrites, Scratch, Syncs};
+use super::epoll::EpollReactor;
+use super::host::{FaultInjection, HostIo, HostOptions, IoOperation};
+use super::ring::{RingFeatures, RingReactor};
+use crate::disk::{DataDirectory, DiskOptions, LogFiles, LogWrites, ScratchDir, SyncPolicy};
 use crate::io::{
     CloseCause, Completion, ConnId, CredentialIo as _, FileError, FileIo as _, Io as _, LogIo as _,
     SendPieces, SetupError, SocketIo as _, Waker,
@@ -41,7 +41,7 @@ pub(crate) trait Kind {
     /// Name of the module with the tests of this kind.
     const NAME: &str;
 
-    type Io: HostIo + Faults + Inside;
+    type Io: HostIo + FaultInjection + Inside;
 
     fn make(options: HostOptions) -> Result<Self::Io, SetupError>;
 }
@@ -67,30 +67,30 @@ pub(crate) struct NoRing;
 impl Kind for WholeRing {
     const NAME: &str = "whole_ring";
 
-    type Io = Ring;
+    type Io = RingReactor;
 
-    fn make(options: HostOptions) -> Result<Ring, SetupError> {
-        Ring::new(options)
+    fn make(options: HostOptions) -> Result<RingReactor, SetupError> {
+        RingReactor::new(options)
     }
 }
 
 impl Kind for LeastRing {
     const NAME: &str = "least_ring";
 
-    type Io = Ring;
+    type Io = RingReactor;
 
-    fn make(options: HostOptions) -> Result<Ring, SetupError> {
-        Ring::with_features(options, Features::LEAST)
+    fn make(options: HostOptions) -> Result<RingReactor, SetupError> {
+        RingReactor::with_features(options, RingFeatures::LEAST)
     }
 }
 
 impl Kind for NoRing {
     const NAME: &str = "no_ring";
 
-    type Io = Epoll;
+    type Io = EpollReactor;
 
-    fn make(options: HostOptions) -> Result<Epoll, SetupError> {
-        Epoll::new(options)
+    fn make(options: HostOptions) -> Result<EpollReactor, SetupError> {
+        EpollReactor::new(options)
     }
 }
 
@@ -111,13 +111,13 @@ impl<K: Kind> World<K> {
         (World::new(HostOptions::new(vec![listener], None)), address)
     }
 
-    pub(crate) fn with_log(scratch: &Scratch, syncs: Syncs) -> (World<K>, LogFiles) {
+    pub(crate) fn with_log(scratch: &ScratchDir, syncs: SyncPolicy) -> (World<K>, LogFiles) {
         World::with_disk(scratch, syncs, |_| {})
     }
 
     fn with_disk(
-        scratch: &Scratch,
-        syncs: Syncs,
+        scratch: &ScratchDir,
+        syncs: SyncPolicy,
         change: impl FnOnce(&mut DataDirectory),
     ) -> (World<K>, LogFiles) {
         let options = DiskOptions { syncs, ..scratch.options() };
@@ -355,7 +355,7 @@ fn a_slow_reader_gets_everything_in_order_and_sent_comes_once<K: Kind>() {
     let sends = Arc::new(AtomicU64::new(0));
     let counter = sends.clone();
     world.io.set_fault_hook(Some(Box::new(move |operation, result| {
-        if operation == Operation::Send {
+        if operation == IoOperation::Send {
             counter.fetch_add(1, Ordering::Relaxed);
         }
         result
@@ -494,8 +494,8 @@ fn failures_of_a_connection_are_reported<K: Kind>() {
     let (mut world, address) = World::<K>::with_listener();
     let (client, conn) = world.connect(address);
     world.io.set_fault_hook(Some(Box::new(|operation, result| match operation {
-        Operation::Receive => -libc::ECONNRESET,
-        Operation::Send => -libc::EPIPE,
+        IoOperation::Receive => -libc::ECONNRESET,
+        IoOperation::Send => -libc::EPIPE,
         _ => result,
     })));
     world.send(conn, b"lost");
@@ -548,7 +548,7 @@ fn a_failed_accept_is_tried_again_after_a_pause<K: Kind>() {
     let (mut world, address) = World::<K>::with_listener();
     let mut failures = 3;
     world.io.set_fault_hook(Some(Box::new(move |operation, result| {
-        if operation == Operation::Accept && failures > 0 {
+        if operation == IoOperation::Accept && failures > 0 {
             failures -= 1;
             return -libc::EMFILE;
         }
@@ -628,7 +628,7 @@ fn after_the_stop_nobody_connects_and_the_others_go_on<K: Kind>() {
 }
 
 fn several_listeners_are_distinguished_and_unix_sockets_work<K: Kind>() {
-    let scratch = Scratch::new("listeners");
+    let scratch = ScratchDir::new("listeners");
     let path = scratch.0.join("socket");
     let tcp = loopback();
     let address = tcp_address(&tcp);
@@ -648,7 +648,7 @@ fn several_listeners_are_distinguished_and_unix_sockets_work<K: Kind>() {
 
 /// After a read that fills its buffer exactly, the next read finds the socket empty.
 fn a_full_buffer_on_a_dialled_socket_does_not_block<K: Kind>() {
-    let scratch = Scratch::new("dialled");
+    let scratch = ScratchDir::new("dialled");
     let path = scratch.0.join("socket");
     let (tcp, unix) = (loopback(), Listener::bind(&ListenAddress::Unix(path.clone())).expect("binds"));
     let urls = [format!("http://{}", tcp_address(&tcp)), format!("unix://{}", path.display())];
@@ -680,7 +680,7 @@ fn epoll_rejects_a_blocking_socket() {
 }
 
 fn it_can_be_dropped_with_everything_in_flight<K: Kind>() {
-    let scratch = Scratch::new("drop");
+    let scratch = ScratchDir::new("drop");
     let listener = loopback();
     let address = tcp_address(&listener);
     let data = DataDirectory::open(&scratch.options()).expect("opens");
@@ -830,8 +830,8 @@ pub(crate) fn expect_written<K: Kind>(world: &mut World<K>, expected: u64) {
 }
 
 fn writes_reach_the_file_and_complete_in_order<K: Kind>() {
-    for syncs in [Syncs::On, Syncs::Off] {
-        let scratch = Scratch::new("log");
+    for syncs in [SyncPolicy::On, SyncPolicy::Off] {
+        let scratch = ScratchDir::new("log");
         let (mut world, log) = World::<K>::with_log(&scratch, syncs);
         make_segment(&mut world, 1, 4 << 20);
         assert!(matches!(
@@ -867,8 +867,8 @@ fn writes_reach_the_file_and_complete_in_order<K: Kind>() {
 
 /// With sequential writes and nothing else to do, the loop soon writes inline.
 fn writes_one_by_one_reach_the_file_and_fail_for_good<K: Kind>() {
-    let scratch = Scratch::new("alone");
-    let (mut world, log) = World::<K>::with_log(&scratch, Syncs::On);
+    let scratch = ScratchDir::new("alone");
+    let (mut world, log) = World::<K>::with_log(&scratch, SyncPolicy::On);
     log.create_segment(1, 4 << 20).expect("creates");
     let writes = 3 * u64::from(limits::log::INLINE_WRITE_THRESHOLD);
     for token in 0..writes {
@@ -891,7 +891,7 @@ fn writes_one_by_one_reach_the_file_and_fail_for_good<K: Kind>() {
     expect_written(&mut world, 2);
     assert_eq!(world.io.blocked(), Duration::ZERO);
     world.io.set_fault_hook(Some(Box::new(|operation, result| match operation {
-        Operation::LogWrite => -libc::EIO,
+        IoOperation::LogWrite => -libc::EIO,
         _ => result,
     })));
     for token in 0..2 {
@@ -918,8 +918,8 @@ fn direct<K: Kind>(world: &World<K>) -> bool {
 }
 
 fn where_direct_is_rejected_writes_go_through_the_cache<K: Kind>() {
-    let scratch = Scratch::new("cached");
-    let (mut world, log) = World::<K>::with_disk(&scratch, Syncs::On, DataDirectory::write_through_cache);
+    let scratch = ScratchDir::new("cached");
+    let (mut world, log) = World::<K>::with_disk(&scratch, SyncPolicy::On, DataDirectory::write_through_cache);
     write_ten(&mut world, &log);
     assert!(!direct(&world));
     drop(world);
@@ -930,13 +930,13 @@ fn where_direct_is_rejected_writes_go_through_the_cache<K: Kind>() {
 }
 
 fn where_the_flag_is_rejected_each_write_is_synced<K: Kind>() {
-    let scratch = Scratch::new("unflagged");
-    let (mut world, log) = World::<K>::with_log(&scratch, Syncs::On);
+    let scratch = ScratchDir::new("unflagged");
+    let (mut world, log) = World::<K>::with_log(&scratch, SyncPolicy::On);
     let (writes, syncs) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let (counted, synced) = (writes.clone(), syncs.clone());
     world.io.set_fault_hook(Some(Box::new(move |operation, result| match operation {
-        Operation::LogWrite if counted.fetch_add(1, Ordering::Relaxed) == 0 => -libc::EOPNOTSUPP,
-        Operation::LogSync => {
+        IoOperation::LogWrite if counted.fetch_add(1, Ordering::Relaxed) == 0 => -libc::EOPNOTSUPP,
+        IoOperation::LogSync => {
             synced.fetch_add(1, Ordering::Relaxed);
             result
         }
@@ -947,7 +947,7 @@ fn where_the_flag_is_rejected_each_write_is_synced<K: Kind>() {
     let syncs = syncs.load(Ordering::Relaxed);
     assert!(syncs == 10 || K::NAME == NoRing::NAME && syncs == 0, "{syncs}");
     // A failed sync fails the write.
-    let failing = if K::NAME == NoRing::NAME { Operation::LogWrite } else { Operation::LogSync };
+    let failing = if K::NAME == NoRing::NAME { IoOperation::LogWrite } else { IoOperation::LogSync };
     world.io.set_fault_hook(Some(Box::new(
         move |operation, result| {
             if operation == failing { -libc::EIO } else { result }
@@ -959,11 +959,11 @@ fn where_the_flag_is_rejected_each_write_is_synced<K: Kind>() {
 
 /// A signal or a cancelled operation says nothing about the disk.
 fn an_interrupted_write_is_made_again<K: Kind>() {
-    let scratch = Scratch::new("interrupted");
-    let (mut world, log) = World::<K>::with_log(&scratch, Syncs::On);
+    let scratch = ScratchDir::new("interrupted");
+    let (mut world, log) = World::<K>::with_log(&scratch, SyncPolicy::On);
     let mut count = 0;
     world.io.set_fault_hook(Some(Box::new(move |operation, result| match operation {
-        Operation::LogWrite | Operation::LogSync => {
+        IoOperation::LogWrite | IoOperation::LogSync => {
             count += 1;
             match count % 4 {
                 0 => -libc::EINTR,
@@ -984,8 +984,8 @@ fn an_interrupted_write_is_made_again<K: Kind>() {
 
 fn a_failed_or_short_write_is_final<K: Kind>() {
     for result in [-libc::EIO, 4096, 0] {
-        let scratch = Scratch::new("failure");
-        let (mut world, log) = World::<K>::with_log(&scratch, Syncs::On);
+        let scratch = ScratchDir::new("failure");
+        let (mut world, log) = World::<K>::with_log(&scratch, SyncPolicy::On);
         log.create_segment(1, 1 << 20).expect("creates");
         // Pick the write by its length, because the disk completes writes in any order.
         world.io.set_fault_hook(Some(Box::new(move |_, real| if real == 12_288 { result } else { real })));
@@ -1006,8 +1006,8 @@ fn a_failed_or_short_write_is_final<K: Kind>() {
 }
 
 fn a_write_to_no_segment_fails<K: Kind>() {
-    let scratch = Scratch::new("absent");
-    let (mut world, _) = World::<K>::with_log(&scratch, Syncs::On);
+    let scratch = ScratchDir::new("absent");
+    let (mut world, _) = World::<K>::with_log(&scratch, SyncPolicy::On);
     log_write(&mut world, 9, 0, 1, 4096);
     match world.next() {
         Completion::LogFailed { token: 9, error } => assert_eq!(error.kind(), ErrorKind::NotFound),
@@ -1021,8 +1021,8 @@ fn make_segment<K: Kind>(world: &mut World<K>, number: u64, bytes: u64) {
 }
 
 fn segments_that_cannot_be_made_are_reported<K: Kind>() {
-    let scratch = Scratch::new("prepare");
-    let (mut world, log) = World::<K>::with_log(&scratch, Syncs::On);
+    let scratch = ScratchDir::new("prepare");
+    let (mut world, log) = World::<K>::with_log(&scratch, SyncPolicy::On);
     log.create_segment(7, 4096).expect("creates");
     make_segment(&mut world, 7, 4096);
     match world.next() {
@@ -1045,7 +1045,7 @@ fn segments_that_cannot_be_made_are_reported<K: Kind>() {
 fn a_killed_process_can_be_started_again<K: Kind>() {
     const CHILD: &str = "ETCHD_TEST_KILLED_CHILD";
     if let Some(path) = std::env::var_os(CHILD) {
-        let options = DiskOptions { data_dir: path.into(), wal_dir: None, syncs: Syncs::On };
+        let options = DiskOptions { data_dir: path.into(), wal_dir: None, syncs: SyncPolicy::On };
         let data = DataDirectory::open(&options).expect("opens");
         data.log().create_segment(1, 1 << 20).expect("creates");
         let listener = loopback();
@@ -1057,7 +1057,7 @@ fn a_killed_process_can_be_started_again<K: Kind>() {
             drop(world.next());
         }
     }
-    let scratch = Scratch::new("killed");
+    let scratch = ScratchDir::new("killed");
     let options = scratch.options();
     let mut child = Command::new(std::env::current_exe().expect("this test"))
         .arg(format!("reactor::tests::{}::a_killed_process_can_be_started_again", K::NAME))
@@ -1115,8 +1115,8 @@ fn passwords_are_checked_behind_the_loops_back<K: Kind>() {
 #[test]
 fn fast_paths_are_named() {
     fn in_use<K: Kind>() -> Vec<&'static str> {
-        let scratch = Scratch::new("paths");
-        let (world, _) = World::<K>::with_log(&scratch, Syncs::On);
+        let scratch = ScratchDir::new("paths");
+        let (world, _) = World::<K>::with_log(&scratch, SyncPolicy::On);
         world.io.fast_paths().into_iter().filter(|path| path.1).map(|path| path.0).collect()
     }
     let whole = ["multishot receive", "buffer rings", "MSG_RING", "deferred task work"];

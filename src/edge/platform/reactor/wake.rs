@@ -3,7 +3,7 @@
 //! Owns: the sleep state of one loop, and its eventfd.
 //! Takes: wakes from any thread.
 //! Gives: whether the loop may sleep, and whether and why it was woken.
-//! Always true: a wake is never lost (see [`Sleep`]).
+//! Always true: a wake is never lost (see [`SleepState`]).
 //! Not here: the work that the loop was woken for.
 
 use std::fs::File;
@@ -12,9 +12,9 @@ use std::os::fd::{AsFd, BorrowedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use crate::io::{Wake, Waker};
+use crate::io::{WakeBackend, Waker};
 use crate::os::system;
-use etchd_stdx::mesh::Sleep;
+use etchd_stdx::mesh::SleepState;
 use etchd_stdx::mesh::notice::{CALLED, NUDGED};
 
 /// The value of `LoopWake::ring` if the loop has no ring that accepts messages.
@@ -22,7 +22,7 @@ const NO_RING: RawFd = -1;
 
 /// The state that a loop shares with the threads that wake it.
 pub(crate) struct LoopWake {
-    sleep: Sleep,
+    sleep: SleepState,
     event: File,
     /// The descriptor of the loop's ring, if it accepts messages.
     ring: AtomicI32,
@@ -30,7 +30,7 @@ pub(crate) struct LoopWake {
 
 /// Why the loop was woken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Woken {
+pub(crate) struct WakeReasons {
     /// True if a [`Waker`] that the loop has handed out was used.
     pub(crate) called: bool,
     /// True if one of the reactor's own threads has results.
@@ -38,14 +38,14 @@ pub(crate) struct Woken {
 }
 
 /// The waker for the reactor's own threads.
-struct Nudge(Arc<LoopWake>);
+struct InternalWaker(Arc<LoopWake>);
 
 impl LoopWake {
     /// `ring` is the descriptor of the loop's ring, if it accepts messages from other rings.
     pub(crate) fn new(ring: Option<RawFd>) -> io::Result<Arc<LoopWake>> {
         let event = File::from(system::event()?);
         let ring = AtomicI32::new(ring.unwrap_or(NO_RING));
-        Ok(Arc::new(LoopWake { sleep: Sleep::new(), event, ring }))
+        Ok(Arc::new(LoopWake { sleep: SleepState::new(), event, ring }))
     }
 
     /// Returns the waker for threads outside of the reactor.
@@ -55,7 +55,7 @@ impl LoopWake {
 
     /// Returns the waker for the reactor's own threads. It causes no [`crate::io::Completion::Woken`].
     pub(crate) fn nudger(self: &Arc<Self>) -> Waker {
-        Waker::new(Arc::new(Nudge(self.clone())))
+        Waker::new(Arc::new(InternalWaker(self.clone())))
     }
 
     /// Returns the eventfd. With edge-triggered readiness, its count need not be read.
@@ -69,9 +69,9 @@ impl LoopWake {
     }
 
     /// Notes that the loop is awake, and returns why it was woken since the last call.
-    pub(crate) fn awake(&self) -> Woken {
+    pub(crate) fn awake(&self) -> WakeReasons {
         let notices = self.sleep.awake();
-        Woken { called: notices & CALLED != 0, nudged: notices & NUDGED != 0 }
+        WakeReasons { called: notices & CALLED != 0, nudged: notices & NUDGED != 0 }
     }
 
     /// Notes that the ring is gone, so that it is sent no more messages.
@@ -85,7 +85,7 @@ impl LoopWake {
     }
 }
 
-impl Wake for LoopWake {
+impl WakeBackend for LoopWake {
     fn wake(&self) {
         if self.sleep.notify(CALLED) {
             self.end_sleep();
@@ -108,7 +108,7 @@ impl Wake for LoopWake {
     }
 }
 
-impl Wake for Nudge {
+impl WakeBackend for InternalWaker {
     fn wake(&self) {
         if self.0.sleep.notify(NUDGED) {
             self.0.end_sleep();
@@ -138,13 +138,13 @@ mod tests {
         let (caller, nudger) = (wake.waker(), wake.nudger());
         nudger.wake();
         assert!(!wake.try_sleep(), "somebody was before");
-        assert_eq!(wake.awake(), Woken { called: false, nudged: true });
+        assert_eq!(wake.awake(), WakeReasons { called: false, nudged: true });
         assert!(wake.try_sleep());
         caller.wake();
         nudger.wake();
         caller.wake();
-        assert_eq!(wake.awake(), Woken { called: true, nudged: true });
-        assert_eq!(wake.awake(), Woken { called: false, nudged: false });
+        assert_eq!(wake.awake(), WakeReasons { called: true, nudged: true });
+        assert_eq!(wake.awake(), WakeReasons { called: false, nudged: false });
         assert_eq!(count(&wake), 1, "one write for one sleep");
     }
 

@@ -9,10 +9,10 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
 
 pub(super) use super::x509::MALFORMED;
-use super::x509::{Certificate, Fields, Purpose, revoked_serials};
+use super::x509::{Certificate, CertificateFields, CertificatePurpose, revoked_serials};
 
-fn fields(certificate: &[u8]) -> Result<Fields<'_>, String> {
-    Fields::parse(certificate).ok_or_else(|| MALFORMED.to_owned())
+fn fields(certificate: &[u8]) -> Result<CertificateFields<'_>, String> {
+    CertificateFields::parse(certificate).ok_or_else(|| MALFORMED.to_owned())
 }
 
 /// The public key of a certificate.
@@ -25,7 +25,7 @@ pub(super) fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfoDer<'
 
 /// A certificate's validity period, in seconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Validity {
+pub(super) struct ValidityPeriod {
     pub(super) begin: u64,
     pub(super) end: u64,
 }
@@ -34,10 +34,10 @@ pub(super) struct Validity {
 ///
 /// # Errors
 /// The certificate can't be read.
-pub(super) fn validity(certificate: &[u8]) -> Result<Validity, String> {
-    let Fields { not_before, not_after, .. } = fields(certificate)?;
+pub(super) fn validity(certificate: &[u8]) -> Result<ValidityPeriod, String> {
+    let CertificateFields { not_before, not_after, .. } = fields(certificate)?;
     let seconds = |time| u64::try_from(time).unwrap_or(0);
-    Ok(Validity { begin: seconds(not_before), end: seconds(not_after) })
+    Ok(ValidityPeriod { begin: seconds(not_before), end: seconds(not_after) })
 }
 
 /// The common name, or an empty text if there is none.
@@ -64,7 +64,7 @@ pub fn proves_itself(file: &Path, host: IpAddr) -> bool {
     let certificate = fs::read(file).ok().and_then(|pem| CertificateDer::from_pem_slice(&pem).ok());
     let Some(certificate) = certificate else { return false };
     Certificate::parse(&certificate)
-        .is_ok_and(|parsed| Purpose::Server.is_allowed_by(&parsed) && parsed.ip_addresses().contains(&host))
+        .is_ok_and(|parsed| CertificatePurpose::Server.is_allowed_by(&parsed) && parsed.ip_addresses().contains(&host))
 }
 
 /// The serial numbers in a CRL file.

@@ -12,9 +12,9 @@ use rustls::{
     WantsVerifier,
 };
 
-use super::identity::Identity;
-use super::outbound::{Connector, ServerVerifier};
-use super::trust::{Bundle, TrustStore, authorities};
+use super::identity::ReloadingIdentity;
+use super::outbound::{TlsConnector, ServerVerifier};
+use super::trust::{CaBundle, TrustStore, authorities};
 use super::{error_text, suites};
 use crate::net::is_over;
 
@@ -34,25 +34,25 @@ pub struct ClientSettings {
 }
 
 /// Opens encrypted connections to other servers.
-pub struct Client {
+pub struct TlsClient {
     settings: ClientSettings,
     builder: ConfigBuilder<ClientConfig, WantsVerifier>,
-    identity: Option<Arc<Identity>>,
+    identity: Option<Arc<ReloadingIdentity>>,
     /// The CA file's content at startup, since a pipe cannot be read again.
     first: Vec<u8>,
     /// Set up by the first connection, because most programs never use TLS.
-    trust: OnceLock<TrustStore<Connector>>,
+    trust: OnceLock<TrustStore<TlsConnector>>,
 }
 
 /// A connection that encrypts and decrypts its data. The first read or write does the handshake.
 pub type ClientStream<S> = StreamOwned<ClientConnection, S>;
 
-impl Client {
+impl TlsClient {
     /// Reads the files. Connections will use HTTP/2.
     ///
     /// # Errors
     /// The reason why a file can't be used, with Go's text.
-    pub fn new(settings: &ClientSettings) -> Result<Client, String> {
+    pub fn new(settings: &ClientSettings) -> Result<TlsClient, String> {
         let [certificate, key] = &settings.identity;
         let shows_none = certificate.as_os_str().is_empty();
         if shows_none != key.as_os_str().is_empty() {
@@ -72,19 +72,19 @@ impl Client {
         let identity = if shows_none {
             None
         } else {
-            Some(Arc::new(Identity::new(certificate.clone(), key.clone(), Arc::clone(&provider))?))
+            Some(Arc::new(ReloadingIdentity::new(certificate.clone(), key.clone(), Arc::clone(&provider))?))
         };
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| format!("tls: {error}"))?;
-        Ok(Client { settings: settings.clone(), builder, identity, first, trust: OnceLock::new() })
+        Ok(TlsClient { settings: settings.clone(), builder, identity, first, trust: OnceLock::new() })
     }
 
-    fn set_up_trust(&self) -> TrustStore<Connector> {
+    fn set_up_trust(&self) -> TrustStore<TlsConnector> {
         let builder = self.builder.clone();
         let identity = self.identity.clone().map(|identity| identity as Arc<dyn ResolvesClientCert>);
         let make = move |roots| {
-            Connector::new(builder.clone(), ServerVerifier::with(roots, None), identity.clone(), &[b"h2"])
+            TlsConnector::new(builder.clone(), ServerVerifier::with(roots, None), identity.clone(), &[b"h2"])
         };
         if self.settings.trusts_all {
             return TrustStore::fixed(make(None));
@@ -92,15 +92,15 @@ impl Client {
         let named = self.settings.authorities.clone();
         let read = move || {
             let files = named.clone().map_or_else(files_of_variables, |file| vec![file]);
-            let mut all = Bundle::default();
-            for bundle in files.iter().filter_map(|file| read_again(file)).map(|pem| Bundle::parse(&pem)) {
+            let mut all = CaBundle::default();
+            for bundle in files.iter().filter_map(|file| read_again(file)).map(|pem| CaBundle::parse(&pem)) {
                 all.is_partial |= bundle.is_partial;
                 all.certificates.extend(bundle.certificates);
             }
             all
         };
         let initial =
-            [Bundle::parse(&plain_text(self.first.clone())).certificates, read().certificates].concat();
+            [CaBundle::parse(&plain_text(self.first.clone())).certificates, read().certificates].concat();
         TrustStore::new(initial, move || Arc::new(read()), Vec::new(), move |roots| make(Some(roots)))
     }
 
@@ -146,7 +146,7 @@ pub fn plain_text(contents: Vec<u8>) -> Vec<u8> {
 
 /// How a client's TLS settings fail to match a server's.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Mismatch {
+pub enum TlsMismatch {
     /// The server responded to the handshake with something other than TLS, or closed the connection.
     ServerIsPlain,
     /// The server responded to a plaintext connection with a TLS alert, or closed it without sending anything.
@@ -160,13 +160,13 @@ pub enum Mismatch {
     ClientRejected,
 }
 
-impl Mismatch {
+impl TlsMismatch {
     /// Classifies a stream error that occurred before the server's first data. Also returns Go's text if it is a
     /// TLS error.
     pub(crate) fn find<S: Read + Write>(
         stream: &ClientStream<S>,
         error: &io::Error,
-    ) -> (Option<Mismatch>, Option<String>) {
+    ) -> (Option<TlsMismatch>, Option<String>) {
         use AlertDescription::{
             AccessDenied, BadCertificate, CertificateExpired, CertificateRequired, CertificateRevoked,
             CertificateUnknown, DecryptError, HandshakeFailure, UnknownCA, UnsupportedCertificate,
@@ -175,15 +175,15 @@ impl Mismatch {
         let of_tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
         let mismatch = match of_tls {
             None if is_over(error) => None,
-            None | Some(Error::InvalidMessage(_)) if !has_hello => Some(Mismatch::ServerIsPlain),
+            None | Some(Error::InvalidMessage(_)) if !has_hello => Some(TlsMismatch::ServerIsPlain),
             // Servers check allowed names and CRLs after the handshake, and then just close the connection.
-            None => Some(Mismatch::ClientRejected),
+            None => Some(TlsMismatch::ClientRejected),
             Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-                Some(Mismatch::UnknownAuthority)
+                Some(TlsMismatch::UnknownAuthority)
             }
             Some(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
                 presented, ..
-            })) => Some(Mismatch::OtherHosts(presented.clone())),
+            })) => Some(TlsMismatch::OtherHosts(presented.clone())),
             Some(Error::AlertReceived(
                 AccessDenied
                 | BadCertificate
@@ -195,7 +195,7 @@ impl Mismatch {
                 | HandshakeFailure
                 | UnknownCA
                 | UnsupportedCertificate,
-            )) if has_hello => Some(Mismatch::ClientRejected),
+            )) if has_hello => Some(TlsMismatch::ClientRejected),
             Some(_) => None,
         };
         (mismatch, of_tls.map(error_text::of))

@@ -4,22 +4,22 @@
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible, PeerMisbehaved};
 
-use super::identity::Identity;
+use super::identity::ReloadingIdentity;
 use super::outbound::PLACEHOLDER;
 use super::x509::ChainError;
 
 /// Why a connection can't be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub struct TlsFailure {
     /// What happened, with Go's text.
     pub error: String,
     /// What the operator can do, if more is known than the error says.
     pub advice: Option<String>,
 }
 
-impl Failure {
+impl TlsFailure {
     /// The failure of a peer connection on which this member presented the certificate of `own`.
-    pub(super) fn of_member(error: &Error, own: &Identity) -> Failure {
+    pub(super) fn of_member(error: &Error, own: &ReloadingIdentity) -> TlsFailure {
         let advice = match error {
             // The alert does not say which of the peer's checks failed. Suggest the list of allowed names, because
             // that has to change when a cluster grows.
@@ -36,13 +36,13 @@ impl Failure {
             ),
             _ => None,
         };
-        Failure { error: of(error), advice }
+        TlsFailure { error: of(error), advice }
     }
 }
 
-impl From<String> for Failure {
-    fn from(error: String) -> Failure {
-        Failure { error, advice: None }
+impl From<String> for TlsFailure {
+    fn from(error: String) -> TlsFailure {
+        TlsFailure { error, advice: None }
     }
 }
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use super::certificate::{self, Validity};
-use super::files::Files;
-use super::settings::Settings;
+use super::certificate::{self, ValidityPeriod};
+use super::files::ReloadedFiles;
+use super::settings::TlsSettings;
 use crate::log;
 use crate::os::clock::Clock;
 
@@ -31,7 +31,7 @@ const DAY_SECONDS: u64 = 24 * 60 * 60;
 
 /// The kind of certificate file, which determines how to renew it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum CertificateFileKind {
     /// The server's own certificate, which it reloads after a change.
     Own,
     /// The server's own auto-generated certificate.
@@ -40,14 +40,14 @@ enum Kind {
     Authorities,
 }
 
-impl Kind {
+impl CertificateFileKind {
     fn advice(self) -> &'static str {
         match self {
-            Kind::Own => "replace the certificate and key files; the server reloads them automatically",
-            Kind::Generated => {
+            CertificateFileKind::Own => "replace the certificate and key files; the server reloads them automatically",
+            CertificateFileKind::Generated => {
                 "remove the certificate and key files, and restart the server to generate new ones"
             }
-            Kind::Authorities => {
+            CertificateFileKind::Authorities => {
                 "add the new CA certificate to the file on every member, then renew the certificates that the old CA signed"
             }
         }
@@ -56,14 +56,14 @@ impl Kind {
 
 /// Certificates in use: the prefix of their flags (empty or `peer-`), the files, and whether the certificate is
 /// auto-generated.
-pub type Used<'a> = (&'static str, &'a Settings, bool);
+pub type CertificatesInUse<'a> = (&'static str, &'a TlsSettings, bool);
 
 /// The warnings that startup would log: one for each certificate that has expired or expires soon.
-pub fn warnings<'a>(used: impl Iterator<Item = Used<'a>>) -> Vec<String> {
+pub fn warnings<'a>(used: impl Iterator<Item = CertificatesInUse<'a>>) -> Vec<String> {
     let now = Clock.unix_time().as_secs();
-    let warning = |mut file: Watched| {
-        let (events, Validity { end, .. }) = (file.look(now)?, file.validity?);
-        let Watched { flag, path, kind, .. } = &file;
+    let warning = |mut file: WatchedFile| {
+        let (events, ValidityPeriod { end, .. }) = (file.look(now)?, file.validity?);
+        let WatchedFile { flag, path, kind, .. } = &file;
         let ends = log::timestamp(end, 0);
         let (path, text, advice) = (path.display(), events.text(), kind.advice());
         Some(format!("--{flag} {path}, valid until {ends}: {text}; {advice}"))
@@ -83,8 +83,8 @@ impl CertificateEnds {
     }
 
     /// Starts monitoring these files.
-    pub fn watch<'a>(used: impl Iterator<Item = Used<'a>>) -> Arc<CertificateEnds> {
-        let mut files: Vec<Watched> = used.flat_map(watched).collect();
+    pub fn watch<'a>(used: impl Iterator<Item = CertificatesInUse<'a>>) -> Arc<CertificateEnds> {
+        let mut files: Vec<WatchedFile> = used.flat_map(watched).collect();
         let ends = files.iter().map(|file| (file.flag.clone(), AtomicU64::new(0))).collect();
         let ends = Arc::new(CertificateEnds(ends));
         if files.is_empty() {
@@ -105,7 +105,7 @@ impl CertificateEnds {
         ends
     }
 
-    fn look(&self, files: &mut [Watched]) {
+    fn look(&self, files: &mut [WatchedFile]) {
         let now = Clock.unix_time().as_secs();
         for (file, (_, end)) in files.iter_mut().zip(&self.0) {
             if let Some(events) = file.look(now) {
@@ -117,13 +117,13 @@ impl CertificateEnds {
 }
 
 /// A monitored file and its warning state.
-struct Watched {
+struct WatchedFile {
     flag: String,
     path: PathBuf,
-    kind: Kind,
-    files: Files<Validity>,
+    kind: CertificateFileKind,
+    files: ReloadedFiles<ValidityPeriod>,
     /// The validity of the certificate that is in use.
-    validity: Option<Validity>,
+    validity: Option<ValidityPeriod>,
     /// The time of the last warning about it.
     warned: Option<u64>,
 }
@@ -146,26 +146,26 @@ impl ExpiryEvent {
     }
 }
 
-fn watched((prefix, settings, is_generated): Used<'_>) -> Vec<Watched> {
-    let own = if is_generated { Kind::Generated } else { Kind::Own };
+fn watched((prefix, settings, is_generated): CertificatesInUse<'_>) -> Vec<WatchedFile> {
+    let own = if is_generated { CertificateFileKind::Generated } else { CertificateFileKind::Own };
     let [outgoing, _] = &settings.outgoing;
     let files = [
         ("cert-file", Some(&settings.certificate), own),
         ("client-cert-file", Some(outgoing), own),
-        ("trusted-ca-file", settings.authorities.as_ref(), Kind::Authorities),
+        ("trusted-ca-file", settings.authorities.as_ref(), CertificateFileKind::Authorities),
     ];
     let given = files
         .into_iter()
         .filter_map(|(flag, path, kind)| Some((flag, path?, kind)))
         .filter(|file| !file.1.as_os_str().is_empty());
-    given.map(|(flag, path, kind)| Watched::new(format!("{prefix}{flag}"), path.clone(), kind)).collect()
+    given.map(|(flag, path, kind)| WatchedFile::new(format!("{prefix}{flag}"), path.clone(), kind)).collect()
 }
 
-impl Watched {
-    fn new(flag: String, path: PathBuf, kind: Kind) -> Watched {
-        let files = Files::new(vec![path.clone()], move |contents| validity(&contents[0], kind));
+impl WatchedFile {
+    fn new(flag: String, path: PathBuf, kind: CertificateFileKind) -> WatchedFile {
+        let files = ReloadedFiles::new(vec![path.clone()], move |contents| validity(&contents[0], kind));
         let validity = files.get().0.ok().map(|validity| *validity);
-        Watched { flag, path, kind, files, validity, warned: None }
+        WatchedFile { flag, path, kind, files, validity, warned: None }
     }
 
     /// Reloads the file if it has changed, and returns the event to log, if any.
@@ -192,7 +192,7 @@ impl Watched {
     }
 
     fn log(&self, events: ExpiryEvent, now: u64) {
-        let Some(Validity { end, .. }) = self.validity else { return };
+        let Some(ValidityPeriod { end, .. }) = self.validity else { return };
         let (flag, file, what_to_do) = (&self.flag, self.path.display(), self.kind.advice());
         let ends = log::timestamp(end, 0);
         match events {
@@ -206,19 +206,19 @@ impl Watched {
     }
 }
 
-fn is_due(validity: &Validity, now: u64) -> bool {
+fn is_due(validity: &ValidityPeriod, now: u64) -> bool {
     let lifetime = validity.end.saturating_sub(validity.begin);
     validity.end.saturating_sub(now) < WARNING_SECONDS.min(lifetime / LIFETIME_DIVISOR).max(1)
 }
 
 /// The validity of the certificate in a PEM file that expires first. Expired CAs are ignored unless all have
 /// expired, because they may be left over from the last rotation.
-fn validity(contents: &[u8], kind: Kind) -> Result<Validity, String> {
+fn validity(contents: &[u8], kind: CertificateFileKind) -> Result<ValidityPeriod, String> {
     let certificates = CertificateDer::pem_slice_iter(contents).filter_map(Result::ok);
-    let all: Vec<Validity> =
+    let all: Vec<ValidityPeriod> =
         certificates.filter_map(|certificate| certificate::validity(&certificate).ok()).collect();
     let now = Clock.unix_time().as_secs();
-    let lasting = all.iter().filter(|validity| kind != Kind::Authorities || validity.end > now);
+    let lasting = all.iter().filter(|validity| kind != CertificateFileKind::Authorities || validity.end > now);
     let first = lasting.min_by_key(|validity| validity.end);
     first
         .or_else(|| all.iter().max_by_key(|validity| validity.end))
@@ -232,13 +232,13 @@ mod tests {
 
     const NOW: u64 = 1_800_000_000;
 
-    fn watched(days: u64, left: u64) -> Watched {
+    fn watched(days: u64, left: u64) -> WatchedFile {
         let path = std::env::temp_dir().join("etchd-test-no-certificate");
         let end = NOW + left;
         let begin = end - days * DAY_SECONDS;
-        Watched {
-            validity: Some(Validity { begin, end }),
-            ..Watched::new("cert-file".into(), path, Kind::Own)
+        WatchedFile {
+            validity: Some(ValidityPeriod { begin, end }),
+            ..WatchedFile::new("cert-file".into(), path, CertificateFileKind::Own)
         }
     }
 

@@ -10,37 +10,37 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crate::net::reason;
 
 /// The metadata that shows whether a file has changed: its device, inode, size and ctime.
-type Stamp = (u64, u64, u64, i64, i64);
+type FileStamp = (u64, u64, u64, i64, i64);
 
 /// Builds a value from the contents of the files.
-type Make<T> = dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync;
+type ValueBuilder<T> = dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync;
 
 /// Reads a whole file. Tests inject errors here.
-type Read = fn(&Path) -> io::Result<Vec<u8>>;
+type FileReader = fn(&Path) -> io::Result<Vec<u8>>;
 
 /// A value that is built from the current contents of some files.
-pub(super) struct Files<T> {
+pub(super) struct ReloadedFiles<T> {
     paths: Vec<PathBuf>,
-    make: Box<Make<T>>,
-    last: Mutex<Last<T>>,
+    make: Box<ValueBuilder<T>>,
+    last: Mutex<LastLoad<T>>,
 }
 
-struct Last<T> {
-    stamps: Vec<Option<Stamp>>,
+struct LastLoad<T> {
+    stamps: Vec<Option<FileStamp>>,
     made: Result<Arc<T>, String>,
     /// False if a read failed. Errors such as EMFILE or EIO can go away while the file stays the same.
     was_read: bool,
 }
 
-impl<T> Files<T> {
+impl<T> ReloadedFiles<T> {
     /// Reads the files for the first time.
     pub(super) fn new(
         paths: Vec<PathBuf>,
         make: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync + 'static,
-    ) -> Files<T> {
+    ) -> ReloadedFiles<T> {
         let stamps = paths.iter().map(|path| stamp(path)).collect();
         let last = Mutex::new(load(&paths, stamps, &make, |path| fs::read(path)));
-        Files { paths, make: Box::new(make), last }
+        ReloadedFiles { paths, make: Box::new(make), last }
     }
 
     /// The value for the current contents, and whether the files have changed or become readable since the last
@@ -52,7 +52,7 @@ impl<T> Files<T> {
         self.get_with(|path| fs::read(path))
     }
 
-    fn get_with(&self, read: Read) -> (Result<Arc<T>, String>, bool) {
+    fn get_with(&self, read: FileReader) -> (Result<Arc<T>, String>, bool) {
         // Read the metadata first, so that the next call notices a file that changes during the read.
         let stamps: Vec<_> = self.paths.iter().map(|path| stamp(path)).collect();
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
@@ -65,10 +65,10 @@ impl<T> Files<T> {
     }
 }
 
-fn load<T>(paths: &[PathBuf], stamps: Vec<Option<Stamp>>, make: &Make<T>, read: Read) -> Last<T> {
+fn load<T>(paths: &[PathBuf], stamps: Vec<Option<FileStamp>>, make: &ValueBuilder<T>, read: FileReader) -> LastLoad<T> {
     let read = |path: &PathBuf| read(path).map_err(|error| open_error(path, &error));
     let contents: Result<Vec<_>, String> = paths.iter().map(read).collect();
-    Last {
+    LastLoad {
         stamps,
         was_read: contents.is_ok(),
         made: contents.and_then(|contents| make(&contents)).map(Arc::new),
@@ -80,7 +80,7 @@ pub(super) fn open_error(path: &Path, error: &io::Error) -> String {
     format!("open {}: {}", path.display(), reason(error))
 }
 
-fn stamp(path: &Path) -> Option<Stamp> {
+fn stamp(path: &Path) -> Option<FileStamp> {
     let metadata = fs::metadata(path).ok()?;
     Some((metadata.dev(), metadata.ino(), metadata.size(), metadata.ctime(), metadata.ctime_nsec()))
 }
@@ -88,15 +88,15 @@ fn stamp(path: &Path) -> Option<Stamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::Scratch;
+    use crate::disk::ScratchDir;
 
     #[test]
     fn a_read_error_is_reported_once_and_not_cached() {
-        let scratch = Scratch::new("tls-read-error");
+        let scratch = ScratchDir::new("tls-read-error");
         let path = scratch.0.join("crl");
-        let files = Files::new(vec![path.clone()], |contents| Ok(contents[0].len()));
+        let files = ReloadedFiles::new(vec![path.clone()], |contents| Ok(contents[0].len()));
         fs::write(&path, "new").expect("writes");
-        let failing: Read = |_| Err(io::Error::from_raw_os_error(libc::EMFILE));
+        let failing: FileReader = |_| Err(io::Error::from_raw_os_error(libc::EMFILE));
         assert!(matches!(files.get_with(failing), (Err(_), true)));
         assert!(matches!(files.get_with(failing), (Err(_), false)));
         assert_eq!(files.get(), (Ok(Arc::new(3)), true));

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use rustls::Error;
 use rustls::server::UnbufferedServerConnection;
 
-use super::error_text::Failure;
-use super::records::{self, Run};
-use super::server::Server;
-use etchd_stdx::slab::Key;
+use super::error_text::TlsFailure;
+use super::records::{self, RecordOutcome};
+use super::server::TlsServer;
+use etchd_stdx::slab::SlabKey;
 
 /// A handshake in progress.
 pub(super) struct Handshake {
     /// The key of the connection.
-    pub(super) key: Key,
+    pub(super) key: SlabKey,
     /// The address of the client, for the log.
     pub(super) client: Option<SocketAddr>,
     /// Unprocessed bytes from the client.
@@ -24,14 +24,14 @@ pub(super) struct Handshake {
 }
 
 /// The result of processing the available bytes.
-pub(super) struct Step {
+pub(super) struct HandshakeStep {
     /// Bytes that have to be sent in any case.
     pub(super) output: Vec<u8>,
-    pub(super) state: State,
+    pub(super) state: HandshakeState,
 }
 
 /// The progress of a handshake.
-pub(super) enum State {
+pub(super) enum HandshakeState {
     /// The handshake waits for the client.
     Waiting,
     /// The handshake is complete.
@@ -44,52 +44,52 @@ pub(super) enum State {
         common_name: Option<Arc<str>>,
     },
     /// The handshake has failed for this reason.
-    Failed(Failure),
+    Failed(TlsFailure),
 }
 
 impl Handshake {
     /// Does the expensive work for the bytes that the client has sent. [`Handshake::admit`] has to follow.
-    pub(super) fn advance(&mut self, server: &Server) -> Step {
+    pub(super) fn advance(&mut self, server: &TlsServer) -> HandshakeStep {
         let mut output = Vec::new();
         let state = match self.try_advance(server, &mut output) {
             Ok(state) => state,
-            Err(error) => State::Failed(server.failure(&error)),
+            Err(error) => HandshakeState::Failed(server.failure(&error)),
         };
-        Step { output, state }
+        HandshakeStep { output, state }
     }
 
-    fn try_advance(&mut self, server: &Server, output: &mut Vec<u8>) -> Result<State, Error> {
+    fn try_advance(&mut self, server: &TlsServer, output: &mut Vec<u8>) -> Result<HandshakeState, Error> {
         let connection = match &mut self.connection {
             Some(connection) => connection,
             none => none.insert(Box::new(server.begin()?)),
         };
         let mut plain = Vec::new();
-        let Run { used, is_over, error } = records::run(connection, &mut self.input, &mut plain, output);
+        let RecordOutcome { used, is_over, error } = records::run(connection, &mut self.input, &mut plain, output);
         self.input.drain(..used);
         if let Some(error) = error {
             return Err(error);
         }
         if connection.is_handshaking() {
-            return Ok(State::Waiting);
+            return Ok(HandshakeState::Waiting);
         }
-        Ok(State::Done { plain, is_over, common_name: None })
+        Ok(HandshakeState::Done { plain, is_over, common_name: None })
     }
 
     /// True if [`Handshake::admit`] may wait for a name server.
-    pub(super) fn needs_lookup(&self, server: &Server, step: &Step) -> bool {
+    pub(super) fn needs_lookup(&self, server: &TlsServer, step: &HandshakeStep) -> bool {
         let Some(connection) = &self.connection else { return false };
-        matches!(step.state, State::Done { .. })
+        matches!(step.state, HandshakeState::Done { .. })
             && server.needs_lookup(connection, self.client.map(|client| client.ip()))
     }
 
     /// Decides whether to accept the client, if `step` has completed its handshake.
-    pub(super) fn admit(&mut self, server: &Server, mut step: Step) -> Step {
-        if let (State::Done { common_name, .. }, Some(connection)) = (&mut step.state, &mut self.connection) {
+    pub(super) fn admit(&mut self, server: &TlsServer, mut step: HandshakeStep) -> HandshakeStep {
+        if let (HandshakeState::Done { common_name, .. }, Some(connection)) = (&mut step.state, &mut self.connection) {
             match server.admit(connection, self.client.map(|client| client.ip())) {
                 Ok(name) => *common_name = name,
                 Err(rejection) => {
                     records::close(connection, &mut self.input, &mut step.output);
-                    step.state = State::Failed(rejection.into_text().into());
+                    step.state = HandshakeState::Failed(rejection.into_text().into());
                 }
             }
         }

@@ -13,21 +13,21 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use super::certificate;
-use super::files::Files;
-use etchd_state::credentials::pem::{self, Mistake, Wanted};
+use super::files::ReloadedFiles;
+use etchd_state::credentials::pem::{self, PemMismatch, ExpectedPem};
 
 /// The keys that rustls signs with. etcd also accepts 1024-bit RSA.
 const KEYS: &str = "RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
 
 /// Gives each handshake the newest certificate and key. A pair that can't be used is logged, and the last
 /// good pair stays in use. This happens for a moment whenever an operator replaces the two files.
-pub(super) struct Identity {
-    files: Files<CertifiedKey>,
+pub(super) struct ReloadingIdentity {
+    files: ReloadedFiles<CertifiedKey>,
     paths: [PathBuf; 2],
     good: Mutex<Arc<CertifiedKey>>,
 }
 
-impl Identity {
+impl ReloadingIdentity {
     /// Reads both files.
     ///
     /// # Errors
@@ -36,11 +36,11 @@ impl Identity {
         certificate: PathBuf,
         key: PathBuf,
         provider: Arc<CryptoProvider>,
-    ) -> Result<Identity, String> {
+    ) -> Result<ReloadingIdentity, String> {
         let paths = [certificate, key];
-        let files = Files::new(paths.to_vec(), move |contents| pair(&contents[0], &contents[1], &provider));
+        let files = ReloadedFiles::new(paths.to_vec(), move |contents| pair(&contents[0], &contents[1], &provider));
         let good = Mutex::new(files.get().0?);
-        Ok(Identity { files, paths, good })
+        Ok(ReloadingIdentity { files, paths, good })
     }
 
     /// The common name of the certificate that was loaded last.
@@ -67,13 +67,13 @@ impl Identity {
     }
 }
 
-impl ResolvesServerCert for Identity {
+impl ResolvesServerCert for ReloadingIdentity {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.newest())
     }
 }
 
-impl ResolvesClientCert for Identity {
+impl ResolvesClientCert for ReloadingIdentity {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.newest())
     }
@@ -85,9 +85,9 @@ impl ResolvesClientCert for Identity {
 
 /// Presents the certificate that an identity loaded last, without touching its files.
 #[derive(Debug)]
-pub(super) struct Cached(pub(super) Arc<Identity>);
+pub(super) struct CachedIdentity(pub(super) Arc<ReloadingIdentity>);
 
-impl ResolvesClientCert for Cached {
+impl ResolvesClientCert for CachedIdentity {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.0.good.lock().unwrap_or_else(PoisonError::into_inner)))
     }
@@ -97,7 +97,7 @@ impl ResolvesClientCert for Cached {
     }
 }
 
-impl fmt::Debug for Identity {
+impl fmt::Debug for ReloadingIdentity {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Identity").field("paths", &self.paths).finish_non_exhaustive()
     }
@@ -139,7 +139,7 @@ fn no_certificate(contents: &[u8]) -> String {
         }
         _ => "failed to find \"CERTIFICATE\" PEM block in certificate input".to_owned() + &skipped(&labels),
     };
-    format!("tls: {what}: {}", Mistake::find(contents, Wanted::Certificate).unwrap_or(Mistake::Corrupt))
+    format!("tls: {what}: {}", PemMismatch::find(contents, ExpectedPem::Certificate).unwrap_or(PemMismatch::Corrupt))
 }
 
 /// Go's error text for a file without a private key, and the cause.
@@ -158,7 +158,7 @@ fn no_key(contents: &[u8]) -> String {
                 + &skipped(&labels)
         }
     };
-    format!("tls: {what}: {}", Mistake::find(contents, Wanted::PrivateKey).unwrap_or(Mistake::Corrupt))
+    format!("tls: {what}: {}", PemMismatch::find(contents, ExpectedPem::PrivateKey).unwrap_or(PemMismatch::Corrupt))
 }
 
 fn skipped(labels: &[String]) -> String {

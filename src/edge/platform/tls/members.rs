@@ -14,21 +14,21 @@ use std::thread::Builder;
 use rustls::client::ResolvesClientCert;
 use rustls::{ClientConfig, ClientConnection};
 
-use super::error_text::Failure;
-use super::identity::{Cached, Identity};
-use super::outbound::{Connector, ServerVerifier};
-use super::outbox::Outbox;
-use super::server::{Server, versions};
-use super::settings::{Callers, Settings};
+use super::error_text::TlsFailure;
+use super::identity::{CachedIdentity, ReloadingIdentity};
+use super::outbound::{TlsConnector, ServerVerifier};
+use super::outbox::EncryptedOutbox;
+use super::server::{TlsServer, versions};
+use super::settings::{ListenerKind, TlsSettings};
 use super::suites;
 use super::trust::TrustStore;
-use super::verifier::Allowed;
+use super::verifier::AllowedNames;
 use etchd_consensus::cluster::urls;
 
 /// The certificate that a member presents to its peers, and the rules for accepting theirs.
-pub struct Members {
-    server: Arc<Server>,
-    outgoing: Arc<Outgoing>,
+pub struct PeerTls {
+    server: Arc<TlsServer>,
+    outgoing: Arc<OutgoingPeerTls>,
     /// Wakes the thread that reloads `outgoing`. The thread starts on first use, and exits with this sender.
     reloader: Option<SyncSender<()>>,
     /// The name that the certificates of all members have to contain; `None` if each has to contain its own
@@ -37,36 +37,36 @@ pub struct Members {
 }
 
 /// The certificate and the CAs for outgoing connections.
-struct Outgoing {
-    identity: Arc<Identity>,
-    client: TrustStore<Connector>,
+struct OutgoingPeerTls {
+    identity: Arc<ReloadingIdentity>,
+    client: TrustStore<TlsConnector>,
 }
 
-impl Outgoing {
+impl OutgoingPeerTls {
     fn reload(&self) {
         self.identity.newest();
         self.client.get();
     }
 }
 
-impl Members {
+impl PeerTls {
     /// Reads the files. With `is_generated` (`--peer-auto-tls`), the members use self-signed certificates, which
     /// are not verified.
     ///
     /// # Errors
     /// The reason why a file can't be used, with the text of etcd or of Go.
-    pub fn new(settings: &Settings, is_generated: bool) -> Result<Members, String> {
-        let server = Server::of(settings, Callers::Members)?;
+    pub fn new(settings: &TlsSettings, is_generated: bool) -> Result<PeerTls, String> {
+        let server = TlsServer::of(settings, ListenerKind::Members)?;
         let provider = suites::provider(&settings.suites)?;
         let [_, identity] = server.identities();
         let builder = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&versions(settings))
             .map_err(|error| format!("tls: {error}"))?;
-        let allowed = Allowed::new(settings, Callers::Members);
-        let shown = Arc::new(Cached(Arc::clone(&identity))) as Arc<dyn ResolvesClientCert>;
+        let allowed = AllowedNames::new(settings, ListenerKind::Members);
+        let shown = Arc::new(CachedIdentity(Arc::clone(&identity))) as Arc<dyn ResolvesClientCert>;
         let make = move |roots| {
             let verifier = ServerVerifier::with(roots, Some(allowed.clone()));
-            Connector::new(builder.clone(), verifier, Some(Arc::clone(&shown)), &[])
+            TlsConnector::new(builder.clone(), verifier, Some(Arc::clone(&shown)), &[])
         };
         let client = match is_generated {
             true => TrustStore::fixed(make(None)),
@@ -74,13 +74,13 @@ impl Members {
                 TrustStore::of_settings(settings, server.identities().into(), move |roots| make(Some(roots)))?
             }
         };
-        let outgoing = Arc::new(Outgoing { identity, client });
+        let outgoing = Arc::new(OutgoingPeerTls { identity, client });
         outgoing.reload();
-        Ok(Members { server: Arc::new(server), outgoing, reloader: None, name: None })
+        Ok(PeerTls { server: Arc::new(server), outgoing, reloader: None, name: None })
     }
 
     /// The configuration for connections from other members.
-    pub fn server(&self) -> &Arc<Server> {
+    pub fn server(&self) -> &Arc<TlsServer> {
         &self.server
     }
 
@@ -109,22 +109,22 @@ impl Members {
     ///
     /// # Errors
     /// The system has no random numbers.
-    pub fn connect(&self, url: &str) -> Result<Tunnel, String> {
+    pub fn connect(&self, url: &str) -> Result<PeerTunnel, String> {
         self.outgoing.reload();
         self.connect_cached(url)
     }
 
-    /// Like [`Members::connect`], but without file I/O, for event loops.
-    pub fn connect_cached(&self, url: &str) -> Result<Tunnel, String> {
+    /// Like [`PeerTls::connect`], but without file I/O, for event loops.
+    pub fn connect_cached(&self, url: &str) -> Result<PeerTunnel, String> {
         let authority = urls::authority(url);
         let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host).trim_matches(['[', ']']);
         let mut session = self.outgoing.client.cached().connect(self.name.as_deref().unwrap_or(host))?;
         // The callers limit what they write.
         session.set_buffer_limit(None);
-        Ok(Tunnel {
+        Ok(PeerTunnel {
             session,
             identity: Arc::clone(&self.outgoing.identity),
-            outbox: Outbox::default(),
+            outbox: EncryptedOutbox::default(),
             is_open: false,
             is_input_closed: false,
         })
@@ -132,10 +132,10 @@ impl Members {
 }
 
 /// The TLS state of one outgoing peer connection. It encrypts and decrypts, but does no I/O.
-pub struct Tunnel {
+pub struct PeerTunnel {
     session: ClientConnection,
-    identity: Arc<Identity>,
-    outbox: Outbox,
+    identity: Arc<ReloadingIdentity>,
+    outbox: EncryptedOutbox,
     is_open: bool,
     /// True after close_notify or an error. rustls consumes no further input then, so it is discarded.
     is_input_closed: bool,
@@ -143,7 +143,7 @@ pub struct Tunnel {
 
 /// The result of received bytes.
 #[derive(Debug, Default)]
-pub struct Received {
+pub struct TunnelInput {
     /// The decrypted data.
     pub plain: Vec<u8>,
     /// True if the handshake has just completed.
@@ -154,14 +154,14 @@ pub struct Received {
     pub records: Option<Vec<u8>>,
 }
 
-impl Tunnel {
+impl PeerTunnel {
     /// True once the handshake has completed.
     #[cfg(any(test, feature = "internals"))]
     pub fn is_open(&self) -> bool {
         self.is_open
     }
 
-    /// Returns the records to send, unless a send is in flight. With `is_awaited`, [`Tunnel::sent`] reports when
+    /// Returns the records to send, unless a send is in flight. With `is_awaited`, [`PeerTunnel::sent`] reports when
     /// they have been sent.
     pub fn records(&mut self, is_awaited: bool) -> Option<Vec<u8>> {
         let mut records = Vec::new();
@@ -175,8 +175,8 @@ impl Tunnel {
     ///
     /// # Errors
     /// The reason why the connection can't be used any more.
-    pub fn receive(&mut self, mut bytes: &[u8]) -> Result<Received, Failure> {
-        let mut received = Received::default();
+    pub fn receive(&mut self, mut bytes: &[u8]) -> Result<TunnelInput, TlsFailure> {
+        let mut received = TunnelInput::default();
         while !bytes.is_empty() && !self.is_input_closed {
             // This stays set if either call fails.
             self.is_input_closed = true;
@@ -184,7 +184,7 @@ impl Tunnel {
             let state = self
                 .session
                 .process_new_packets()
-                .map_err(|error| Failure::of_member(&error, &self.identity))?;
+                .map_err(|error| TlsFailure::of_member(&error, &self.identity))?;
             self.is_input_closed = state.peer_has_closed();
             received.is_over = state.peer_has_closed();
             let mut reader = self.session.reader();
@@ -212,7 +212,7 @@ impl Tunnel {
         self.write_pieces(&[plain])
     }
 
-    /// Like [`Tunnel::write`], for data in several pieces, which share their records.
+    /// Like [`PeerTunnel::write`], for data in several pieces, which share their records.
     pub fn write_pieces(&mut self, pieces: &[impl AsRef<[u8]>]) -> Result<Option<Vec<u8>>, String> {
         let slices: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece.as_ref())).collect();
         // The buffer has no limit, so a short write is a failure too.

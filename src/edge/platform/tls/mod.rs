@@ -37,18 +37,18 @@ mod verifier;
 mod x509;
 
 pub use certificate::proves_itself;
-pub use client::{Client, ClientSettings, ClientStream, Mismatch, plain_text, read_again};
-pub use error_text::{Failure, of_certificate as certificate_error_text, quoted};
-pub use expiry::{CertificateEnds, Used, warnings};
+pub use client::{TlsClient, ClientSettings, ClientStream, TlsMismatch, plain_text, read_again};
+pub use error_text::{TlsFailure, of_certificate as certificate_error_text, quoted};
+pub use expiry::{CertificateEnds, CertificatesInUse, warnings};
 pub use generated::generate;
-pub use members::{Members, Received, Tunnel};
+pub use members::{PeerTls, TunnelInput, PeerTunnel};
 pub use outbound::ServerVerifier;
 pub use preflight::{check_crl, has_invalid_server_name, rejected_by_peers, unusable_cas};
-pub use server::Server;
-pub use settings::{Settings, Version};
-pub use shard::{Clients, Event, Security};
+pub use server::TlsServer;
+pub use settings::{TlsSettings, TlsVersion};
+pub use shard::{TlsClients, TlsEvent, ListenerSecurity};
 pub use suites::{check as check_suites, missing as missing_suites};
-pub use threads::{HandshakeThreads, Secure};
+pub use threads::{HandshakeThreads, ShardTls};
 pub use trust::StartupCas;
 #[cfg(feature = "internals")]
 pub use x509::revoked_serials;

@@ -13,33 +13,33 @@ use rustls::{
     SignatureScheme, WantsVerifier,
 };
 
-use super::verifier::{self, Allowed};
-use super::x509::{Purpose, Roots};
+use super::verifier::{self, AllowedNames};
+use super::x509::{CertificatePurpose, TrustRoots};
 use super::{certificate, error_text};
 
 /// Stands in for a host that rustls rejects as a server name. An IP address is never sent as SNI.
 pub(super) const PLACEHOLDER: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 /// A client configuration with its verifier, which rustls does not expose.
-pub(super) struct Connector {
+pub(super) struct TlsConnector {
     pub(super) config: Arc<ClientConfig>,
     verifier: ServerVerifier,
 }
 
-impl Connector {
+impl TlsConnector {
     pub(super) fn new(
         builder: ConfigBuilder<ClientConfig, WantsVerifier>,
         verifier: ServerVerifier,
         identity: Option<Arc<dyn ResolvesClientCert>>,
         protocols: &[&[u8]],
-    ) -> Connector {
+    ) -> TlsConnector {
         let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier.clone()));
         let mut config = match identity {
             None => builder.with_no_client_auth(),
             Some(identity) => builder.with_client_cert_resolver(identity),
         };
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-        Connector { config: Arc::new(config), verifier }
+        TlsConnector { config: Arc::new(config), verifier }
     }
 
     /// Starts a session with a server that has to prove that it is `host`.
@@ -68,9 +68,9 @@ impl Connector {
 #[derive(Clone)]
 pub struct ServerVerifier {
     /// `None` accepts every certificate, as etcd's members do with generated ones.
-    roots: Option<Arc<Roots>>,
+    roots: Option<Arc<TrustRoots>>,
     /// The allowed names. The certificate must contain one of them besides the host.
-    allowed: Option<Allowed>,
+    allowed: Option<AllowedNames>,
     /// Replaces the name that rustls passes.
     host: Option<String>,
     algorithms: WebPkiSupportedAlgorithms,
@@ -79,10 +79,10 @@ pub struct ServerVerifier {
 impl ServerVerifier {
     /// Trusts these certificates, and skips those that are malformed.
     pub fn new(trusted: &[CertificateDer<'_>]) -> ServerVerifier {
-        ServerVerifier::with(Some(Roots::new(trusted)), None)
+        ServerVerifier::with(Some(TrustRoots::new(trusted)), None)
     }
 
-    pub(super) fn with(roots: Option<Roots>, allowed: Option<Allowed>) -> ServerVerifier {
+    pub(super) fn with(roots: Option<TrustRoots>, allowed: Option<AllowedNames>) -> ServerVerifier {
         let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
         ServerVerifier { roots: roots.map(Arc::new), allowed, host: None, algorithms }
     }
@@ -98,7 +98,7 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
-        let leaf = roots.verify(end_entity, intermediates, verifier::seconds(now), Purpose::Server)?;
+        let leaf = roots.verify(end_entity, intermediates, verifier::seconds(now), CertificatePurpose::Server)?;
         if !leaf.names_host(self.host.as_deref().unwrap_or(&name.to_str())) {
             let (expected, presented) = (name.to_owned(), certificate::host_list(&leaf));
             return Err(CertificateError::NotValidForNameContext { expected, presented }.into());

@@ -5,7 +5,7 @@ use std::mem;
 
 /// The queue of encrypted data of one connection.
 #[derive(Debug, Default)]
-pub(super) struct Outbox {
+pub(super) struct EncryptedOutbox {
     /// `Some` while a send is in flight. The value is true if the session awaits its completion.
     sending: Option<bool>,
     /// Encrypted data queued behind the in-flight send.
@@ -14,7 +14,7 @@ pub(super) struct Outbox {
     is_awaited: bool,
 }
 
-impl Outbox {
+impl EncryptedOutbox {
     /// Takes encrypted bytes and returns those that have to be sent now. `is_awaited` is true if the session
     /// wants to know when they have been sent.
     pub(super) fn push(&mut self, bytes: Vec<u8>, is_awaited: bool) -> Option<Vec<u8>> {
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn records_leave_in_order_and_the_session_hears_of_its_own() {
-        let mut outbox = Outbox::default();
+        let mut outbox = EncryptedOutbox::default();
         assert_eq!(outbox.push(vec![], true), None);
         assert_eq!(outbox.push(vec![1], false), Some(vec![1]));
         assert_eq!(outbox.push(vec![2], true), None);

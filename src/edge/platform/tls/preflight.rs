@@ -1,6 +1,6 @@
 //! Predicts from a member's own settings which TLS connections would fail, with the code that handshakes use.
 //!
-//! A certificate, key or CA file that does not load is left to [`Server::new`](super::Server::new) to report.
+//! A certificate, key or CA file that does not load is left to [`Server::new`](super::TlsServer::new) to report.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,21 +9,21 @@ use std::path::Path;
 use rustls::pki_types::{ServerName, UnixTime};
 
 use super::files::open_error;
-use super::settings::Settings;
-use super::trust::{Bundle, startup_cas};
-use super::x509::{Purpose, Roots};
+use super::settings::TlsSettings;
+use super::trust::{CaBundle, startup_cas};
+use super::x509::{CertificatePurpose, TrustRoots};
 use super::{certificate, verifier};
-use etchd_consensus::cluster::urls::{self, Scheme};
+use etchd_consensus::cluster::urls::{self, UrlScheme};
 
 /// Checks that the CRL can be read, if any certificate will be compared with it.
 ///
 /// # Errors
 /// Why it can't be read.
-pub fn check_crl(settings: &Settings) -> Result<(), String> {
+pub fn check_crl(settings: &TlsSettings) -> Result<(), String> {
     revoked(settings).map(drop)
 }
 
-fn revoked(settings: &Settings) -> Result<BTreeSet<Vec<u8>>, String> {
+fn revoked(settings: &TlsSettings) -> Result<BTreeSet<Vec<u8>>, String> {
     let Some(path) = settings.revoked.as_ref().filter(|_| settings.requires_client_cert()) else {
         return Ok(BTreeSet::new());
     };
@@ -31,26 +31,26 @@ fn revoked(settings: &Settings) -> Result<BTreeSet<Vec<u8>>, String> {
 }
 
 /// The member's certificate files that a peer with the same CA file and CRL would reject, each with the reason.
-pub fn rejected_by_peers(settings: &Settings) -> Vec<(&Path, String)> {
-    let Ok(roots) = startup_cas(settings).map(Roots::new) else { return Vec::new() };
+pub fn rejected_by_peers(settings: &TlsSettings) -> Vec<(&Path, String)> {
+    let Ok(roots) = startup_cas(settings).map(TrustRoots::new) else { return Vec::new() };
     let check = |path: &Path, purpose| {
         // A pipe can be read only once.
-        let chain = Bundle::parse(&path.is_file().then(|| fs::read(path).ok())??).certificates;
+        let chain = CaBundle::parse(&path.is_file().then(|| fs::read(path).ok())??).certificates;
         if chain.is_empty() {
             return None;
         }
         match verifier::verify_chain(&roots, &chain, UnixTime::now(), purpose) {
             Err(error) => Some(error.to_string()),
             // Only the accepting side reads the CRL.
-            Ok(()) if purpose == Purpose::Client => {
+            Ok(()) if purpose == CertificatePurpose::Client => {
                 certificate::check_revocation(&chain, &revoked(settings).ok()?).err()
             }
             Ok(()) => None,
         }
     };
-    let mut uses = vec![(settings.certificate.as_path(), Purpose::Server)];
+    let mut uses = vec![(settings.certificate.as_path(), CertificatePurpose::Server)];
     if settings.requires_client_cert() {
-        uses.push((settings.outgoing_files()[0], Purpose::Client));
+        uses.push((settings.outgoing_files()[0], CertificatePurpose::Client));
     }
     let mut rejected: Vec<_> =
         uses.into_iter().filter_map(|(path, purpose)| Some((path, check(path, purpose)?))).collect();
@@ -59,15 +59,15 @@ pub fn rejected_by_peers(settings: &Settings) -> Vec<(&Path, String)> {
 }
 
 /// The unusable certificates in the CA file: the 1-based position of each, and the reason.
-pub fn unusable_cas(settings: &Settings) -> Vec<(usize, &'static str)> {
+pub fn unusable_cas(settings: &TlsSettings) -> Vec<(usize, &'static str)> {
     let named = settings.authorities.as_ref().and_then(|_| startup_cas(settings).ok()).unwrap_or_default();
-    (1..).zip(named).filter_map(|(position, der)| Some((position, Roots::defect(der)?))).collect()
+    (1..).zip(named).filter_map(|(position, der)| Some((position, TrustRoots::defect(der)?))).collect()
 }
 
 /// True if Go programs, such as etcd and etcdctl, could not reach an etchd server at this URL. They send its host
 /// as the server name (SNI), and rustls aborts the handshake unless that is a valid DNS name.
 pub fn has_invalid_server_name(url: &str) -> bool {
-    let Some(url) = urls::parse(url).ok().filter(|url| url.scheme == Scheme::Https) else { return false };
+    let Some(url) = urls::parse(url).ok().filter(|url| url.scheme == UrlScheme::Https) else { return false };
     // Go sends neither trailing dots, nor an IP address with or without a zone.
     let host = url.host_port().map_or("", |(host, _)| host).trim_end_matches('.');
     !host.is_empty() && !host.contains(':') && ServerName::try_from(host).is_err()

@@ -26,7 +26,7 @@ const PENDING_BYTES_MAX: usize = 128 << 10;
 
 /// The result of processing received bytes.
 #[derive(Debug, Default)]
-pub(super) struct Run {
+pub(super) struct RecordOutcome {
     /// The number of bytes that were processed. The others have to be passed again, before the next ones.
     pub(super) used: usize,
     /// True if the client has sent close_notify.
@@ -42,8 +42,8 @@ pub(super) fn run(
     input: &mut [u8],
     plain: &mut Vec<u8>,
     out: &mut Vec<u8>,
-) -> Run {
-    let mut run = Run::default();
+) -> RecordOutcome {
+    let mut run = RecordOutcome::default();
     loop {
         let UnbufferedStatus { mut discard, state, .. } =
             connection.process_tls_records(&mut input[run.used..]);
@@ -100,25 +100,25 @@ fn take_alert(connection: &mut UnbufferedServerConnection, out: &mut Vec<u8>) {
 }
 
 /// A connection after its handshake.
-pub(super) struct Established {
+pub(super) struct EstablishedConnection {
     /// `None` after an error.
     connection: Option<Box<UnbufferedServerConnection>>,
     /// Unconsumed input: the fragments of a handshake message, and an incomplete record.
     pending: Vec<u8>,
 }
 
-impl Established {
+impl EstablishedConnection {
     /// `pending` is the input that the handshake has not consumed.
-    pub(super) fn new(connection: Box<UnbufferedServerConnection>, pending: Vec<u8>) -> Established {
-        Established { connection: Some(connection), pending }
+    pub(super) fn new(connection: Box<UnbufferedServerConnection>, pending: Vec<u8>) -> EstablishedConnection {
+        EstablishedConnection { connection: Some(connection), pending }
     }
 
     /// Decrypts records in place, as [`run`] does, and keeps the unconsumed input. Input after close_notify
     /// or an error is discarded.
-    pub(super) fn receive(&mut self, bytes: &mut [u8], plain: &mut Vec<u8>, out: &mut Vec<u8>) -> Run {
+    pub(super) fn receive(&mut self, bytes: &mut [u8], plain: &mut Vec<u8>, out: &mut Vec<u8>) -> RecordOutcome {
         // All plaintext was taken, so rustls stops wanting to read only after close_notify.
         let Some(connection) = self.connection.as_mut().filter(|connection| connection.wants_read()) else {
-            return Run::default();
+            return RecordOutcome::default();
         };
         let result;
         if self.pending.is_empty() {
@@ -220,14 +220,14 @@ pub(super) fn close(connection: &mut UnbufferedServerConnection, pending: &mut [
     });
 }
 
-type Traffic<'a> = WriteTraffic<'a, ServerConnectionData>;
+type TrafficWriter<'a> = WriteTraffic<'a, ServerConnectionData>;
 
 /// `pending` is what [`run`] left unconsumed. It holds no new record, so nothing is consumed here.
 fn with_traffic(
     connection: &mut UnbufferedServerConnection,
     pending: &mut [u8],
     out: &mut Vec<u8>,
-    write: impl FnOnce(&mut Traffic<'_>, &mut Vec<u8>) -> Result<(), ()>,
+    write: impl FnOnce(&mut TrafficWriter<'_>, &mut Vec<u8>) -> Result<(), ()>,
 ) -> Result<(), ()> {
     loop {
         match connection.process_tls_records(pending).state {

@@ -13,51 +13,51 @@ use rustls::{CommonState, Error, HandshakeKind, ServerConfig, SupportedProtocolV
 
 use super::address;
 use super::certificate;
-use super::error_text::Failure;
-use super::files::Files;
-use super::identity::Identity;
-use super::settings::{Callers, Settings, Version};
-use super::tickets::Tickets;
+use super::error_text::TlsFailure;
+use super::files::ReloadedFiles;
+use super::identity::ReloadingIdentity;
+use super::settings::{ListenerKind, TlsSettings, TlsVersion};
+use super::tickets::SessionTickets;
 use super::trust::TrustStore;
-use super::verifier::{Allowed, Verifier};
+use super::verifier::{AllowedNames, ClientVerifier};
 use super::{error_text, suites};
 
 /// The TLS configuration of one kind of listener.
-pub struct Server {
-    pub(super) rules: TrustStore<Rules>,
-    callers: Callers,
-    identity: Arc<Identity>,
+pub struct TlsServer {
+    pub(super) rules: TrustStore<TrustRules>,
+    callers: ListenerKind,
+    identity: Arc<ReloadingIdentity>,
     /// The certificate for outgoing connections, if it differs from `identity`.
-    outgoing: Option<Arc<Identity>>,
+    outgoing: Option<Arc<ReloadingIdentity>>,
     /// The serial numbers of revoked certificates.
-    revoked: Option<Files<BTreeSet<Vec<u8>>>>,
+    revoked: Option<ReloadedFiles<BTreeSet<Vec<u8>>>>,
     names_clients: bool,
     checks_address: bool,
-    tickets: Arc<Tickets>,
+    tickets: Arc<SessionTickets>,
 }
 
 /// The part of the configuration that depends on the trusted CAs.
-pub(super) struct Rules {
+pub(super) struct TrustRules {
     config: Arc<ServerConfig>,
     /// Verifies client certificates; `None` if none are required.
-    verifier: Option<Arc<Verifier>>,
+    verifier: Option<Arc<ClientVerifier>>,
 }
 
-impl Server {
+impl TlsServer {
     /// Reads the files for the client listeners.
     ///
     /// # Errors
     /// The reason why a file can't be used, with the text of etcd or of Go.
-    pub fn new(settings: &Settings) -> Result<Server, String> {
-        Server::of(settings, Callers::Clients)
+    pub fn new(settings: &TlsSettings) -> Result<TlsServer, String> {
+        TlsServer::of(settings, ListenerKind::Clients)
     }
 
     /// Reads the files.
     ///
     /// # Errors
-    /// As for [`Server::new`].
-    pub(super) fn of(settings: &Settings, callers: Callers) -> Result<Server, String> {
-        let Settings { certificate, key, outgoing: [client_certificate, client_key], .. } = settings;
+    /// As for [`TlsServer::new`].
+    pub(super) fn of(settings: &TlsSettings, callers: ListenerKind) -> Result<TlsServer, String> {
+        let TlsSettings { certificate, key, outgoing: [client_certificate, client_key], .. } = settings;
         let is_empty = |path: &PathBuf| path.as_os_str().is_empty();
         if is_empty(certificate) || is_empty(key) {
             return Err(format!(
@@ -67,7 +67,7 @@ impl Server {
             ));
         }
         let provider = suites::provider(&settings.suites)?;
-        let identity = Arc::new(Identity::new(certificate.clone(), key.clone(), Arc::clone(&provider))?);
+        let identity = Arc::new(ReloadingIdentity::new(certificate.clone(), key.clone(), Arc::clone(&provider))?);
         if is_empty(client_certificate) != is_empty(client_key) {
             return Err(format!(
                 "ClientKeyFile and ClientCertFile must both be present or both absent: key: {}, cert: {}]",
@@ -76,17 +76,17 @@ impl Server {
             ));
         }
         let outgoing = (!is_empty(client_certificate))
-            .then(|| Identity::new(client_certificate.clone(), client_key.clone(), Arc::clone(&provider)))
+            .then(|| ReloadingIdentity::new(client_certificate.clone(), client_key.clone(), Arc::clone(&provider)))
             .transpose()?
             .map(Arc::new);
         let error = |error: Error| format!("tls: {error}");
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions(settings))
             .map_err(error)?;
-        let tickets = Arc::new(Tickets::new().map_err(error)?);
+        let tickets = Arc::new(SessionTickets::new().map_err(error)?);
         let ticketer = Arc::clone(&tickets) as Arc<dyn ProducesTickets>;
         let shown = Arc::clone(&identity) as Arc<dyn ResolvesServerCert>;
-        let make = move |verifier: Option<Arc<Verifier>>| {
+        let make = move |verifier: Option<Arc<ClientVerifier>>| {
             let of_clients = match &verifier {
                 Some(verifier) => Arc::clone(verifier) as Arc<dyn ClientCertVerifier>,
                 None => WebPkiClientVerifier::no_client_auth(),
@@ -94,7 +94,7 @@ impl Server {
             let mut config =
                 builder.clone().with_client_cert_verifier(of_clients).with_cert_resolver(Arc::clone(&shown));
             // Members don't negotiate a protocol.
-            if callers == Callers::Clients {
+            if callers == ListenerKind::Clients {
                 // A proxy that offers both may carry gRPC, which needs HTTP/2. Everything else is served by
                 // both.
                 config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -104,21 +104,21 @@ impl Server {
             // Resumption is stateless: the client's ticket holds the whole session.
             config.ticketer = Arc::clone(&ticketer);
             config.send_tls13_tickets = 1;
-            Rules { config: Arc::new(config), verifier }
+            TrustRules { config: Arc::new(config), verifier }
         };
-        let allowed = Allowed::new(settings, callers);
+        let allowed = AllowedNames::new(settings, callers);
         let own = std::iter::once(&identity).chain(&outgoing).cloned().collect();
         let rules = match settings.requires_client_cert() {
             false => TrustStore::fixed(make(None)),
             true => TrustStore::of_settings(settings, own, move |roots| {
-                make(Some(Arc::new(Verifier::new(roots, allowed.clone(), &provider))))
+                make(Some(Arc::new(ClientVerifier::new(roots, allowed.clone(), &provider))))
             })?,
         };
         let revoked = settings
             .revoked
             .clone()
-            .map(|path| Files::new(vec![path], |contents| certificate::revoked(&contents[0])));
-        Ok(Server {
+            .map(|path| ReloadedFiles::new(vec![path], |contents| certificate::revoked(&contents[0])));
+        Ok(TlsServer {
             rules,
             callers,
             identity,
@@ -131,15 +131,15 @@ impl Server {
     }
 
     /// The certificates for incoming and for outgoing connections.
-    pub(super) fn identities(&self) -> [Arc<Identity>; 2] {
+    pub(super) fn identities(&self) -> [Arc<ReloadingIdentity>; 2] {
         [&self.identity, self.outgoing.as_ref().unwrap_or(&self.identity)].map(Arc::clone)
     }
 
     /// Describes the error of a handshake for the log.
-    pub(super) fn failure(&self, error: &Error) -> Failure {
+    pub(super) fn failure(&self, error: &Error) -> TlsFailure {
         match self.callers {
-            Callers::Clients => error_text::of(error).into(),
-            Callers::Members => Failure::of_member(error, &self.identity),
+            ListenerKind::Clients => error_text::of(error).into(),
+            ListenerKind::Members => TlsFailure::of_member(error, &self.identity),
         }
     }
 
@@ -151,7 +151,7 @@ impl Server {
         UnbufferedServerConnection::new(Arc::clone(&self.rules.get().config))
     }
 
-    /// True if [`Server::admit`] may do DNS lookups for this client.
+    /// True if [`TlsServer::admit`] may do DNS lookups for this client.
     pub(super) fn needs_lookup(&self, connection: &CommonState, client: Option<IpAddr>) -> bool {
         if !self.checks_address {
             return false;
@@ -169,53 +169,53 @@ impl Server {
         &self,
         connection: &CommonState,
         client: Option<IpAddr>,
-    ) -> Result<Option<Arc<str>>, Rejection> {
+    ) -> Result<Option<Arc<str>>, ClientRejection> {
         let Some(verifier) = &self.rules.get().verifier else { return Ok(None) };
         let chain = connection.peer_certificates().unwrap_or_default();
         let Some((leaf, intermediates)) = chain.split_first() else {
-            return Err(Rejection::Tls(Error::NoCertificatesPresented));
+            return Err(ClientRejection::Tls(Error::NoCertificatesPresented));
         };
         // A resumed session's certificate was verified only when the session began, so verify it again.
         if connection.handshake_kind() == Some(HandshakeKind::Resumed) {
             verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).map_err(|error| {
                 // Otherwise a client with a new certificate would keep resuming the old session.
                 self.tickets.forget();
-                Rejection::Tls(error)
+                ClientRejection::Tls(error)
             })?;
         }
         if let Some(revoked) = &self.revoked {
-            let revoked = revoked.get().0.map_err(Rejection::Text)?;
-            certificate::check_revocation(chain, &revoked).map_err(Rejection::Text)?;
+            let revoked = revoked.get().0.map_err(ClientRejection::Text)?;
+            certificate::check_revocation(chain, &revoked).map_err(ClientRejection::Text)?;
         }
         if let Some(client) = client
             && self.checks_address
         {
-            address::check(leaf, client).map_err(Rejection::Text)?;
+            address::check(leaf, client).map_err(ClientRejection::Text)?;
         }
         Ok(self.names_clients.then(|| certificate::common_name(leaf).into()))
     }
 }
 
 /// Why a client is rejected after its handshake.
-pub(super) enum Rejection {
+pub(super) enum ClientRejection {
     /// Its certificate is no longer valid.
     Tls(Error),
     /// Its certificate is revoked or is for another host, or the revocation list can't be read.
     Text(String),
 }
 
-impl Rejection {
+impl ClientRejection {
     /// The text for the log.
     pub(super) fn into_text(self) -> String {
         match self {
-            Rejection::Tls(error) => error_text::of(&error),
-            Rejection::Text(text) => text,
+            ClientRejection::Tls(error) => error_text::of(&error),
+            ClientRejection::Text(text) => text,
         }
     }
 }
 
-pub(super) fn versions(settings: &Settings) -> Vec<&'static SupportedProtocolVersion> {
-    [(Version::Tls13, &version::TLS13), (Version::Tls12, &version::TLS12)]
+pub(super) fn versions(settings: &TlsSettings) -> Vec<&'static SupportedProtocolVersion> {
+    [(TlsVersion::Tls13, &version::TLS13), (TlsVersion::Tls12, &version::TLS12)]
         .into_iter()
         .filter(|(version, _)| (settings.version_min..=settings.version_max).contains(version))
         .map(|(_, version)| version)

@@ -6,7 +6,7 @@ use super::trust::StartupCas;
 
 /// A supported version of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Version {
+pub enum TlsVersion {
     /// TLS 1.2, `TLS1.2` in flags.
     Tls12,
     /// TLS 1.3, `TLS1.3` in flags.
@@ -15,14 +15,14 @@ pub enum Version {
 
 /// Who connects to a kind of listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Callers {
+pub(super) enum ListenerKind {
     Clients,
     Members,
 }
 
 /// Files, names and version limits from the flags. Relative paths are relative to the working directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct TlsSettings {
     /// `--cert-file`: the certificate, followed by its intermediates.
     pub certificate: PathBuf,
     /// `--key-file`: the private key of the certificate.
@@ -48,15 +48,15 @@ pub struct Settings {
     /// `--cipher-suites`: names that etcd knows. If it is empty, all secure suites are on.
     pub suites: Vec<String>,
     /// `--tls-min-version`: the oldest version that clients may use.
-    pub version_min: Version,
+    pub version_min: TlsVersion,
     /// `--tls-max-version`: the newest version that clients may use.
-    pub version_max: Version,
+    pub version_max: TlsVersion,
 }
 
-impl Settings {
+impl TlsSettings {
     /// The settings of a server with this certificate that requires nothing of its clients.
-    pub fn new(certificate: PathBuf, key: PathBuf) -> Settings {
-        Settings {
+    pub fn new(certificate: PathBuf, key: PathBuf) -> TlsSettings {
+        TlsSettings {
             certificate,
             key,
             authorities: None,
@@ -68,8 +68,8 @@ impl Settings {
             checks_address: false,
             outgoing: Default::default(),
             suites: Vec::new(),
-            version_min: Version::Tls12,
-            version_max: Version::Tls13,
+            version_min: TlsVersion::Tls12,
+            version_max: TlsVersion::Tls13,
         }
     }
 

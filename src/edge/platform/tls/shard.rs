@@ -2,7 +2,7 @@
 //!
 //! Owns: each of these connections from its accept to its close.
 //! Takes: data from the socket and from the session, and the time.
-//! Gives: [`Event`]s, which must be handled in order.
+//! Gives: [`TlsEvent`]s, which must be handled in order.
 //! Always true: a client that sends nothing costs only a small entry, and does not crowd out other clients. Every
 //! handshake has a timeout. The session learns of a client only once it is accepted.
 
@@ -12,18 +12,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::error_text::{self, Failure};
-use super::handshake::{Handshake, State, Step};
-use super::outbox::Outbox;
-use super::records::{Established, Run};
+use super::error_text::{self, TlsFailure};
+use super::handshake::{Handshake, HandshakeState, HandshakeStep};
+use super::outbox::EncryptedOutbox;
+use super::records::{EstablishedConnection, RecordOutcome};
 use super::threads::HandshakeQueue;
-use crate::log::repeats::Repeats;
+use crate::log::repeats::RepeatedWarnings;
 use crate::os::clock::Clock;
 use etchd_protocol::wire::h2::frame::looks_like_tls;
 use etchd_stdx::limits::tls::{
     GRACE_MILLISECONDS, HANDSHAKE_BYTES_MAX, HANDSHAKE_SECONDS, KEPT_BYTES, SILENT_BYTES_MAX, SILENT_MAX,
 };
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 /// How long a client has to receive the last bytes of a closing connection before it is cut off.
@@ -31,7 +31,7 @@ const CLOSE_MILLISECONDS: u64 = 1_000;
 
 /// The protocol that a listener accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Security {
+pub enum ListenerSecurity {
     /// Connections without TLS.
     #[default]
     Plain,
@@ -43,73 +43,73 @@ pub enum Security {
 
 /// Something that the event loop has to do.
 #[derive(Debug)]
-pub enum Event {
+pub enum TlsEvent {
     /// Notify the session that a client was accepted.
     Accepted {
         /// The connection of the client.
-        key: Key,
+        key: SlabKey,
         /// The number of the listener.
         listener: usize,
         /// The common name of the client's certificate, if it identifies the user.
         common_name: Option<Arc<str>>,
     },
-    /// Pass this decrypted data to the session. [`Clients::recycle`] takes the buffer back.
-    Received(Key, Vec<u8>),
+    /// Pass this decrypted data to the session. [`TlsClients::recycle`] takes the buffer back.
+    Received(SlabKey, Vec<u8>),
     /// Notify the session that the client sends nothing more or, if the value is true, that the connection is
     /// broken.
-    Ended(Key, bool),
+    Ended(SlabKey, bool),
     /// Notify the session that its data has been sent.
-    Sent(Key),
+    Sent(SlabKey),
     /// Send these bytes.
-    Send(Key, Vec<u8>),
-    /// Stop receiving on the connection until [`Event::Resume`].
-    Pause(Key),
-    /// Resume receiving after [`Event::Pause`].
-    Resume(Key),
+    Send(SlabKey, Vec<u8>),
+    /// Stop receiving on the connection until [`TlsEvent::Resume`].
+    Pause(SlabKey),
+    /// Resume receiving after [`TlsEvent::Pause`].
+    Resume(SlabKey),
     /// Close the connection. Its state here is already gone.
-    Close(Key),
+    Close(SlabKey),
 }
 
 /// The TLS connections of one shard.
 #[derive(Default)]
-pub struct Clients {
+pub struct TlsClients {
     /// The kind of the endpoint for the log, `client` or `peer`.
     endpoint: &'static str,
     /// The security of each listener. Listeners beyond the end have no TLS.
-    listeners: Arc<[Security]>,
+    listeners: Arc<[ListenerSecurity]>,
     queue: Option<HandshakeQueue>,
     /// The clients, by the slots of their keys.
-    clients: Vec<Option<Box<Client>>>,
+    clients: Vec<Option<Box<TlsConnection>>>,
     /// Clients in their handshake, in the order in which they connected. Some of them may have finished.
-    handshakes: VecDeque<(Monotonic, Key)>,
+    handshakes: VecDeque<(Monotonic, SlabKey)>,
     /// Clients that have not sent a whole record yet, in the order in which they connected. Some may have
     /// sent one since.
-    silent: VecDeque<(Monotonic, Key)>,
+    silent: VecDeque<(Monotonic, SlabKey)>,
     silent_live: usize,
     silent_bytes: usize,
-    /// Clients in [`Stage::Closing`], oldest first.
-    closing: VecDeque<(Monotonic, Key)>,
+    /// Clients in [`TlsStage::Closing`], oldest first.
+    closing: VecDeque<(Monotonic, SlabKey)>,
     /// Clients whose handshake waits for a thread, in order. Some may be gone.
-    ready: VecDeque<Key>,
-    events: VecDeque<Event>,
+    ready: VecDeque<SlabKey>,
+    events: VecDeque<TlsEvent>,
     /// A reused buffer for decrypted data.
     plain: Vec<u8>,
     /// The time of the last turn.
     now: Monotonic,
 }
 
-struct Client {
-    key: Key,
+struct TlsConnection {
+    key: SlabKey,
     listener: usize,
-    stage: Stage,
-    outbox: Outbox,
+    stage: TlsStage,
+    outbox: EncryptedOutbox,
     /// True if receiving is paused because too much input is waiting for the handshake threads.
     is_paused: bool,
     /// True if the stream has ended, but some of its input is still unprocessed.
     is_over: bool,
 }
 
-enum Stage {
+enum TlsStage {
     /// The client has sent nothing, or less than a record.
     Silent(Vec<u8>, Option<SocketAddr>),
     /// The handshake waits for the client.
@@ -119,37 +119,37 @@ enum Stage {
     /// A thread has the handshake. This holds the bytes that arrive meanwhile.
     Away(Vec<u8>),
     /// The handshake is complete.
-    Open(Established),
+    Open(EstablishedConnection),
     /// The last bytes are being sent, for at most [`CLOSE_MILLISECONDS`].
     Closing,
 }
 
-impl Clients {
+impl TlsClients {
     /// The TLS connections of a shard, which the threads wake through `queue`.
-    pub(super) fn new(endpoint: &'static str, listeners: Arc<[Security]>, queue: HandshakeQueue) -> Clients {
-        Clients { endpoint, listeners, queue: Some(queue), ..Clients::default() }
+    pub(super) fn new(endpoint: &'static str, listeners: Arc<[ListenerSecurity]>, queue: HandshakeQueue) -> TlsClients {
+        TlsClients { endpoint, listeners, queue: Some(queue), ..TlsClients::default() }
     }
 
     /// True if clients of this listener have to use TLS, or may.
     pub fn is_secure(&self, listener: usize) -> bool {
-        self.listeners.get(listener).copied().unwrap_or_default() != Security::Plain
+        self.listeners.get(listener).copied().unwrap_or_default() != ListenerSecurity::Plain
     }
 
     /// True if this connection is handled here.
-    pub fn has(&self, key: Key) -> bool {
+    pub fn has(&self, key: SlabKey) -> bool {
         self.clients
             .get(key.slot())
             .is_some_and(|client| client.as_ref().is_some_and(|client| client.key == key))
     }
 
     /// Handles a new client of a listener that accepts TLS.
-    pub fn accept(&mut self, key: Key, listener: usize, client: Option<SocketAddr>, now: Monotonic) {
+    pub fn accept(&mut self, key: SlabKey, listener: usize, client: Option<SocketAddr>, now: Monotonic) {
         if self.clients.len() <= key.slot() {
             self.clients.resize_with(key.slot() + 1, || None);
         }
-        let stage = Stage::Silent(Vec::new(), client);
+        let stage = TlsStage::Silent(Vec::new(), client);
         let client =
-            Client { key, listener, stage, outbox: Outbox::default(), is_paused: false, is_over: false };
+            TlsConnection { key, listener, stage, outbox: EncryptedOutbox::default(), is_paused: false, is_over: false };
         self.clients[key.slot()] = Some(Box::new(client));
         self.handshakes.push_back((now, key));
         self.silent.push_back((now, key));
@@ -175,59 +175,59 @@ impl Clients {
     }
 
     /// Handles received bytes of one of these connections.
-    pub fn receive(&mut self, key: Key, bytes: &mut [u8]) {
+    pub fn receive(&mut self, key: SlabKey, bytes: &mut [u8]) {
         let Some(client) = find(&mut self.clients, key) else { return };
         match &mut client.stage {
-            Stage::Open(open) => {
+            TlsStage::Open(open) => {
                 let mut plain = mem::take(&mut self.plain);
                 let mut own = Vec::new();
-                let Run { is_over, error, .. } = open.receive(bytes, &mut plain, &mut own);
+                let RecordOutcome { is_over, error, .. } = open.receive(bytes, &mut plain, &mut own);
                 if plain.is_empty() {
                     self.plain = plain;
                 } else {
-                    self.events.push_back(Event::Received(key, plain));
+                    self.events.push_back(TlsEvent::Received(key, plain));
                 }
                 if let Some(own) = client.outbox.push(own, false) {
-                    self.events.push_back(Event::Send(key, own));
+                    self.events.push_back(TlsEvent::Send(key, own));
                 }
                 if is_over {
-                    self.events.push_back(Event::Ended(key, false));
+                    self.events.push_back(TlsEvent::Ended(key, false));
                 }
                 if let Some(error) = error {
                     tracing::debug!(error = %error_text::of(&error), "a client TLS connection failed");
-                    self.events.push_back(Event::Ended(key, true));
+                    self.events.push_back(TlsEvent::Ended(key, true));
                 }
             }
-            Stage::Silent(input, _) => {
+            TlsStage::Silent(input, _) => {
                 input.extend_from_slice(bytes);
                 self.silent_bytes += bytes.len();
                 self.hear(key);
                 self.make_space(self.now);
             }
-            Stage::Away(input) => {
+            TlsStage::Away(input) => {
                 if keep_early(input, bytes, &mut client.is_paused) {
-                    self.events.push_back(Event::Pause(key));
+                    self.events.push_back(TlsEvent::Pause(key));
                 }
             }
-            Stage::Shaking(handshake) => {
+            TlsStage::Shaking(handshake) => {
                 handshake.input.extend_from_slice(bytes);
                 if has_record(&handshake.input) {
                     self.send_away(key);
                 }
             }
-            Stage::Ready(handshake) => {
+            TlsStage::Ready(handshake) => {
                 if keep_early(&mut handshake.input, bytes, &mut client.is_paused) {
-                    self.events.push_back(Event::Pause(key));
+                    self.events.push_back(TlsEvent::Pause(key));
                 }
             }
-            Stage::Closing => {}
+            TlsStage::Closing => {}
         }
     }
 
     /// Examines the first bytes of a client, which show whether it uses TLS at all.
-    fn hear(&mut self, key: Key) {
+    fn hear(&mut self, key: SlabKey) {
         let Some(client) = find(&mut self.clients, key) else { return };
-        let Stage::Silent(input, address) = &mut client.stage else { return };
+        let TlsStage::Silent(input, address) = &mut client.stage else { return };
         let is_plain = !looks_like_tls(input);
         if !is_plain && !has_record(input) {
             return;
@@ -237,14 +237,14 @@ impl Clients {
         self.silent_bytes -= input.len();
         if !is_plain {
             client.stage =
-                Stage::Shaking(Box::new(Handshake { key, client: address, input, connection: None }));
+                TlsStage::Shaking(Box::new(Handshake { key, client: address, input, connection: None }));
             return self.send_away(key);
         }
-        if self.listeners[client.listener] == Security::Both {
+        if self.listeners[client.listener] == ListenerSecurity::Both {
             let listener = client.listener;
             self.clients[key.slot()] = None;
-            self.events.push_back(Event::Accepted { key, listener, common_name: None });
-            self.events.push_back(Event::Received(key, input));
+            self.events.push_back(TlsEvent::Accepted { key, listener, common_name: None });
+            self.events.push_back(TlsEvent::Received(key, input));
             return;
         }
         reject(
@@ -254,25 +254,25 @@ impl Clients {
         );
         let response = if looks_like_http(&input) { HTTP_TO_HTTPS } else { b"" };
         if let Some(response) = client.outbox.push(response.to_vec(), false) {
-            self.events.push_back(Event::Send(key, response));
+            self.events.push_back(TlsEvent::Send(key, response));
         }
         self.end(key);
     }
 
     /// Passes a handshake to the threads, or queues it if they have too many.
-    fn send_away(&mut self, key: Key) {
+    fn send_away(&mut self, key: SlabKey) {
         let queue = self.queue.as_mut().expect("a listener with TLS has threads for it");
         let Some(client) = find(&mut self.clients, key) else {
             return;
         };
-        let stage = mem::replace(&mut client.stage, Stage::Away(Vec::new()));
-        let (Stage::Shaking(handshake) | Stage::Ready(handshake)) = stage else {
+        let stage = mem::replace(&mut client.stage, TlsStage::Away(Vec::new()));
+        let (TlsStage::Shaking(handshake) | TlsStage::Ready(handshake)) = stage else {
             // The connection was ended while it waited for a thread.
             client.stage = stage;
             return;
         };
         if let Err(handshake) = queue.send(handshake) {
-            client.stage = Stage::Ready(handshake);
+            client.stage = TlsStage::Ready(handshake);
             self.ready.push_back(key);
         }
     }
@@ -293,7 +293,7 @@ impl Clients {
         }
         let timeout = Duration::from_secs(HANDSHAKE_SECONDS);
         while let Some((since, key)) = self.handshakes.front().copied() {
-            let is_shaking = self.get(key).is_some_and(Client::is_shaking);
+            let is_shaking = self.get(key).is_some_and(TlsConnection::is_shaking);
             if is_shaking && now.since(since) < timeout {
                 break;
             }
@@ -303,7 +303,7 @@ impl Clients {
             }
         }
         while let Some((since, key)) = self.closing.front().copied() {
-            let is_closing = matches!(self.get(key), Some(Client { stage: Stage::Closing, .. }));
+            let is_closing = matches!(self.get(key), Some(TlsConnection { stage: TlsStage::Closing, .. }));
             if is_closing && now.since(since) < Duration::from_millis(CLOSE_MILLISECONDS) {
                 break;
             }
@@ -314,7 +314,7 @@ impl Clients {
         }
     }
 
-    /// When [`Clients::turn`] has to be called, unless something else happens before.
+    /// When [`TlsClients::turn`] has to be called, unless something else happens before.
     #[inline]
     pub fn next_timeout(&self) -> Option<Monotonic> {
         let handshake =
@@ -324,47 +324,47 @@ impl Clients {
         handshake.into_iter().chain(closing).min()
     }
 
-    fn came_back(&mut self, mut handshake: Box<Handshake>, step: Step) {
+    fn came_back(&mut self, mut handshake: Box<Handshake>, step: HandshakeStep) {
         let key = handshake.key;
         let Some(client) = find(&mut self.clients, key) else {
             return;
         };
-        let Stage::Away(meanwhile) = &mut client.stage else { return };
+        let TlsStage::Away(meanwhile) = &mut client.stage else { return };
         let meanwhile = mem::take(meanwhile);
         if mem::take(&mut client.is_paused) {
-            self.events.push_back(Event::Resume(key));
+            self.events.push_back(TlsEvent::Resume(key));
         }
         if let Some(output) = client.outbox.push(step.output, false) {
-            self.events.push_back(Event::Send(key, output));
+            self.events.push_back(TlsEvent::Send(key, output));
         }
         match step.state {
-            State::Waiting => {
+            HandshakeState::Waiting => {
                 handshake.input.extend_from_slice(&meanwhile);
                 let can_go_on = !meanwhile.is_empty() && has_record(&handshake.input);
-                client.stage = Stage::Shaking(handshake);
+                client.stage = TlsStage::Shaking(handshake);
                 if can_go_on {
                     self.send_away(key);
                 } else if client.is_over {
                     self.close(key);
                 }
             }
-            State::Done { plain, is_over, common_name } => {
+            HandshakeState::Done { plain, is_over, common_name } => {
                 let connection = handshake.connection.take().expect("it is done");
-                client.stage = Stage::Open(Established::new(connection, handshake.input));
+                client.stage = TlsStage::Open(EstablishedConnection::new(connection, handshake.input));
                 let (listener, is_over) = (client.listener, is_over || client.is_over);
-                self.events.push_back(Event::Accepted { key, listener, common_name });
+                self.events.push_back(TlsEvent::Accepted { key, listener, common_name });
                 if !plain.is_empty() {
-                    self.events.push_back(Event::Received(key, plain));
+                    self.events.push_back(TlsEvent::Received(key, plain));
                 }
                 if !meanwhile.is_empty() {
                     let mut meanwhile = meanwhile;
                     self.receive(key, &mut meanwhile);
                 }
                 if is_over {
-                    self.events.push_back(Event::Ended(key, false));
+                    self.events.push_back(TlsEvent::Ended(key, false));
                 }
             }
-            State::Failed(failure) => {
+            HandshakeState::Failed(failure) => {
                 reject(self.endpoint, handshake.client, failure);
                 self.end(key);
             }
@@ -372,86 +372,86 @@ impl Clients {
     }
 
     /// Encrypts session data. Returns the bytes to send now, or `None` if they are queued behind the in-flight
-    /// send. [`Event::Sent`] reports when they have been sent.
-    pub fn seal<'a>(&mut self, key: Key, pieces: impl Iterator<Item = &'a [u8]> + Clone) -> Option<Vec<u8>> {
+    /// send. [`TlsEvent::Sent`] reports when they have been sent.
+    pub fn seal<'a>(&mut self, key: SlabKey, pieces: impl Iterator<Item = &'a [u8]> + Clone) -> Option<Vec<u8>> {
         let client = find(&mut self.clients, key)?;
-        let Stage::Open(open) = &mut client.stage else { return None };
+        let TlsStage::Open(open) = &mut client.stage else { return None };
         let sealed = open.seal(pieces, &mut self.plain);
         self.plain.clear();
         match sealed {
             Ok(sealed) => client.outbox.push(sealed, true),
             // This happens after 2^24 records with TLS 1.2. The client has to connect again.
             Err(last) => {
-                self.events.push_back(Event::Ended(key, true));
+                self.events.push_back(TlsEvent::Ended(key, true));
                 client.outbox.push(last, false)
             }
         }
     }
 
     /// Handles the completion of the in-flight send.
-    pub fn sent(&mut self, key: Key) {
+    pub fn sent(&mut self, key: SlabKey) {
         let Some(client) = find(&mut self.clients, key) else { return };
         let (next, is_for_session) = client.outbox.sent();
         if let Some(next) = next {
-            self.events.push_back(Event::Send(key, next));
-        } else if matches!(client.stage, Stage::Closing) {
+            self.events.push_back(TlsEvent::Send(key, next));
+        } else if matches!(client.stage, TlsStage::Closing) {
             return self.close(key);
         }
         if is_for_session {
-            self.events.push_back(Event::Sent(key));
+            self.events.push_back(TlsEvent::Sent(key));
         }
     }
 
     /// Handles the end of a connection's input or, with `is_broken`, of the whole connection. Returns true if the
     /// session must be notified.
-    pub fn ended(&mut self, key: Key, is_broken: bool) -> bool {
+    pub fn ended(&mut self, key: SlabKey, is_broken: bool) -> bool {
         let Some(client) = find(&mut self.clients, key) else { return false };
         match &client.stage {
-            Stage::Open(_) => return true,
+            TlsStage::Open(_) => return true,
             // A request may have arrived together with the end of the handshake.
-            Stage::Ready(_) | Stage::Away(_) if !is_broken => {
+            TlsStage::Ready(_) | TlsStage::Away(_) if !is_broken => {
                 client.is_over = true;
                 return false;
             }
-            Stage::Silent(..) | Stage::Shaking(_) | Stage::Ready(_) | Stage::Away(_) => {
+            TlsStage::Silent(..) | TlsStage::Shaking(_) | TlsStage::Ready(_) | TlsStage::Away(_) => {
                 let error = if is_broken { "connection reset by peer" } else { "EOF" };
                 tracing::debug!(error, "rejected connection on {} endpoint", self.endpoint);
             }
-            Stage::Closing => {}
+            TlsStage::Closing => {}
         }
         self.close(key);
         false
     }
 
     /// Closes a connection gracefully, with close_notify if it is established.
-    pub fn end(&mut self, key: Key) {
+    pub fn end(&mut self, key: SlabKey) {
         let Some(client) = find(&mut self.clients, key) else { return };
         let mut last = Vec::new();
-        if let Stage::Open(open) = &mut client.stage {
+        if let TlsStage::Open(open) = &mut client.stage {
             open.close(&mut last);
         }
-        client.stage = Stage::Closing;
+        client.stage = TlsStage::Closing;
         self.closing.push_back((self.now, key));
         if let Some(last) = client.outbox.push(last, false) {
-            self.events.push_back(Event::Send(key, last));
+            self.events.push_back(TlsEvent::Send(key, last));
         }
         if client.outbox.is_empty() {
             self.close(key);
         }
     }
 
-    fn close(&mut self, key: Key) {
+    fn close(&mut self, key: SlabKey) {
         if self.forget(key) {
-            self.events.push_back(Event::Close(key));
+            self.events.push_back(TlsEvent::Close(key));
         }
     }
 
     /// Forgets a closed connection. True if it was one of these.
-    pub fn forget(&mut self, key: Key) -> bool {
+    pub fn forget(&mut self, key: SlabKey) -> bool {
         if !self.has(key) {
             return false;
         }
-        if let Some(Stage::Silent(input, _)) = self.clients[key.slot()].take().map(|client| client.stage) {
+        if let Some(TlsStage::Silent(input, _)) = self.clients[key.slot()].take().map(|client| client.stage) {
             self.silent_live -= 1;
             self.silent_bytes -= input.len();
         }
@@ -465,18 +465,18 @@ impl Clients {
 
     /// True while events are pending, or some connections are still sending their last bytes.
     pub fn has_pending_closes(&self) -> bool {
-        let is_closing = |client: &&Client| matches!(client.stage, Stage::Closing);
+        let is_closing = |client: &&TlsConnection| matches!(client.stage, TlsStage::Closing);
         self.has_events()
             || self.clients.iter().flatten().map(|client| &**client).any(|client| is_closing(&client))
     }
 
     /// The next event.
     #[inline]
-    pub fn poll(&mut self) -> Option<Event> {
+    pub fn poll(&mut self) -> Option<TlsEvent> {
         self.events.pop_front()
     }
 
-    /// Takes back the buffer of an [`Event::Received`].
+    /// Takes back the buffer of an [`TlsEvent::Received`].
     pub fn recycle(&mut self, mut plain: Vec<u8>) {
         plain.clear();
         if plain.capacity() <= KEPT_BYTES {
@@ -484,23 +484,23 @@ impl Clients {
         }
     }
 
-    fn is_silent(&self, key: Key) -> bool {
-        matches!(self.get(key), Some(Client { stage: Stage::Silent(..), .. }))
+    fn is_silent(&self, key: SlabKey) -> bool {
+        matches!(self.get(key), Some(TlsConnection { stage: TlsStage::Silent(..), .. }))
     }
 
-    fn get(&self, key: Key) -> Option<&Client> {
+    fn get(&self, key: SlabKey) -> Option<&TlsConnection> {
         self.clients.get(key.slot())?.as_deref().filter(|client| client.key == key)
     }
 }
 
-impl Client {
+impl TlsConnection {
     fn is_shaking(&self) -> bool {
-        matches!(self.stage, Stage::Silent(..) | Stage::Shaking(_) | Stage::Ready(_) | Stage::Away(_))
+        matches!(self.stage, TlsStage::Silent(..) | TlsStage::Shaking(_) | TlsStage::Ready(_) | TlsStage::Away(_))
     }
 }
 
 /// Finds a client. The key of a closed connection never finds the one that has reused its slot.
-fn find(clients: &mut [Option<Box<Client>>], key: Key) -> Option<&mut Client> {
+fn find(clients: &mut [Option<Box<TlsConnection>>], key: SlabKey) -> Option<&mut TlsConnection> {
     clients.get_mut(key.slot())?.as_deref_mut().filter(|client| client.key == key)
 }
 
@@ -511,9 +511,9 @@ fn keep_early(input: &mut Vec<u8>, bytes: &[u8], is_paused: &mut bool) -> bool {
     input.len() > HANDSHAKE_BYTES_MAX && !mem::replace(is_paused, true)
 }
 
-fn reject(endpoint: &str, client: Option<SocketAddr>, Failure { error, advice }: Failure) {
+fn reject(endpoint: &str, client: Option<SocketAddr>, TlsFailure { error, advice }: TlsFailure) {
     // A rejected member retries several times a second.
-    static REPEATS: Repeats = Repeats::new();
+    static REPEATS: RepeatedWarnings = RepeatedWarnings::new();
     let reason = format!("{endpoint} {:?} {error}", client.map(|client| client.ip()));
     let repeated = if endpoint == "peer" { REPEATS.count(reason, Clock.now()) } else { Some(0) };
     let Some(repeated) = repeated else { return };

@@ -19,20 +19,20 @@ use rustls::{
 };
 
 use self::made::{Authority, Form, Made};
-use super::outbound::{Connector, ServerVerifier};
-use super::settings::Callers;
+use super::outbound::{TlsConnector, ServerVerifier};
+use super::settings::ListenerKind;
 use super::suites::SUITE_OVERRIDE;
-use super::trust::Bundle;
-use super::verifier::Allowed;
-use super::x509::Roots;
-use super::{Clients, Event, HandshakeThreads, Members, Secure, Security, Server, Settings, Tunnel};
-use crate::disk::Scratch;
-use crate::io::{Wake, Waker};
+use super::trust::CaBundle;
+use super::verifier::AllowedNames;
+use super::x509::TrustRoots;
+use super::{TlsClients, TlsEvent, HandshakeThreads, PeerTls, ShardTls, ListenerSecurity, TlsServer, TlsSettings, PeerTunnel};
+use crate::disk::ScratchDir;
+use crate::io::{WakeBackend, Waker};
 use crate::os::clock::Clock;
 use etchd_stdx::limits::tls::{
     CA_REMOVAL_SECONDS, GRACE_MILLISECONDS, HANDSHAKE_SECONDS, HANDSHAKES_AT_ONCE, SILENT_MAX,
 };
-use etchd_stdx::slab::{Key, Slab};
+use etchd_stdx::slab::{SlabKey, Slab};
 use etchd_stdx::time::Monotonic;
 
 /// A test has failed if the threads give no result for this time.
@@ -40,7 +40,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 struct Bell(Mutex<Sender<()>>);
 
-impl Wake for Bell {
+impl WakeBackend for Bell {
     fn wake(&self) {
         let _ = self.0.lock().expect("nobody panics").send(());
     }
@@ -48,7 +48,7 @@ impl Wake for Bell {
 
 /// The TLS connections of a shard, without sockets and sessions.
 struct Shard {
-    clients: Clients,
+    clients: TlsClients,
     bell: Receiver<()>,
     keys: Slab<()>,
     now: Monotonic,
@@ -68,20 +68,20 @@ struct Heard {
 }
 
 impl Shard {
-    fn new(settings: &Settings, spoken: Security) -> Shard {
-        let server = Server::new(settings).map(Arc::new).unwrap_or_else(|error| panic!("{error}"));
+    fn new(settings: &TlsSettings, spoken: ListenerSecurity) -> Shard {
+        let server = TlsServer::new(settings).map(Arc::new).unwrap_or_else(|error| panic!("{error}"));
         Shard::of(&server, spoken)
     }
 
-    fn of(server: &Arc<Server>, spoken: Security) -> Shard {
+    fn of(server: &Arc<TlsServer>, spoken: ListenerSecurity) -> Shard {
         let threads = HandshakeThreads::start(server, 1, 1).expect("a thread starts");
         let (say, bell) = channel();
         let waker = Waker::new(Arc::new(Bell(Mutex::new(say))));
-        let clients = Secure { endpoint: "client", listeners: Arc::new([spoken]), threads }.clients(waker);
+        let clients = ShardTls { endpoint: "client", listeners: Arc::new([spoken]), threads }.clients(waker);
         Shard { clients, bell, keys: Slab::default(), now: Monotonic(0) }
     }
 
-    fn accept(&mut self) -> Key {
+    fn accept(&mut self) -> SlabKey {
         let key = self.keys.insert(());
         assert!(self.clients.is_secure(0));
         self.clients.accept(key, 0, None, self.now);
@@ -89,29 +89,29 @@ impl Shard {
     }
 
     /// Handles all events of the shard, and returns the bytes that it sends.
-    fn carry_out(&mut self, key: Key, heard: &mut Heard) -> Vec<u8> {
+    fn carry_out(&mut self, key: SlabKey, heard: &mut Heard) -> Vec<u8> {
         let mut out = Vec::new();
         while let Some(event) = self.clients.poll() {
             match event {
-                Event::Accepted { key: of, listener: 0, common_name } if of == key => {
+                TlsEvent::Accepted { key: of, listener: 0, common_name } if of == key => {
                     heard.accepted = Some(common_name.map(|name| name.to_string()));
                 }
-                Event::Received(of, plain) if of == key => {
+                TlsEvent::Received(of, plain) if of == key => {
                     heard.received.extend_from_slice(&plain);
                     self.clients.recycle(plain);
                 }
-                Event::Ended(of, _) if of == key => {
+                TlsEvent::Ended(of, _) if of == key => {
                     heard.is_over = true;
                     self.clients.end(key);
                 }
-                Event::Sent(of) if of == key => heard.sent += 1,
-                Event::Send(of, records) if of == key => {
+                TlsEvent::Sent(of) if of == key => heard.sent += 1,
+                TlsEvent::Send(of, records) if of == key => {
                     out.extend_from_slice(&records);
                     self.clients.sent(key);
                 }
-                Event::Pause(of) if of == key => heard.is_paused = true,
-                Event::Resume(of) if of == key => heard.is_paused = false,
-                Event::Close(of) if of == key => heard.is_closed = true,
+                TlsEvent::Pause(of) if of == key => heard.is_paused = true,
+                TlsEvent::Resume(of) if of == key => heard.is_paused = false,
+                TlsEvent::Close(of) if of == key => heard.is_closed = true,
                 other => panic!("{other:?}"),
             }
         }
@@ -122,7 +122,7 @@ impl Shard {
     /// Passes bytes between both sides until neither has any, or the connection is closed.
     fn talk(
         &mut self,
-        key: Key,
+        key: SlabKey,
         client: &mut ClientConnection,
         heard: &mut Heard,
     ) -> Result<(), rustls::Error> {
@@ -159,13 +159,13 @@ impl Shard {
 
 /// A server's files, in their own directory.
 struct Files {
-    scratch: Scratch,
+    scratch: ScratchDir,
     authority: Authority,
 }
 
 impl Files {
     fn new(name: &str) -> Files {
-        let files = Files { scratch: Scratch::new(name), authority: Authority::new("ca") };
+        let files = Files { scratch: ScratchDir::new(name), authority: Authority::new("ca") };
         files.write("ca.pem", &files.authority.made.certificate);
         files.write_server("server");
         files
@@ -185,12 +185,12 @@ impl Files {
         self.scratch.0.join(name)
     }
 
-    fn settings(&self) -> Settings {
-        Settings::new(self.path("server.pem"), self.path("server.key"))
+    fn settings(&self) -> TlsSettings {
+        TlsSettings::new(self.path("server.pem"), self.path("server.key"))
     }
 
-    fn settings_with_clients(&self) -> Settings {
-        Settings { authorities: Some(self.path("ca.pem")), names_clients: true, ..self.settings() }
+    fn settings_with_clients(&self) -> TlsSettings {
+        TlsSettings { authorities: Some(self.path("ca.pem")), names_clients: true, ..self.settings() }
     }
 
     fn client(&self, shown: Option<&Made>) -> Arc<ClientConfig> {
@@ -246,7 +246,7 @@ fn visit(
 #[test]
 fn bytes_go_through_in_both_directions() {
     let files = Files::new("tls-through");
-    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let mut shard = Shard::new(&files.settings(), ListenerSecurity::Tls);
     let (key, mut client, mut heard) = (shard.accept(), connect(&files.client(None)), Heard::default());
     let query: Vec<u8> = (0..100_000_u32).map(|number| (number % 251) as u8).collect();
     client.set_buffer_limit(None);
@@ -273,7 +273,7 @@ fn bytes_go_through_in_both_directions() {
 #[test]
 fn pieces_of_any_length_fill_their_records() {
     let files = Files::new("tls-pieces");
-    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let mut shard = Shard::new(&files.settings(), ListenerSecurity::Tls);
     let key = shard.accept();
     let mut client = connect(&files.client(None));
     shard.talk(key, &mut client, &mut Heard::default()).expect("is good");
@@ -293,7 +293,7 @@ fn pieces_of_any_length_fill_their_records() {
 #[test]
 fn last_words_that_come_with_the_handshake() {
     let files = Files::new("tls-last");
-    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let mut shard = Shard::new(&files.settings(), ListenerSecurity::Tls);
     let (key, mut client, mut heard) = (shard.accept(), connect(&files.client(None)), Heard::default());
     client.writer().write_all(b"hello").expect("memory");
     while !heard.is_over {
@@ -346,7 +346,7 @@ fn certificates_of_clients() {
         (Some(other.issue("me", Form::Client)), Err("signed by unknown authority")),
         (None, Err("tls: client didn't provide a certificate")),
     ];
-    let mut shard = Shard::new(&files.settings_with_clients(), Security::Tls);
+    let mut shard = Shard::new(&files.settings_with_clients(), ListenerSecurity::Tls);
     for (number, (shown, expected)) in table.into_iter().enumerate() {
         let (heard, result, _) = visit(&mut shard, &files.client(shown.as_ref()));
         match expected {
@@ -358,7 +358,7 @@ fn certificates_of_clients() {
         }
     }
     files.write("ca.pem", &files.authority.made.certificate);
-    let mut shard = Shard::new(&files.settings_with_clients(), Security::Tls);
+    let mut shard = Shard::new(&files.settings_with_clients(), ListenerSecurity::Tls);
     assert_eq!(visit(&mut shard, &files.client(Some(&old))).0.accepted, None, "its authority is not trusted");
 }
 
@@ -369,7 +369,7 @@ fn authorities_may_share_a_name() {
     let (first, second) = (Authority::new("same"), Authority::new("same"));
     let stranger = Authority::new("same");
     files.write("ca.pem", &[&first.made.certificate[..], &second.made.certificate].concat());
-    let mut shard = Shard::new(&files.settings_with_clients(), Security::Tls);
+    let mut shard = Shard::new(&files.settings_with_clients(), ListenerSecurity::Tls);
     for (authority, is_in) in [(&first, true), (&second, true), (&stranger, false)] {
         let (heard, _, _) = visit(&mut shard, &files.client(Some(&authority.issue("me", Form::Client))));
         assert_eq!(heard.accepted.is_some(), is_in);
@@ -380,8 +380,8 @@ fn authorities_may_share_a_name() {
 fn a_ca_that_was_added_is_dropped_once_a_complete_file_has_lacked_it() {
     let files = Files::new("tls-new-authority");
     let (next, third) = (Authority::new("next"), Authority::new("third"));
-    let server = Arc::new(Server::new(&files.settings_with_clients()).expect("the files are good"));
-    let mut shard = Shard::of(&server, Security::Tls);
+    let server = Arc::new(TlsServer::new(&files.settings_with_clients()).expect("the files are good"));
+    let mut shard = Shard::of(&server, ListenerSecurity::Tls);
     let [usual, new] = [&files.authority, &next].map(|ca| files.client(Some(&ca.issue("me", Form::Client))));
     let (pem, other) = (&next.made.certificate[..], &third.made.certificate[..]);
     let half = &pem[..pem.len() / 2];
@@ -417,14 +417,14 @@ fn a_ca_that_was_added_is_dropped_once_a_complete_file_has_lacked_it() {
 fn a_removed_ca_stays_while_the_own_certificate_needs_it() {
     let files = Files::new("tls-needed-authority");
     let (next, settings) = (Authority::new("next"), files.settings_with_clients());
-    drop(Server::new(&settings));
+    drop(TlsServer::new(&settings));
     files.write("ca.pem", &next.made.certificate);
     let own = next.issue("server", Form::Server);
     files.write("server.pem", &own.certificate);
     files.write("server.key", &own.key);
     // A second use of the settings does not turn the added CA into one from the start.
-    let server = Arc::new(Server::new(&settings).expect("the files are good"));
-    let mut shard = Shard::of(&server, Security::Tls);
+    let server = Arc::new(TlsServer::new(&settings).expect("the files are good"));
+    let mut shard = Shard::of(&server, ListenerSecurity::Tls);
     let (mut now, shown) = (Clock.now(), next.issue("me", Form::Client));
     let mut is_in_later = |server_ca: &Authority| {
         for _ in 0..2 {
@@ -460,8 +460,8 @@ fn every_crl_of_a_file_counts_and_an_incomplete_one_is_an_error() {
 #[test]
 fn a_host_that_rustls_rejects_as_a_name_is_verified_too() {
     let files = Files::new("tls-unusual-host");
-    let mut shard = Shard::new(&files.settings(), Security::Tls);
-    let members = Members::new(&files.settings_with_clients(), false).expect("they are good");
+    let mut shard = Shard::new(&files.settings(), ListenerSecurity::Tls);
+    let members = PeerTls::new(&files.settings_with_clients(), false).expect("they are good");
     let mut dial = |url: &str| {
         let (key, mut tunnel) = (shard.accept(), members.connect(url).expect("there is randomness"));
         shard.clients.receive(key, &mut tunnel.records(false).expect("it begins"));
@@ -480,9 +480,9 @@ fn a_host_that_rustls_rejects_as_a_name_is_verified_too() {
 #[test]
 fn members_that_are_dialled_may_have_a_new_authority() {
     let [own, other] = ["tls-dialling", "tls-dialled"].map(Files::new);
-    let mut members = Members::new(&own.settings_with_clients(), false).expect("they are good");
-    let is_trusted = |members: &Members| {
-        let mut shard = Shard::new(&other.settings(), Security::Tls);
+    let mut members = PeerTls::new(&own.settings_with_clients(), false).expect("they are good");
+    let is_trusted = |members: &PeerTls| {
+        let mut shard = Shard::new(&other.settings(), ListenerSecurity::Tls);
         let key = shard.accept();
         let mut tunnel = members.connect_cached("https://localhost:2380").expect("a host");
         shard.clients.receive(key, &mut tunnel.records(false).expect("it begins"));
@@ -508,8 +508,8 @@ fn resumed_sessions_are_checked_again() {
     let made = files.authority.issue_as("me", Form::Client, 0x0b0c);
     let config = files.client(Some(&made));
     files.write("crl", &files.authority.revoke(&[5]));
-    let settings = Settings { revoked: Some(files.path("crl")), ..files.settings_with_clients() };
-    let mut shard = Shard::new(&settings, Security::Tls);
+    let settings = TlsSettings { revoked: Some(files.path("crl")), ..files.settings_with_clients() };
+    let mut shard = Shard::new(&settings, ListenerSecurity::Tls);
     for kind in [HandshakeKind::Full, HandshakeKind::Resumed] {
         let (heard, result, was) = visit(&mut shard, &config);
         assert_eq!((result, was), (Ok(()), Some(kind)));
@@ -544,21 +544,21 @@ fn allowed_hosts_and_names() {
         (&[], &["you"], false),
     ] {
         let (allowed_hosts, allowed_names) = (texts(hosts), texts(names));
-        let settings = Settings { allowed_hosts, allowed_names, ..files.settings_with_clients() };
-        let (heard, _, _) = visit(&mut Shard::new(&settings, Security::Tls), &config);
+        let settings = TlsSettings { allowed_hosts, allowed_names, ..files.settings_with_clients() };
+        let (heard, _, _) = visit(&mut Shard::new(&settings, ListenerSecurity::Tls), &config);
         assert_eq!(heard.accepted.is_some(), is_allowed, "{hosts:?} {names:?}");
     }
 }
 
 /// A member that dials others.
-fn dialling(trusted: &[u8], settings: &Settings) -> Arc<ClientConfig> {
+fn dialling(trusted: &[u8], settings: &TlsSettings) -> Arc<ClientConfig> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .expect("versions");
-    let allowed = Some(Allowed::new(settings, Callers::Members));
-    let verifier = ServerVerifier::with(Some(Roots::new(Bundle::parse(trusted).certificates)), allowed);
-    Connector::new(builder, verifier, None, &[b"h2"]).config
+    let allowed = Some(AllowedNames::new(settings, ListenerKind::Members));
+    let verifier = ServerVerifier::with(Some(TrustRoots::new(CaBundle::parse(trusted).certificates)), allowed);
+    TlsConnector::new(builder, verifier, None, &[b"h2"]).config
 }
 
 #[test]
@@ -567,7 +567,7 @@ fn members_that_are_dialled_may_show_the_certificate_of_an_authority() {
     let own = Authority::of("server", Form::ServerAndAuthority).made;
     files.write("server.pem", &own.certificate);
     files.write("server.key", &own.key);
-    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let mut shard = Shard::new(&files.settings(), ListenerSecurity::Tls);
     let mut dial = |trusted: &Made| visit(&mut shard, &dialling(&trusted.certificate, &files.settings())).1;
     assert_eq!(dial(&own), Ok(()));
     let stranger = dial(&files.authority.made);
@@ -581,7 +581,7 @@ fn members_that_are_dialled_are_for_servers_and_for_their_host() {
         let made = files.authority.issue("server", form);
         files.write("server.pem", &made.certificate);
         files.write("server.key", &made.key);
-        let mut shard = Shard::new(&files.settings(), Security::Tls);
+        let mut shard = Shard::new(&files.settings(), ListenerSecurity::Tls);
         let config = dialling(&files.authority.made.certificate, &files.settings());
         let result = visit(&mut shard, &config).1;
         assert!(format!("{result:?}").contains(error), "{form:?}: {result:?}");
@@ -591,7 +591,7 @@ fn members_that_are_dialled_are_for_servers_and_for_their_host() {
 #[test]
 fn members_that_are_dialled_have_an_allowed_name_too() {
     let files = Files::new("tls-allowed-members");
-    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let mut shard = Shard::new(&files.settings(), ListenerSecurity::Tls);
     let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
     for (hosts, names, is_allowed) in [
         (&[][..], &[][..], true),
@@ -601,7 +601,7 @@ fn members_that_are_dialled_have_an_allowed_name_too() {
         (&[], &["client"], false),
     ] {
         let (allowed_hosts, allowed_names) = (texts(hosts), texts(names));
-        let settings = Settings { allowed_hosts, allowed_names, ..files.settings() };
+        let settings = TlsSettings { allowed_hosts, allowed_names, ..files.settings() };
         let config = dialling(&files.authority.made.certificate, &settings);
         let (_, result, _) = visit(&mut shard, &config);
         assert_eq!(result.is_ok(), is_allowed, "{hosts:?} {names:?}: {result:?}");
@@ -611,7 +611,7 @@ fn members_that_are_dialled_have_an_allowed_name_too() {
 #[test]
 fn a_new_certificate_is_shown_and_a_bad_one_is_not() {
     let files = Files::new("tls-reload");
-    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let mut shard = Shard::new(&files.settings(), ListenerSecurity::Tls);
     let mut shown = || {
         // Use a new client, because the server presents no certificate on a resumed session.
         let (key, mut client, mut heard) = (shard.accept(), connect(&files.client(None)), Heard::default());
@@ -653,7 +653,7 @@ fn a_file_that_can_not_be_used_is_named_for_what_it_is() {
     ] {
         files.write_server("server");
         files.write(file, content);
-        let error = Server::new(&files.settings()).err().expect("it can't be used");
+        let error = TlsServer::new(&files.settings()).err().expect("it can't be used");
         assert!(error.contains(says), "{error}");
     }
 }
@@ -662,17 +662,17 @@ fn a_file_that_can_not_be_used_is_named_for_what_it_is() {
 fn who_does_not_speak_tls() {
     let files = Files::new("tls-plain");
     for (spoken, words, response) in [
-        (Security::Tls, &b"GET / HTTP/1.1\r\n\r\n"[..], "HTTP/1.0 400 Bad Request\r\n"),
-        (Security::Tls, b"PRI * HTTP/2.0\r\n", ""),
-        (Security::Tls, b"\x16no record", ""),
-        (Security::Both, b"GET / HTTP/1.1\r\n\r\n", ""),
+        (ListenerSecurity::Tls, &b"GET / HTTP/1.1\r\n\r\n"[..], "HTTP/1.0 400 Bad Request\r\n"),
+        (ListenerSecurity::Tls, b"PRI * HTTP/2.0\r\n", ""),
+        (ListenerSecurity::Tls, b"\x16no record", ""),
+        (ListenerSecurity::Both, b"GET / HTTP/1.1\r\n\r\n", ""),
     ] {
         let mut shard = Shard::new(&files.settings(), spoken);
         let (key, mut heard) = (shard.accept(), Heard::default());
         shard.clients.receive(key, &mut words.to_vec());
         shard.carry_out(key, &mut heard);
         assert!(String::from_utf8_lossy(&heard.raw).starts_with(response));
-        let is_plain = spoken == Security::Both;
+        let is_plain = spoken == ListenerSecurity::Both;
         assert_eq!((heard.accepted.is_some(), heard.is_closed), (is_plain, !is_plain));
         assert_eq!(heard.received, if is_plain { words } else { b"" });
         assert!(!shard.clients.has(key));
@@ -682,13 +682,13 @@ fn who_does_not_speak_tls() {
 #[test]
 fn silence_has_its_time_and_gives_way() {
     let files = Files::new("tls-silent");
-    let mut shard = Shard::new(&files.settings(), Security::Tls);
-    let silent: Vec<Key> = (0..=SILENT_MAX).map(|_| shard.accept()).collect();
+    let mut shard = Shard::new(&files.settings(), ListenerSecurity::Tls);
+    let silent: Vec<SlabKey> = (0..=SILENT_MAX).map(|_| shard.accept()).collect();
     assert!(!shard.clients.has_events(), "all are young");
     shard.now = shard.now + Duration::from_millis(GRACE_MILLISECONDS);
     let (key, mut heard) = (shard.accept(), Heard::default());
     for gone in &silent[..2] {
-        assert!(matches!(shard.clients.poll(), Some(Event::Close(key)) if key == *gone));
+        assert!(matches!(shard.clients.poll(), Some(TlsEvent::Close(key)) if key == *gone));
     }
     assert!(!shard.clients.has_events());
     // Meanwhile another client can finish its handshake.
@@ -704,9 +704,9 @@ fn silence_has_its_time_and_gives_way() {
 #[test]
 fn a_crowd_is_served() {
     let files = Files::new("tls-crowd");
-    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let mut shard = Shard::new(&files.settings(), ListenerSecurity::Tls);
     let config = files.client(None);
-    let mut waiting: Vec<Key> = (0..HANDSHAKES_AT_ONCE + 20).map(|_| shard.accept()).collect();
+    let mut waiting: Vec<SlabKey> = (0..HANDSHAKES_AT_ONCE + 20).map(|_| shard.accept()).collect();
     for key in &waiting {
         let mut hello = Vec::new();
         connect(&config).write_tls(&mut hello).expect("memory");
@@ -721,8 +721,8 @@ fn a_crowd_is_served() {
         shard.clients.turn(shard.now);
         while let Some(event) = shard.clients.poll() {
             match event {
-                Event::Send(of, _) => waiting.retain(|key| *key != of),
-                Event::Close(of) => assert!(gone.contains(&of)),
+                TlsEvent::Send(of, _) => waiting.retain(|key| *key != of),
+                TlsEvent::Close(of) => assert!(gone.contains(&of)),
                 other => panic!("{other:?}"),
             }
         }
@@ -736,8 +736,8 @@ fn now() -> Duration {
 #[test]
 fn members_with_certificates_of_their_own_understand_each_other() {
     let files = Files::new("members");
-    let members = Members::new(&files.settings(), true).expect("they are good");
-    let mut shard = Shard::of(members.server(), Security::Tls);
+    let members = PeerTls::new(&files.settings(), true).expect("they are good");
+    let mut shard = Shard::of(members.server(), ListenerSecurity::Tls);
     let (key, mut heard) = (shard.accept(), Heard::default());
     let mut tunnel = members.connect("https://127.0.0.1:2380").expect("a host");
     let long = vec![b'x'; 300_000];
@@ -772,7 +772,7 @@ fn members_with_certificates_of_their_own_understand_each_other() {
 const RECORDS_PER_KEY: u64 = 20;
 
 /// Returns both ends of an established peer connection.
-fn with_short_lived_keys(suite: SupportedCipherSuite) -> (Tunnel, Shard, Key) {
+fn with_short_lived_keys(suite: SupportedCipherSuite) -> (PeerTunnel, Shard, SlabKey) {
     let limited =
         |common: &CipherSuiteCommon| CipherSuiteCommon { confidentiality_limit: RECORDS_PER_KEY, ..*common };
     SUITE_OVERRIDE.set(Some(match suite {
@@ -784,9 +784,9 @@ fn with_short_lived_keys(suite: SupportedCipherSuite) -> (Tunnel, Shard, Key) {
         }
     }));
     let files = Files::new("tls-key-limit");
-    let members = Members::new(&files.settings(), true).expect("loads");
+    let members = PeerTls::new(&files.settings(), true).expect("loads");
     SUITE_OVERRIDE.set(None);
-    let mut shard = Shard::of(members.server(), Security::Tls);
+    let mut shard = Shard::of(members.server(), ListenerSecurity::Tls);
     let (key, mut tunnel) = (shard.accept(), members.connect("https://localhost:2380").expect("a host"));
     let mut flight = tunnel.records(false);
     while let Some(mut records) = flight {

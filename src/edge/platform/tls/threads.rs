@@ -8,51 +8,51 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::Builder;
 
-use super::handshake::{Handshake, Step};
-use super::server::Server;
-use super::shard::{Clients, Security};
+use super::handshake::{Handshake, HandshakeStep};
+use super::server::TlsServer;
+use super::shard::{TlsClients, ListenerSecurity};
 use crate::io::Waker;
 use etchd_stdx::limits::tls::HANDSHAKES_AT_ONCE;
 
 /// A handshake that can continue, and the shard to which it returns.
-type Job = (Box<Handshake>, Reply);
+type HandshakeJob = (Box<Handshake>, HandshakeReply);
 
 /// A handle of the threads. They end when the last handle is dropped.
 #[derive(Clone)]
 pub struct HandshakeThreads {
-    jobs: SyncSender<Job>,
+    jobs: SyncSender<HandshakeJob>,
 }
 
 /// The part of the configuration that a shard needs for encrypted clients.
 #[derive(Clone)]
-pub struct Secure {
+pub struct ShardTls {
     /// The kind of the endpoint for the log, `client` or `peer`.
     pub endpoint: &'static str,
     /// The security of each listener.
-    pub listeners: Arc<[Security]>,
+    pub listeners: Arc<[ListenerSecurity]>,
     /// The threads that do the handshakes.
     pub threads: HandshakeThreads,
 }
 
-impl Secure {
+impl ShardTls {
     /// The encrypted clients of a shard, which `waker` wakes.
-    pub fn clients(self, waker: Waker) -> Clients {
-        Clients::new(self.endpoint, self.listeners, self.threads.queue(waker))
+    pub fn clients(self, waker: Waker) -> TlsClients {
+        TlsClients::new(self.endpoint, self.listeners, self.threads.queue(waker))
     }
 }
 
 /// The reply channel to a shard.
 #[derive(Clone)]
-struct Reply {
-    results: Sender<(Box<Handshake>, Step)>,
+struct HandshakeReply {
+    results: Sender<(Box<Handshake>, HandshakeStep)>,
     waker: Waker,
 }
 
 /// The handshakes that a shard has given to the threads.
 pub(super) struct HandshakeQueue {
     threads: HandshakeThreads,
-    reply: Reply,
-    results: Receiver<(Box<Handshake>, Step)>,
+    reply: HandshakeReply,
+    results: Receiver<(Box<Handshake>, HandshakeStep)>,
     /// The number of handshakes in flight on the threads.
     away: usize,
 }
@@ -62,8 +62,8 @@ impl HandshakeThreads {
     ///
     /// # Errors
     /// The system allows no more threads.
-    pub fn start(server: &Arc<Server>, threads: usize, shards: usize) -> io::Result<HandshakeThreads> {
-        let (jobs, job_receiver) = sync_channel::<Job>(HANDSHAKES_AT_ONCE * shards);
+    pub fn start(server: &Arc<TlsServer>, threads: usize, shards: usize) -> io::Result<HandshakeThreads> {
+        let (jobs, job_receiver) = sync_channel::<HandshakeJob>(HANDSHAKES_AT_ONCE * shards);
         let job_receiver = Arc::new(Mutex::new(job_receiver));
         for _ in 0..threads {
             let (job_receiver, server) = (Arc::clone(&job_receiver), Arc::clone(server));
@@ -93,7 +93,7 @@ impl HandshakeThreads {
     fn queue(&self, waker: Waker) -> HandshakeQueue {
         // The channel is bounded by the number of handshakes that the threads may have.
         let (results, back) = channel();
-        HandshakeQueue { threads: self.clone(), reply: Reply { results, waker }, results: back, away: 0 }
+        HandshakeQueue { threads: self.clone(), reply: HandshakeReply { results, waker }, results: back, away: 0 }
     }
 }
 
@@ -126,7 +126,7 @@ impl HandshakeQueue {
     }
 
     /// Returns a handshake that has come back from the threads.
-    pub(super) fn receive(&mut self) -> Option<(Box<Handshake>, Step)> {
+    pub(super) fn receive(&mut self) -> Option<(Box<Handshake>, HandshakeStep)> {
         if self.away == 0 {
             return None;
         }

@@ -9,15 +9,15 @@ use rustls::server::ProducesTickets;
 
 /// Issues session tickets and reads them.
 #[derive(Debug)]
-pub(super) struct Tickets(RwLock<Arc<dyn ProducesTickets>>);
+pub(super) struct SessionTickets(RwLock<Arc<dyn ProducesTickets>>);
 
-impl Tickets {
+impl SessionTickets {
     /// Begins with new keys.
     ///
     /// # Errors
     /// The system has no random numbers.
-    pub(super) fn new() -> Result<Tickets, Error> {
-        Ok(Tickets(RwLock::new(Ticketer::new()?)))
+    pub(super) fn new() -> Result<SessionTickets, Error> {
+        Ok(SessionTickets(RwLock::new(Ticketer::new()?)))
     }
 
     /// Invalidates all tickets, so that clients present their certificates again. Without random numbers the
@@ -33,7 +33,7 @@ impl Tickets {
     }
 }
 
-impl ProducesTickets for Tickets {
+impl ProducesTickets for SessionTickets {
     fn enabled(&self) -> bool {
         true
     }
@@ -53,7 +53,7 @@ impl ProducesTickets for Tickets {
 
 #[test]
 fn what_is_forgotten_can_be_read_no_more() {
-    let tickets = Tickets::new().expect("there is randomness");
+    let tickets = SessionTickets::new().expect("there is randomness");
     let ticket = tickets.encrypt(b"session").expect("is made");
     assert_eq!(tickets.decrypt(&ticket).as_deref(), Some(&b"session"[..]));
     tickets.forget();

@@ -12,13 +12,13 @@ use std::time::Duration;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::files::{Files, open_error};
-use super::identity::Identity;
-use super::settings::Settings;
-use super::x509::{Fields, MALFORMED, Purpose, Roots};
+use super::files::{ReloadedFiles, open_error};
+use super::identity::ReloadingIdentity;
+use super::settings::TlsSettings;
+use super::x509::{CertificateFields, MALFORMED, CertificatePurpose, TrustRoots};
 use super::{certificate, verifier};
 use crate::os::clock::Clock;
-use etchd_state::credentials::pem::{Mistake, Wanted};
+use etchd_state::credentials::pem::{PemMismatch, ExpectedPem};
 use etchd_stdx::limits::tls::{CA_POLL_SECONDS, CA_REMOVAL_SECONDS};
 use etchd_stdx::time::Monotonic;
 
@@ -42,7 +42,7 @@ pub(super) fn authorities(path: Option<&Path>) -> Result<Vec<u8>, String> {
     match path {
         Some(path) => {
             let contents = fs::read(path).map_err(|error| open_error(path, &error))?;
-            if let Some(cause) = Mistake::find(&contents, Wanted::Certificate) {
+            if let Some(cause) = PemMismatch::find(&contents, ExpectedPem::Certificate) {
                 // etcd starts with such a file, too.
                 tracing::warn!(
                     file = %path.display(),
@@ -58,7 +58,7 @@ pub(super) fn authorities(path: Option<&Path>) -> Result<Vec<u8>, String> {
 
 /// The certificates in a PEM file.
 #[derive(Default)]
-pub(super) struct Bundle {
+pub(super) struct CaBundle {
     pub(super) certificates: Vec<CertificateDer<'static>>,
     /// True if a block is truncated or corrupt, as while the file is being written.
     pub(super) is_partial: bool,
@@ -66,14 +66,14 @@ pub(super) struct Bundle {
     has_stray_marker: bool,
 }
 
-impl Bundle {
-    pub(super) fn parse(pem: &[u8]) -> Bundle {
+impl CaBundle {
+    pub(super) fn parse(pem: &[u8]) -> CaBundle {
         const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-        let (mut bundle, text) = (Bundle::default(), String::from_utf8_lossy(pem));
+        let (mut bundle, text) = (CaBundle::default(), String::from_utf8_lossy(pem));
         // As in Go, a truncated block does not hide the next one.
         for block in format!("\n{text}").split(&format!("\n{BEGIN}")).skip(1) {
             let der = CertificateDer::from_pem_slice(format!("{BEGIN}{block}").as_bytes());
-            match der.ok().filter(|der| Fields::parse(der).is_some()) {
+            match der.ok().filter(|der| CertificateFields::parse(der).is_some()) {
                 Some(der) => bundle.certificates.push(der),
                 None => bundle.is_partial = true,
             }
@@ -92,12 +92,12 @@ pub struct StartupCas(Arc<OnceLock<Vec<CertificateDer<'static>>>>);
 ///
 /// # Errors
 /// The file can't be read, or is corrupt. The text is that of Go.
-pub(super) fn startup_cas(settings: &Settings) -> Result<&[CertificateDer<'static>], String> {
+pub(super) fn startup_cas(settings: &TlsSettings) -> Result<&[CertificateDer<'static>], String> {
     let StartupCas(loaded) = &settings.startup_cas;
     if let Some(certificates) = loaded.get() {
         return Ok(certificates);
     }
-    let bundle = Bundle::parse(&authorities(settings.authorities.as_deref())?);
+    let bundle = CaBundle::parse(&authorities(settings.authorities.as_deref())?);
     if bundle.is_partial && settings.authorities.is_some() {
         return Err(MALFORMED.to_owned());
     }
@@ -105,35 +105,35 @@ pub(super) fn startup_cas(settings: &Settings) -> Result<&[CertificateDer<'stati
 }
 
 /// Returns the certificates that the files have now. It may block.
-type Read = dyn Fn() -> Arc<Bundle> + Send + Sync;
+type BundleReader = dyn Fn() -> Arc<CaBundle> + Send + Sync;
 
 /// A configuration that depends on the trusted CAs.
-pub(super) struct TrustStore<T>(Arc<Shared<T>>);
+pub(super) struct TrustStore<T>(Arc<SharedTrust<T>>);
 
-struct Shared<T> {
+struct SharedTrust<T> {
     /// `None` if the CAs never change.
-    reloader: Option<Reloader<T>>,
+    reloader: Option<TrustReloader<T>>,
     /// This lock is never held during file I/O.
     current: Mutex<Arc<T>>,
 }
 
-struct Reloader<T> {
-    read: Box<Read>,
-    make: Box<dyn Fn(Roots) -> T + Send + Sync>,
+struct TrustReloader<T> {
+    read: Box<BundleReader>,
+    make: Box<dyn Fn(TrustRoots) -> T + Send + Sync>,
     initial: Vec<CertificateDer<'static>>,
     /// The member's own certificates. A CA stays trusted while one of them depends on it.
-    own: Vec<Arc<Identity>>,
-    state: Mutex<State>,
+    own: Vec<Arc<ReloadingIdentity>>,
+    state: Mutex<ReloaderState>,
 }
 
 #[derive(Default)]
-struct State {
-    last_read: Arc<Bundle>,
-    added: Vec<Added>,
+struct ReloaderState {
+    last_read: Arc<CaBundle>,
+    added: Vec<AddedCa>,
     is_polled: bool,
 }
 
-struct Added {
+struct AddedCa {
     der: CertificateDer<'static>,
     /// When to drop it. `None` unless a complete file lacks it.
     deadline: Option<Monotonic>,
@@ -147,16 +147,16 @@ impl<T: Send + Sync + 'static> TrustStore<T> {
     /// # Errors
     /// As for [`startup_cas`].
     pub(super) fn of_settings(
-        settings: &Settings,
-        own: Vec<Arc<Identity>>,
-        make: impl Fn(Roots) -> T + Send + Sync + 'static,
+        settings: &TlsSettings,
+        own: Vec<Arc<ReloadingIdentity>>,
+        make: impl Fn(TrustRoots) -> T + Send + Sync + 'static,
     ) -> Result<TrustStore<T>, String> {
         let initial = startup_cas(settings)?;
         // A pipe can be read only once.
         let Some(path) = settings.authorities.clone().filter(|path| path.is_file() || !path.exists()) else {
-            return Ok(TrustStore::fixed(make(Roots::new(initial))));
+            return Ok(TrustStore::fixed(make(TrustRoots::new(initial))));
         };
-        let files = Files::new(vec![path.clone()], |contents| Ok(Bundle::parse(&contents[0])));
+        let files = ReloadedFiles::new(vec![path.clone()], |contents| Ok(CaBundle::parse(&contents[0])));
         let read = move || {
             let (bundle, has_changed) = files.get();
             if has_changed {
@@ -169,19 +169,19 @@ impl<T: Send + Sync + 'static> TrustStore<T> {
 
     pub(super) fn new(
         initial: Vec<CertificateDer<'static>>,
-        read: impl Fn() -> Arc<Bundle> + Send + Sync + 'static,
-        own: Vec<Arc<Identity>>,
-        make: impl Fn(Roots) -> T + Send + Sync + 'static,
+        read: impl Fn() -> Arc<CaBundle> + Send + Sync + 'static,
+        own: Vec<Arc<ReloadingIdentity>>,
+        make: impl Fn(TrustRoots) -> T + Send + Sync + 'static,
     ) -> TrustStore<T> {
-        let current = Mutex::new(Arc::new(make(Roots::new(&initial))));
+        let current = Mutex::new(Arc::new(make(TrustRoots::new(&initial))));
         let reloader =
-            Reloader { read: Box::new(read), make: Box::new(make), initial, own, state: Mutex::default() };
-        TrustStore(Arc::new(Shared { reloader: Some(reloader), current }))
+            TrustReloader { read: Box::new(read), make: Box::new(make), initial, own, state: Mutex::default() };
+        TrustStore(Arc::new(SharedTrust { reloader: Some(reloader), current }))
     }
 
     /// A configuration that never changes.
     pub(super) fn fixed(made: T) -> TrustStore<T> {
-        TrustStore(Arc::new(Shared { reloader: None, current: Mutex::new(Arc::new(made)) }))
+        TrustStore(Arc::new(SharedTrust { reloader: None, current: Mutex::new(Arc::new(made)) }))
     }
 
     /// The configuration for a handshake that begins now. This may block on the files.
@@ -223,9 +223,9 @@ impl<T: Send + Sync + 'static> TrustStore<T> {
     }
 }
 
-impl<T> Reloader<T> {
+impl<T> TrustReloader<T> {
     /// Adds the new CAs, and starts or cancels the removal of others. Returns true if it has added one.
-    fn follow_files(&self, state: &mut State, now: Monotonic) -> bool {
+    fn follow_files(&self, state: &mut ReloaderState, now: Monotonic) -> bool {
         let bundle = (self.read)();
         if Arc::ptr_eq(&bundle, &state.last_read) {
             return false;
@@ -234,11 +234,11 @@ impl<T> Reloader<T> {
         for der in &bundle.certificates {
             if !self.initial.contains(der) && state.added.iter().all(|added| added.der != *der) {
                 let common_name = certificate::common_name(der);
-                match Roots::defect(der) {
+                match TrustRoots::defect(der) {
                     None => tracing::info!(common_name, "trusting a new CA certificate"),
                     Some(error) => tracing::warn!(common_name, error, "a new CA certificate is not usable"),
                 }
-                state.added.push(Added { der: der.clone(), deadline: None, is_kept: false });
+                state.added.push(AddedCa { der: der.clone(), deadline: None, is_kept: false });
             }
         }
         let is_complete = !bundle.is_partial && !bundle.certificates.is_empty();
@@ -254,7 +254,7 @@ impl<T> Reloader<T> {
     }
 
     /// Drops the CAs whose deadline has passed. Returns true if there was one.
-    fn drop_removed(&self, added: &mut Vec<Added>, now: Monotonic) -> bool {
+    fn drop_removed(&self, added: &mut Vec<AddedCa>, now: Monotonic) -> bool {
         let before = added.len();
         while let Some(index) =
             added.iter().position(|ca| ca.deadline.is_some_and(|deadline| deadline <= now))
@@ -275,28 +275,28 @@ impl<T> Reloader<T> {
                     "a removed CA certificate stays trusted while this member's own certificate depends on it"
                 );
             }
-            added.insert(index, Added { deadline: Some(now + POLL_INTERVAL), is_kept: true, ..ca });
+            added.insert(index, AddedCa { deadline: Some(now + POLL_INTERVAL), is_kept: true, ..ca });
         }
         added.len() < before
     }
 
     /// True if one of the member's certificates is valid only with this CA. The files of a rotation reach the
     /// members at different times, so its peers may still have such certificates too.
-    fn is_needed(&self, ca: &Added, others: &[Added]) -> bool {
+    fn is_needed(&self, ca: &AddedCa, others: &[AddedCa]) -> bool {
         let (with, without) = (self.roots(others.iter().chain([ca])), self.roots(others.iter()));
         self.own.iter().map(|identity| identity.newest()).any(|own| {
             let is_valid =
-                |roots| verifier::verify_chain(roots, &own.cert, UnixTime::now(), Purpose::Any).is_ok();
+                |roots| verifier::verify_chain(roots, &own.cert, UnixTime::now(), CertificatePurpose::Any).is_ok();
             is_valid(&with) && !is_valid(&without)
         })
     }
 
-    fn roots<'a>(&'a self, added: impl Iterator<Item = &'a Added>) -> Roots {
-        Roots::new(self.initial.iter().chain(added.map(|added| &added.der)))
+    fn roots<'a>(&'a self, added: impl Iterator<Item = &'a AddedCa>) -> TrustRoots {
+        TrustRoots::new(self.initial.iter().chain(added.map(|added| &added.der)))
     }
 }
 
-fn log_reload(path: &Path, bundle: Result<&Bundle, &String>) {
+fn log_reload(path: &Path, bundle: Result<&CaBundle, &String>) {
     let file = path.display();
     let error = match bundle {
         Err(error) => error,

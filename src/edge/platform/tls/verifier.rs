@@ -14,38 +14,38 @@ use rustls::{
 use webpki::RawPublicKeyEntity;
 
 use super::certificate;
-use super::settings::{Callers, Settings};
-use super::x509::{Certificate, ChainError, MALFORMED, Purpose, Roots};
-use crate::log::repeats::Repeats;
+use super::settings::{ListenerKind, TlsSettings};
+use super::x509::{Certificate, ChainError, MALFORMED, CertificatePurpose, TrustRoots};
+use crate::log::repeats::RepeatedWarnings;
 use crate::os::clock::Clock;
 
 /// Verifies client certificates with a fixed set of CAs.
-pub(super) struct Verifier {
-    roots: Roots,
+pub(super) struct ClientVerifier {
+    roots: TrustRoots,
     subjects: Vec<DistinguishedName>,
     algorithms: WebPkiSupportedAlgorithms,
-    allowed: Allowed,
+    allowed: AllowedNames,
 }
 
-impl Verifier {
-    pub(super) fn new(roots: Roots, allowed: Allowed, provider: &CryptoProvider) -> Verifier {
+impl ClientVerifier {
+    pub(super) fn new(roots: TrustRoots, allowed: AllowedNames, provider: &CryptoProvider) -> ClientVerifier {
         let subjects = roots.subjects().map(|subject| subject.to_vec().into()).collect();
-        Verifier { roots, subjects, algorithms: provider.signature_verification_algorithms, allowed }
+        ClientVerifier { roots, subjects, algorithms: provider.signature_verification_algorithms, allowed }
     }
 }
 
 /// The allowed names. A certificate must contain one, unless there are none.
 #[derive(Clone, Debug)]
-pub(super) struct Allowed {
+pub(super) struct AllowedNames {
     /// Common names.
     names: Vec<String>,
     hosts: Vec<String>,
-    callers: Callers,
+    callers: ListenerKind,
 }
 
-impl Allowed {
-    pub(super) fn new(settings: &Settings, callers: Callers) -> Allowed {
-        Allowed { names: settings.allowed_names.clone(), hosts: settings.allowed_hosts.clone(), callers }
+impl AllowedNames {
+    pub(super) fn new(settings: &TlsSettings, callers: ListenerKind) -> AllowedNames {
+        AllowedNames { names: settings.allowed_names.clone(), hosts: settings.allowed_hosts.clone(), callers }
     }
 
     /// Checks that the certificate has one of the required names.
@@ -68,10 +68,10 @@ impl Allowed {
     /// The names are logged here, because a rustls error that carries a text would send a different alert than
     /// etcd does.
     fn log_rejection(&self, certificate: &Certificate<'_>) {
-        static REPEATS: Repeats = Repeats::new();
+        static REPEATS: RepeatedWarnings = RepeatedWarnings::new();
         let whose = match self.callers {
-            Callers::Clients => "client",
-            Callers::Members => "peer",
+            ListenerKind::Clients => "client",
+            ListenerKind::Members => "peer",
         };
         let (kind, allowed) =
             if self.names.is_empty() { ("hostname", &self.hosts) } else { ("cn", &self.names) };
@@ -100,10 +100,10 @@ pub(super) fn seconds(time: UnixTime) -> i64 {
 
 /// Verifies a chain that begins with its leaf.
 pub(super) fn verify_chain(
-    roots: &Roots,
+    roots: &TrustRoots,
     chain: &[CertificateDer<'_>],
     now: UnixTime,
-    purpose: Purpose,
+    purpose: CertificatePurpose,
 ) -> Result<(), ChainError> {
     let (leaf, others) = chain.split_first().ok_or(ChainError::Malformed(MALFORMED))?;
     roots.verify(leaf, others, seconds(now), purpose).map(drop)
@@ -160,7 +160,7 @@ pub(super) fn verify_tls13_signature(
     verify_tls13_signature_with_raw_key(message, &public_key(certificate)?, signature, algorithms)
 }
 
-impl ClientCertVerifier for Verifier {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.subjects
     }
@@ -175,7 +175,7 @@ impl ClientCertVerifier for Verifier {
             end_entity,
             intermediates,
             seconds(now),
-            Purpose::Client,
+            CertificatePurpose::Client,
         )?)?;
         Ok(ClientCertVerified::assertion())
     }
@@ -203,7 +203,7 @@ impl ClientCertVerifier for Verifier {
     }
 }
 
-impl fmt::Debug for Verifier {
+impl fmt::Debug for ClientVerifier {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Verifier").field("authorities", &self.subjects.len()).finish_non_exhaustive()
     }

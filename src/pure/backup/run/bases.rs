@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use super::messages::{Base, Config};
-use super::retry::Retry;
-use crate::changes::Users;
+use super::messages::{BaseSnapshot, RunConfig};
+use super::retry::RetryBackoff;
+use crate::changes::AuthVersion;
 use crate::names::ChainId;
 use etchd_stdx::time::Monotonic;
 
@@ -22,23 +22,23 @@ const GROWTH: (u64, u64) = (4, 256 << 20);
 
 /// The stages of one base. The `u64`s are watch numbers.
 #[derive(Clone, Copy)]
-pub(super) enum Step {
+pub(super) enum BaseStep {
     None,
     Taking(u64),
     /// Waiting for this watch to deliver its revisions.
-    Taken(u64, Base),
+    Taken(u64, BaseSnapshot),
     /// Waiting for a new watch to pass its check.
-    Checking(Base),
+    Checking(BaseSnapshot),
     /// Waiting to be uploaded.
-    Ready(Base),
-    Storing(Base),
+    Ready(BaseSnapshot),
+    Storing(BaseSnapshot),
 }
 
 /// The bases of a run.
-pub(super) struct Bases {
-    pub step: Step,
+pub(super) struct BaseSnapshots {
+    pub step: BaseStep,
     /// The last base that was stored, and when that was.
-    pub last: Option<(Base, Monotonic)>,
+    pub last: Option<(BaseSnapshot, Monotonic)>,
     /// Bytes of changes since the last one was taken.
     pub changed_bytes: u64,
     /// The time at which the whole [`USER_BURST`] is available again.
@@ -48,17 +48,17 @@ pub(super) struct Bases {
     /// True from when the watch is paused until it has caught up. Another pause would waste a base, and so delay
     /// the next one.
     pub awaits_watch: bool,
-    pub storing: Retry,
+    pub storing: RetryBackoff,
     /// Snapshots load the cluster, so each one extends the backoff for the next. A quiet period resets it.
-    taking: Retry,
+    taking: RetryBackoff,
     taken_at: Monotonic,
 }
 
-impl Bases {
-    pub(crate) fn new() -> Bases {
-        let (storing, taking) = (Retry::default(), Retry::default());
-        Bases {
-            step: Step::None,
+impl BaseSnapshots {
+    pub(crate) fn new() -> BaseSnapshots {
+        let (storing, taking) = (RetryBackoff::default(), RetryBackoff::default());
+        BaseSnapshots {
+            step: BaseStep::None,
             last: None,
             changed_bytes: 0,
             burst_full_at: Monotonic(0),
@@ -71,48 +71,48 @@ impl Bases {
     }
 
     /// The minimum time between two bases.
-    pub(crate) fn gap(config: &Config) -> Duration {
+    pub(crate) fn gap(config: &RunConfig) -> Duration {
         GAP.min(config.base_interval)
     }
 
     /// The last stored base, if it belongs to this chain.
-    pub(crate) fn of(&self, chain: ChainId) -> Option<(Base, Monotonic)> {
+    pub(crate) fn of(&self, chain: ChainId) -> Option<(BaseSnapshot, Monotonic)> {
         self.last.filter(|(base, _)| base.object.chain == chain)
     }
 
     /// Returns to `step` after a failed attempt.
-    pub(crate) fn fail(&mut self, step: Step, now: Monotonic) {
+    pub(crate) fn fail(&mut self, step: BaseStep, now: Monotonic) {
         self.step = step;
         self.failing_since.get_or_insert(now);
     }
 
     /// True if bases have been failing long enough for the alert to fire. Meanwhile the backed-up users go stale,
     /// and nothing expires.
-    pub(crate) fn is_overdue(&self, config: &Config, now: Monotonic) -> bool {
-        self.failing_since.is_some_and(|since| now.since(since) > Bases::gap(config))
+    pub(crate) fn is_overdue(&self, config: &RunConfig, now: Monotonic) -> bool {
+        self.failing_since.is_some_and(|since| now.since(since) > BaseSnapshots::gap(config))
     }
 
     /// True if the chain has a base, but none with these users. Only a snapshot has the password hashes.
-    pub(crate) fn lacks_users(&self, chain: ChainId, users: Option<Users>) -> bool {
+    pub(crate) fn lacks_users(&self, chain: ChainId, users: Option<AuthVersion>) -> bool {
         self.of(chain).is_some_and(|(base, _)| users > base.users)
     }
 
     /// Lifts the rate limits for the next base.
     pub(crate) fn hurry(&mut self) {
         self.burst_full_at = Monotonic(0);
-        self.taking = Retry::default();
+        self.taking = RetryBackoff::default();
     }
 
     /// Starts a base if one is due, and returns whether it did. `users` is the newest version seen.
     pub(crate) fn begin(
         &mut self,
-        config: &Config,
+        config: &RunConfig,
         chain: ChainId,
-        users: Option<Users>,
+        users: Option<AuthVersion>,
         watch: u64,
         now: Monotonic,
     ) -> bool {
-        let gap = Bases::gap(config);
+        let gap = BaseSnapshots::gap(config);
         let is_for_users =
             self.lacks_users(chain, users) && self.burst_full_at <= now + (USER_BURST - 1) * gap;
         let is_due = is_for_users
@@ -121,17 +121,17 @@ impl Bases {
                 now.since(at) >= if has_grown { gap } else { config.base_interval }
             });
         if !(is_due || self.failing_since.is_some())
-            || !matches!(self.step, Step::None)
+            || !matches!(self.step, BaseStep::None)
             || self.awaits_watch
             || !self.taking.is_due(now)
         {
             return false;
         }
         if now.since(self.taken_at) > 2 * gap {
-            self.taking = Retry::default();
+            self.taking = RetryBackoff::default();
         }
         self.taking.delay(now, gap);
-        self.step = Step::Taking(watch);
+        self.step = BaseStep::Taking(watch);
         self.taken_at = now;
         self.changed_bytes = 0;
         if is_for_users {
@@ -147,15 +147,15 @@ mod tests {
     use crate::catalogue::tests::catalogue;
 
     /// The seconds at which bases start, given the users at each second.
-    fn begins(seconds: u64, users_at: impl Fn(u64) -> Users) -> Vec<u64> {
-        let (object, mut bases) = (catalogue("b1:1-1@1").objects()[0], Bases::new());
-        let config = Config { base_interval: 100 * GAP, ..Config::default() };
+    fn begins(seconds: u64, users_at: impl Fn(u64) -> AuthVersion) -> Vec<u64> {
+        let (object, mut bases) = (catalogue("b1:1-1@1").objects()[0], BaseSnapshots::new());
+        let config = RunConfig { base_interval: 100 * GAP, ..RunConfig::default() };
         let begins = |second: &u64| {
             let (now, users) = (Monotonic(0) + Duration::from_secs(*second), Some(users_at(*second)));
             let has_begun = bases.begin(&config, object.chain, users, 1, now);
             if has_begun {
                 (bases.step, bases.last) =
-                    (Step::None, Some((Base { object, bytes: 1, users, oldest: 1 }, now)));
+                    (BaseStep::None, Some((BaseSnapshot { object, bytes: 1, users, oldest: 1 }, now)));
             }
             has_begun
         };
@@ -164,9 +164,9 @@ mod tests {
 
     #[test]
     fn a_base_follows_a_change_of_the_users_at_once_but_not_every_change() {
-        assert_eq!(begins(1_000, |_| Users { revision: 4, enabled: false }), [0]);
-        assert_eq!(begins(1_000, |second| Users { revision: 4, enabled: second >= 20 }), [0, 20]);
-        let constantly = |second| Users { revision: second, enabled: true };
+        assert_eq!(begins(1_000, |_| AuthVersion { revision: 4, enabled: false }), [0]);
+        assert_eq!(begins(1_000, |second| AuthVersion { revision: 4, enabled: second >= 20 }), [0, 20]);
+        let constantly = |second| AuthVersion { revision: second, enabled: true };
         assert_eq!(begins(1_000, constantly), [0, 10, 20, 30, 310, 610, 910]);
     }
 }

@@ -8,37 +8,37 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use prost::Message;
 
-use super::messages::{Break, WatchResponse};
-use super::recent::Recent;
-use crate::changes::{Changes, Commit, Digest, KeyValue, Lease};
-use crate::changes::{Users, UsersSeen};
-use crate::names::{ChainId, Kind, Object, Time};
+use super::messages::{ChainBreak, WatchResponse};
+use super::recent::RecentRevisions;
+use crate::changes::{ChangeBatch, RevisionCommit, RevisionDigest, KeyValue, LeaseTtl};
+use crate::changes::{AuthVersion, UsersSeen};
+use crate::names::{ChainId, ObjectKind, BackupObject, BackupTime};
 use etchd_stdx::types::Revision;
 
 /// The most probes that may wait for their revisions. Dropping further ones only makes times less precise.
 const PROBES_MAX: usize = 100_000;
 
 /// The tail of a chain.
-pub(super) struct Chain {
+pub(super) struct ChainTail {
     pub id: ChainId,
     /// The last complete revision.
     pub received: Revision,
     /// Digests of the revisions up to `received`. Empty before the first event.
-    recent: Recent,
-    check: Check,
+    recent: RecentRevisions,
+    check: ContinuityCheck,
     /// True if the cluster has failed to respond since the last watch began.
     was_away: bool,
     /// The events of a revision that may still be incomplete.
-    open: Commit,
+    open: RevisionCommit,
     /// The last revision in a sealed object. `contents` is the body of the next object.
     sealed: Revision,
     contents: Vec<u8>,
     /// Probes whose revision the watch has not delivered yet: the revision, and the request and response times.
-    probes: VecDeque<(Revision, Time, Time)>,
+    probes: VecDeque<(Revision, BackupTime, BackupTime)>,
     /// Every revision committed before this time has been received.
-    pub complete_until: Time,
+    pub complete_until: BackupTime,
     /// No later revision or object gets an earlier time than this.
-    time: Time,
+    time: BackupTime,
     /// The number of `clock` notes in this chain.
     pub clock_steps: u32,
     /// The revision that the last probe returned.
@@ -51,7 +51,7 @@ pub(super) struct Chain {
 
 /// What the current watch has proven.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Check {
+enum ContinuityCheck {
     /// There is no watch, or it has to deliver this revision next.
     Comparing(Revision),
     /// No event is known yet. The first revision of the chain may have none.
@@ -59,16 +59,16 @@ enum Check {
     Passed,
 }
 
-impl Chain {
+impl ChainTail {
     /// Starts a chain at a revision that a probe returned.
-    pub(crate) fn new(id: ChainId, revision: Revision) -> Chain {
-        Chain {
+    pub(crate) fn new(id: ChainId, revision: Revision) -> ChainTail {
+        ChainTail {
             id,
             received: revision,
-            recent: Recent::default(),
-            check: Check::Learning,
+            recent: RecentRevisions::default(),
+            check: ContinuityCheck::Learning,
             was_away: false,
-            open: Commit::default(),
+            open: RevisionCommit::default(),
             sealed: revision,
             contents: Vec::new(),
             probes: VecDeque::new(),
@@ -83,8 +83,8 @@ impl Chain {
 
     /// Discards what the watch has proven, and any incomplete revision.
     pub(crate) fn watch_ended(&mut self) {
-        self.check = Check::Comparing(self.oldest());
-        self.open = Commit::default();
+        self.check = ContinuityCheck::Comparing(self.oldest());
+        self.open = RevisionCommit::default();
     }
 
     /// Records that the cluster failed to respond, as it does while being restored.
@@ -93,16 +93,16 @@ impl Chain {
     }
 
     /// The start revision for a new watch, given that the cluster is at revision `present`.
-    pub(crate) fn watch_from(&mut self, present: Revision) -> Result<Revision, Break> {
+    pub(crate) fn watch_from(&mut self, present: Revision) -> Result<Revision, ChainBreak> {
         let was_away = std::mem::take(&mut self.was_away);
         if self.recent.digests.is_empty() {
             // Every history begins with the empty revision 1.
             if self.received != present && self.received != 1 {
-                return Err(Break::Unproven);
+                return Err(ChainBreak::Unproven);
             }
-            self.check = Check::Learning;
+            self.check = ContinuityCheck::Learning;
         } else if was_away && !self.recent.is_enough() {
-            return Err(Break::Unproven);
+            return Err(ChainBreak::Unproven);
         }
         Ok(self.oldest())
     }
@@ -113,21 +113,21 @@ impl Chain {
     }
 
     /// Moves the start of the next watch past a compaction, if enough revisions remain to compare.
-    pub(crate) fn compacted(&mut self, revision: Revision) -> Result<(), Break> {
+    pub(crate) fn compacted(&mut self, revision: Revision) -> Result<(), ChainBreak> {
         let is_update = self.oldest() < revision;
         // Older etcd releases lose the deletes of the compact revision, so skip that revision too if possible.
         while self.oldest() <= revision && self.recent.forget_oldest() {}
-        if is_update && self.oldest() >= revision { Ok(()) } else { Err(Break::Compacted) }
+        if is_update && self.oldest() >= revision { Ok(()) } else { Err(ChainBreak::Compacted) }
     }
 
     /// True while the watch has not shown that it continues this chain.
     pub(crate) fn is_comparing(&self) -> bool {
-        matches!(self.check, Check::Comparing(..))
+        matches!(self.check, ContinuityCheck::Comparing(..))
     }
 
     /// True while the events of the first revision may still arrive.
     pub(crate) fn is_learning(&self) -> bool {
-        self.check == Check::Learning && self.received > 1
+        self.check == ContinuityCheck::Learning && self.received > 1
     }
 
     /// True if the cluster is known to have revisions that the watch has not delivered.
@@ -146,7 +146,7 @@ impl Chain {
     }
 
     /// Records that the cluster was at a revision at some point between two times.
-    pub(crate) fn probed(&mut self, revision: Revision, requested: Time, responded: Time) {
+    pub(crate) fn probed(&mut self, revision: Revision, requested: BackupTime, responded: BackupTime) {
         // The cluster was restored to a revision that the chain has not received yet. The chain may continue, but
         // not with the times of the old history.
         if self.probes.back().is_some_and(|(earlier, ..)| *earlier > revision) {
@@ -160,25 +160,25 @@ impl Chain {
     }
 
     /// The newest version of the users that a probe returned.
-    pub(crate) fn users(&self) -> Option<Users> {
+    pub(crate) fn users(&self) -> Option<AuthVersion> {
         self.users_seen.map(|seen| seen.users)
     }
 
-    /// Records the users returned by a probe sent at `requested`. Call it before [`Chain::probed`]. Only a change
+    /// Records the users returned by a probe sent at `requested`. Call it before [`ChainTail::probed`]. Only a change
     /// makes an object due, so that an idle cluster costs nothing extra.
-    pub(crate) fn saw_users(&mut self, users: Users, requested: Time) {
+    pub(crate) fn saw_users(&mut self, users: AuthVersion, requested: BackupTime) {
         self.is_locked_out = false;
         let seen = UsersSeen { users, after_revision: self.probed_revision, after_time: requested };
         if let Some(previous) = self.users_seen.replace(seen).filter(|previous| previous.users != users) {
-            self.append(&Changes { users: vec![previous, seen], ..Changes::default() });
+            self.append(&ChangeBatch { users: vec![previous, seen], ..ChangeBatch::default() });
         }
     }
 
     /// Records that the cluster has rejected credentials that it accepted before. That implies at least one change
     /// to the users, which no base snapshot can capture any more.
-    pub(crate) fn locked_out(&mut self, requested: Time) {
-        if let Some(Users { revision, enabled }) = self.users().filter(|_| !self.is_locked_out) {
-            self.saw_users(Users { revision: revision + u64::from(enabled), enabled: true }, requested);
+    pub(crate) fn locked_out(&mut self, requested: BackupTime) {
+        if let Some(AuthVersion { revision, enabled }) = self.users().filter(|_| !self.is_locked_out) {
+            self.saw_users(AuthVersion { revision: revision + u64::from(enabled), enabled: true }, requested);
             self.is_locked_out = true;
         }
     }
@@ -197,11 +197,11 @@ impl Chain {
     pub(crate) fn watched(
         &mut self,
         response: WatchResponse,
-        now: Time,
+        now: BackupTime,
         mut on_event: impl FnMut(&KeyValue),
-    ) -> Result<(), Break> {
+    ) -> Result<(), ChainBreak> {
         for event in response.events {
-            let pair = event.key_value().map_err(|_| Break::Unproven)?;
+            let pair = event.key_value().map_err(|_| ChainBreak::Unproven)?;
             if pair.mod_revision != self.open.revision {
                 self.close(now, &mut on_event)?;
                 self.open.revision = pair.mod_revision;
@@ -212,38 +212,38 @@ impl Chain {
     }
 
     /// Completes the open revision.
-    fn close(&mut self, now: Time, on_event: &mut impl FnMut(&KeyValue)) -> Result<(), Break> {
+    fn close(&mut self, now: BackupTime, on_event: &mut impl FnMut(&KeyValue)) -> Result<(), ChainBreak> {
         let mut commit = std::mem::take(&mut self.open);
         if commit.events.is_empty() {
             return Ok(());
         }
-        let digest = Digest::of(&commit.events);
+        let digest = RevisionDigest::of(&commit.events);
         let is_same = |revision: Revision| {
             self.recent.digests.get((revision - self.oldest()) as usize) == Some(&digest)
         };
         self.check = match self.check {
-            Check::Comparing(next) if commit.revision != next || !is_same(next) => {
-                return Err(Break::Restored);
+            ContinuityCheck::Comparing(next) if commit.revision != next || !is_same(next) => {
+                return Err(ChainBreak::Restored);
             }
-            Check::Comparing(next) if next < self.received => Check::Comparing(next + 1),
-            Check::Comparing(_) => Check::Passed,
-            Check::Learning if commit.revision == self.received => {
+            ContinuityCheck::Comparing(next) if next < self.received => ContinuityCheck::Comparing(next + 1),
+            ContinuityCheck::Comparing(_) => ContinuityCheck::Passed,
+            ContinuityCheck::Learning if commit.revision == self.received => {
                 self.recent.push(digest);
-                Check::Passed
+                ContinuityCheck::Passed
             }
-            _ if commit.revision != self.received + 1 => return Err(Break::Restored),
+            _ if commit.revision != self.received + 1 => return Err(ChainBreak::Restored),
             _ => {
                 self.recent.push(digest);
                 // After the watch was paused, the first probe that saw a revision is far closer to its commit time
                 // than its arrival is.
                 self.time =
-                    self.time.max(self.probes.front().map_or(now, |(.., note_response)| *note_response));
+                    self.time.max(self.probes.front().map_or(now, |(.., responded_at)| *responded_at));
                 self.received = commit.revision;
                 commit.earliest = self.complete_until;
                 commit.latest = self.time;
                 commit.events.iter().flat_map(|event| event.key_value()).for_each(|pair| on_event(&pair));
-                self.append(&Changes { commits: vec![commit], ..Changes::default() });
-                Check::Passed
+                self.append(&ChangeBatch { commits: vec![commit], ..ChangeBatch::default() });
+                ContinuityCheck::Passed
             }
         };
         self.pass_probes();
@@ -251,11 +251,11 @@ impl Chain {
     }
 
     /// Adds TTLs to the next object.
-    pub(crate) fn add_leases(&mut self, leases: Vec<Lease>) {
-        self.append(&Changes { leases, ..Changes::default() });
+    pub(crate) fn add_leases(&mut self, leases: Vec<LeaseTtl>) {
+        self.append(&ChangeBatch { leases, ..ChangeBatch::default() });
     }
 
-    fn append(&mut self, changes: &Changes) {
+    fn append(&mut self, changes: &ChangeBatch) {
         changes.encode(&mut self.contents).expect("a vector grows");
     }
 
@@ -270,13 +270,13 @@ impl Chain {
     }
 
     /// Finishes the next object, and returns it with its contents.
-    pub(crate) fn seal(&mut self, is_encrypted: bool) -> (Object, Bytes) {
+    pub(crate) fn seal(&mut self, is_encrypted: bool) -> (BackupObject, Bytes) {
         let is_empty = self.sealed == self.received;
         self.time = self.complete_until.max(self.time + u64::from(is_empty));
         let after = std::mem::replace(&mut self.sealed, self.received);
-        let object = Object {
+        let object = BackupObject {
             chain: self.id,
-            kind: Kind::Changes,
+            kind: ObjectKind::Changes,
             after,
             last: self.received,
             time: self.time,
@@ -284,7 +284,7 @@ impl Chain {
         };
         let (complete_until, clock_steps) = (Some(self.complete_until), self.clock_steps);
         let users = self.users_seen.into_iter().collect();
-        self.append(&Changes { complete_until, clock_steps, users, ..Changes::default() });
+        self.append(&ChangeBatch { complete_until, clock_steps, users, ..ChangeBatch::default() });
         let mut contents = std::mem::take(&mut self.contents);
         contents.shrink_to_fit();
         (object, contents.into())
@@ -293,7 +293,7 @@ impl Chain {
     /// Applies the injected bug that trusts every new watch.
     #[cfg(feature = "testing")]
     pub(crate) fn trust_by_bug(&mut self) -> Revision {
-        self.check = Check::Passed;
+        self.check = ContinuityCheck::Passed;
         self.received + 1
     }
 }

@@ -6,9 +6,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::messages::{Config, Effect};
-use super::retry::Retry;
-use crate::names::{Kind, Object};
+use super::messages::{RunConfig, RunEffect};
+use super::retry::RetryBackoff;
+use crate::names::{ObjectKind, BackupObject};
 use etchd_stdx::time::Monotonic;
 
 /// The number of objects in one page of an S3 listing.
@@ -21,30 +21,30 @@ const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 const FAILED_PAUSE_MAX: Duration = Duration::from_secs(3_600);
 
 /// An object with its stored size in bytes.
-type Stored = (Object, u64);
+type StoredObject = (BackupObject, u64);
 
 /// The last base of a run, and the changes that follow it.
 #[derive(Default)]
-pub(super) struct Inventory {
-    base: Option<Stored>,
-    changes: VecDeque<Stored>,
+pub(super) struct ChainInventory {
+    base: Option<StoredObject>,
+    changes: VecDeque<StoredObject>,
     /// The objects of the check in flight.
-    requested: Vec<Stored>,
+    requested: Vec<StoredObject>,
     checks: usize,
     checked_at: Monotonic,
     has_updates: bool,
-    retry: Retry,
+    retry: RetryBackoff,
 }
 
-impl Inventory {
+impl ChainInventory {
     /// Records an object that was stored.
-    pub(crate) fn add(&mut self, object: Object, bytes: u64) {
+    pub(crate) fn add(&mut self, object: BackupObject, bytes: u64) {
         match object.kind {
-            Kind::Base => self.base = Some((object, bytes)),
-            Kind::Changes => self.changes.push_back((object, bytes)),
+            ObjectKind::Base => self.base = Some((object, bytes)),
+            ObjectKind::Changes => self.changes.push_back((object, bytes)),
             _ => return,
         }
-        self.has_updates |= object.kind == Kind::Base || object.after < object.last;
+        self.has_updates |= object.kind == ObjectKind::Base || object.after < object.last;
         let Some((base, _)) = self.base else { return };
         while self.changes.front().is_some_and(|(it, _)| (it.chain, it.last) <= (base.chain, base.after)) {
             self.changes.pop_front();
@@ -52,7 +52,7 @@ impl Inventory {
     }
 
     /// Starts a check if one is due. The last base must belong to the current chain.
-    pub(crate) fn check(&mut self, config: &Config, now: Monotonic) -> Option<Effect> {
+    pub(crate) fn check(&mut self, config: &RunConfig, now: Monotonic) -> Option<RunEffect> {
         let busy_pause = config.interval.saturating_mul(INTERVALS).clamp(PAUSE.0, PAUSE.1);
         let is_due = now.since(self.checked_at) >= if self.has_updates { busy_pause } else { PAUSE.1 };
         let base = self.base?;
@@ -68,15 +68,15 @@ impl Inventory {
         self.has_updates = false;
         let page = self.changes.iter().skip(first.min(self.changes.len().saturating_sub(PAGE))).take(PAGE);
         self.requested = std::iter::once(base).chain(page.copied()).collect();
-        Some(Effect::Check(base.0, self.requested[1..].iter().map(|(object, _)| *object).collect()))
+        Some(RunEffect::Check(base.0, self.requested[1..].iter().map(|(object, _)| *object).collect()))
     }
 
     /// Handles the result of a check, which is `None` if it failed. Returns a lost object, if any.
-    pub(crate) fn checked(&mut self, lengths: Option<&[Option<u64>]>, now: Monotonic) -> Option<Object> {
+    pub(crate) fn checked(&mut self, lengths: Option<&[Option<u64>]>, now: Monotonic) -> Option<BackupObject> {
         let requested = std::mem::take(&mut self.requested);
         self.checked_at = now;
         match lengths {
-            Some(_) => self.retry = Retry::default(),
+            Some(_) => self.retry = RetryBackoff::default(),
             None => self.retry.delay(now, FAILED_PAUSE_MAX),
         }
         // If a newer base was stored meanwhile, these objects may have expired.
@@ -99,11 +99,11 @@ mod tests {
         let names: String = (1..3_500).map(|at| format!(" c1:{at}-{}@{at}", at + 1)).collect();
         let all = catalogue(&format!("b1:1-1@1{names}"));
         for (lost, checks) in [(0, 1), (3_499, 1), (1, 2), (1_001, 4), (2_400, 6)] {
-            let (mut inventory, lost) = (Inventory::default(), all.objects()[lost]);
+            let (mut inventory, lost) = (ChainInventory::default(), all.objects()[lost]);
             all.objects().iter().for_each(|object| inventory.add(*object, 9));
             let found = (1..9).find(|nth| {
                 let now = Monotonic(0) + PAUSE.1 * *nth;
-                let Some(Effect::Check(base, page)) = inventory.check(&Config::default(), now) else {
+                let Some(RunEffect::Check(base, page)) = inventory.check(&RunConfig::default(), now) else {
                     panic!()
                 };
                 assert_eq!(page.len(), PAGE);

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use foldhash::quality::FixedState;
 
-use super::retry::{PAUSE_MAX, Retry};
-use crate::changes::{KeyValue, Lease};
+use super::retry::{PAUSE_MAX, RetryBackoff};
+use crate::changes::{KeyValue, LeaseTtl};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LeaseId, Revision};
 
@@ -23,7 +23,7 @@ const BATCH_PAUSE: Duration = Duration::from_millis(50);
 
 /// The leases that a run has seen.
 #[derive(Default)]
-pub(super) struct Leases {
+pub(super) struct SeenLeases {
     /// The leases that have a tracked key.
     tracked: BTreeSet<LeaseId>,
     /// The lease of each tracked key. Keys are hashed because they can be large.
@@ -31,19 +31,19 @@ pub(super) struct Leases {
     waiting: VecDeque<LeaseId>,
     /// The waiting leases that no request has included yet.
     unrequested: BTreeSet<LeaseId>,
-    in_flight: Option<Request>,
+    in_flight: Option<LeaseLookup>,
     next_at: Monotonic,
-    retry: Retry,
+    retry: RetryBackoff,
 }
 
-struct Request {
+struct LeaseLookup {
     /// It is for this many of the first waiting leases.
     count: usize,
     /// The chain's last revision when it was sent; `None` if that chain has ended.
     revision: Option<Revision>,
 }
 
-impl Leases {
+impl SeenLeases {
     /// Handles each new event, in order. A delete has no lease.
     pub(crate) fn see(&mut self, KeyValue { key, lease, .. }: &KeyValue) {
         let hash = FixedState::default().hash_one(key);
@@ -93,7 +93,7 @@ impl Leases {
         if ids.len() < BATCH {
             self.next_at = now + BATCH_PAUSE;
         }
-        self.in_flight = Some(Request { count: ids.len(), revision: Some(revision) });
+        self.in_flight = Some(LeaseLookup { count: ids.len(), revision: Some(revision) });
         Some(ids)
     }
 
@@ -103,11 +103,11 @@ impl Leases {
     }
 
     /// Handles a response, and returns the TTLs to add to the current chain.
-    pub(crate) fn note_response(&mut self, leases: Vec<Lease>) -> Vec<Lease> {
-        let Request { count, revision } = self.in_flight.take().expect("it was asked for");
+    pub(crate) fn note_response(&mut self, leases: Vec<LeaseTtl>) -> Vec<LeaseTtl> {
+        let LeaseLookup { count, revision } = self.in_flight.take().expect("it was asked for");
         self.waiting.drain(..count);
-        self.retry = Retry::default();
-        leases.into_iter().filter_map(|lease| Some(Lease { read_after: Some(revision?), ..lease })).collect()
+        self.retry = RetryBackoff::default();
+        leases.into_iter().filter_map(|lease| Some(LeaseTtl { read_after: Some(revision?), ..lease })).collect()
     }
 }
 
@@ -124,11 +124,11 @@ mod tests {
             ([("a", 0), ("b", 7)], &[7]),
             ([("a", 8), ("a", 7)], &[8, 7]),
         ] {
-            let mut leases = Leases::default();
+            let mut leases = SeenLeases::default();
             leases.see(&pair("a", 7));
             assert_eq!(leases.next_request(2, Monotonic(0)), Some(vec![7]));
             events.iter().for_each(|&(key, lease)| leases.see(&pair(key, lease)));
-            assert_eq!(leases.note_response(vec![Lease::default()])[0].read_after, Some(2));
+            assert_eq!(leases.note_response(vec![LeaseTtl::default()])[0].read_after, Some(2));
             assert_eq!(leases.next_request(4, Monotonic(0)), None);
             assert_eq!(
                 leases.next_request(4, Monotonic(0) + BATCH_PAUSE).unwrap_or_default(),

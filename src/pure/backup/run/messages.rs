@@ -5,16 +5,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::changes::Users;
-use crate::changes::{Event, Lease};
-use crate::clock::Now;
-use crate::names::{ChainId, Object, Time};
+use crate::changes::AuthVersion;
+use crate::changes::{KeyEvent, LeaseTtl};
+use crate::clock::ClockReading;
+use crate::names::{ChainId, BackupObject, BackupTime};
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The settings of a run.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(test, derive(Default))]
-pub struct Config {
+pub struct RunConfig {
     /// The number of servers, which are tried in turn. It is at least one.
     pub endpoints: usize,
     /// The longest time that an event waits to be batched with others. Also the interval at which the cluster's
@@ -48,80 +48,80 @@ pub struct WatchResponse {
     #[prost(bool, tag = "7")]
     pub fragment: bool,
     #[prost(message, repeated, tag = "11")]
-    pub events: Vec<Event>,
+    pub events: Vec<KeyEvent>,
 }
 
 /// The result of a linearizable read.
 #[derive(Clone, Copy, Debug)]
-pub struct Probe {
+pub struct ProbeResult {
     /// The id of the cluster.
     pub cluster: u64,
     /// Its revision.
     pub revision: Revision,
     /// The version of its users, if requested.
-    pub users: Option<Users>,
+    pub users: Option<AuthVersion>,
 }
 
 /// A watch of all keys.
 #[derive(Clone, Copy, Debug)]
-pub struct Watch {
+pub struct WatchSpec {
     /// Distinguishes the messages of this watch from those of earlier ones.
     pub number: u64,
     /// Its first revision.
     pub from: Revision,
-    /// True if it requests fragments. Otherwise a message above [`Config::message_bytes_max`] ends it.
+    /// True if it requests fragments. Otherwise a message above [`RunConfig::message_bytes_max`] ends it.
     pub is_fragmented: bool,
 }
 
 /// A snapshot held locally until it is uploaded.
 #[derive(Clone, Copy, Debug)]
-pub struct Base {
+pub struct BaseSnapshot {
     /// Its name.
-    pub object: Object,
+    pub object: BackupObject,
     /// Its length before compression.
     pub bytes: u64,
     /// The version of the users before it was taken.
-    pub users: Option<Users>,
+    pub users: Option<AuthVersion>,
     /// The cluster's oldest uncompacted revision, read after the snapshot.
     pub oldest: Revision,
 }
 
-/// Work for the threads of a run. Each kind is issued again only after its [`Outcome`].
+/// Work for the threads of a run. Each kind is issued again only after its [`EffectOutcome`].
 #[derive(Debug)]
-pub enum Effect {
-    /// Probes the server with this index. With `true`, the [`Probe`] includes the users.
+pub enum RunEffect {
+    /// Probes the server with this index. With `true`, the [`ProbeResult`] includes the users.
     Probe(usize, bool),
     /// Queries that server for the TTLs of these leases.
     RequestTtls(usize, Vec<LeaseId>),
     /// Starts a watch on that server.
-    Watch(usize, Watch),
+    Watch(usize, WatchSpec),
     /// Ends the watch. It has no outcome.
     Unwatch,
     /// Takes a snapshot for this chain, replacing any earlier local one. Its timestamp is computed relative to
-    /// this `Now`.
-    TakeBase(usize, ChainId, Now),
+    /// this `ClockReading`.
+    TakeBase(usize, ChainId, ClockReading),
     /// Stores that snapshot.
-    StoreBase(Object),
+    StoreBase(BackupObject),
     /// Stores a change object or a note.
-    Store(Object, Bytes),
+    Store(BackupObject, Bytes),
     /// Queries backup storage for the lengths of a base and of consecutive change objects.
-    Check(Object, Vec<Object>),
+    Check(BackupObject, Vec<BackupObject>),
     /// Removes what has [expired](crate::retention) for the run of this chain.
     Prune(ChainId),
     /// Reports an event to the operator. It has no outcome.
-    Report(Report),
+    Report(RunReport),
 }
 
-/// The result of an [`Effect`]. Errors are log messages.
+/// The result of an [`RunEffect`]. Errors are log messages.
 #[derive(Debug)]
 #[allow(missing_docs, reason = "each is named after its effect")]
-pub enum Outcome {
-    Probed(Result<Probe, String>),
-    Ttls(Result<Vec<Lease>, String>),
+pub enum EffectOutcome {
+    Probed(Result<ProbeResult, String>),
+    Ttls(Result<Vec<LeaseTtl>, String>),
     Watched(u64, Result<WatchResponse, String>),
     /// The watch with this number ended because a message was too long.
     TooLong(u64),
-    BaseTaken(Result<Base, String>),
+    BaseTaken(Result<BaseSnapshot, String>),
     /// The number is the object's stored length, as for `Stored`.
     BaseStored(Result<u64, String>),
     Stored(Result<u64, String>),
@@ -132,13 +132,13 @@ pub enum Outcome {
 
 /// An event to report to the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Report {
+pub enum RunReport {
     /// A chain has begun at this revision.
     Began(ChainId, Revision),
     /// The chain ends at this revision, for this reason.
-    Broke(Revision, Break),
+    Broke(Revision, ChainBreak),
     /// A base was stored.
-    BaseStored(Object),
+    BaseStored(BackupObject),
     /// An operation failed and will be retried. The number is the server's index, if one was involved.
     Failed(&'static str, Option<usize>, String),
     /// Uploads are so far behind that the watch is paused.
@@ -151,7 +151,7 @@ pub enum Report {
 
 /// What a run has stored when it stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stopped {
+pub enum StopSummary {
     /// Everything that it has seen.
     Complete,
     /// All changes to keys, but no base with the newest users.
@@ -162,7 +162,7 @@ pub enum Stopped {
 
 /// Why a chain can't be continued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Break {
+pub enum ChainBreak {
     /// The cluster has compacted revisions that the run needs.
     Compacted,
     /// The cluster has a different id, a lower revision, different events or older users.
@@ -170,15 +170,15 @@ pub enum Break {
     /// Nothing proves that the cluster still has the same history.
     Unproven,
     /// This object of the chain is missing from backup storage, or has the wrong length.
-    Lost(Object),
+    Lost(BackupObject),
 }
 
 /// The metrics of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Status {
+pub struct RunStatus {
     /// Everything that the cluster acknowledged by this system clock time can be restored. 0 while there is no
     /// base.
-    pub safe_until: Time,
+    pub safe_until: BackupTime,
     /// The newest revision that can be restored.
     pub revision: Revision,
     /// The number of broken chains.

@@ -1,7 +1,7 @@
 //! The state machine of `etchd-backup run`.
 //!
 //! Owns: the current chain, the changes waiting for upload, and all backoffs and retries.
-//! Takes: the [`Outcome`] of each effect, and a [`Run::turn`] at least every [`TICK`]. Gives: [`Effect`]s.
+//! Takes: the [`EffectOutcome`] of each effect, and a [`BackupRun::turn`] at least every [`TICK`]. Gives: [`RunEffect`]s.
 //! Always true: objects are stored in order. Buffered data is bounded, apart from one revision, and the cluster
 //! never waits for the backup.
 //! Not here: how effects are executed.
@@ -19,18 +19,18 @@ mod watching;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use self::bases::{Bases, Step};
-use self::chain::Chain;
-use self::inventory::Inventory;
-use self::leases::Leases;
+use self::bases::{BaseSnapshots, BaseStep};
+use self::chain::ChainTail;
+use self::inventory::ChainInventory;
+use self::leases::SeenLeases;
 pub use self::messages::{
-    Base, Break, Config, Effect, Outcome, Probe, Report, Status, Stopped, Watch, WatchResponse,
+    BaseSnapshot, ChainBreak, RunConfig, RunEffect, EffectOutcome, ProbeResult, RunReport, RunStatus, StopSummary, WatchSpec, WatchResponse,
 };
-use self::outbox::Outbox;
-use self::retry::{PAUSE_MAX, Retry};
-use self::watching::{Verdict, Watching};
-use crate::clock::{Now, SteadyClock};
-use crate::names::{ChainId, Kind, Object, Time};
+use self::outbox::UploadOutbox;
+use self::retry::{PAUSE_MAX, RetryBackoff};
+use self::watching::{WatchEndReason, RunWatches};
+use crate::clock::{ClockReading, SteadyClock};
+use crate::names::{ChainId, ObjectKind, BackupObject, BackupTime};
 use crate::retention::SILENCE_OF_ENDED;
 use etchd_state::api::status::{AUTH_FAILED, PERMISSION_DENIED, USER_EMPTY};
 use etchd_stdx::prng::Prng;
@@ -70,22 +70,22 @@ pub struct InjectedBugs {
 }
 
 /// The state of one `etchd-backup run` process.
-pub struct Run {
-    config: Config,
+pub struct BackupRun {
+    config: RunConfig,
     prng: Prng,
-    effects: VecDeque<Effect>,
+    effects: VecDeque<RunEffect>,
     clock: SteadyClock,
     /// Its `safe_until` is on the steady clock.
-    status: Status,
+    status: RunStatus,
     /// The index of the server in use.
     endpoint: usize,
-    chain: Option<Chain>,
-    watching: Watching,
-    probing: Probing,
-    outbox: Outbox,
-    inventory: Inventory,
-    bases: Bases,
-    leases: Leases,
+    chain: Option<ChainTail>,
+    watching: RunWatches,
+    probing: ProbeSchedule,
+    outbox: UploadOutbox,
+    inventory: ChainInventory,
+    bases: BaseSnapshots,
+    leases: SeenLeases,
     /// When expired objects are next removed. `None` while that is in progress.
     prune_at: Option<Monotonic>,
     /// The pause after the next pruning, capped at a tenth of the retention period.
@@ -102,34 +102,34 @@ pub struct Run {
 }
 
 #[derive(Default)]
-struct Probing {
+struct ProbeSchedule {
     /// The send time of the probe in flight, and the last revision received by then.
-    requested: Option<(Time, Revision)>,
+    requested: Option<(BackupTime, Revision)>,
     next_at: Monotonic,
     /// When the users are to be probed next.
     users_at: Monotonic,
     /// True if the probe in flight includes the users.
     has_users: bool,
-    retry: Retry,
+    retry: RetryBackoff,
 }
 
-impl Run {
+impl BackupRun {
     /// Creates a run that has not contacted any server yet.
-    pub fn new(config: Config) -> Run {
-        Run {
+    pub fn new(config: RunConfig) -> BackupRun {
+        BackupRun {
             config,
             prng: Prng::new(config.seed),
             effects: VecDeque::new(),
             clock: SteadyClock::default(),
-            status: Status::default(),
+            status: RunStatus::default(),
             endpoint: 0,
             chain: None,
-            watching: Watching::default(),
-            probing: Probing::default(),
-            outbox: Outbox::default(),
-            inventory: Inventory::default(),
-            bases: Bases::new(),
-            leases: Leases::default(),
+            watching: RunWatches::default(),
+            probing: ProbeSchedule::default(),
+            outbox: UploadOutbox::default(),
+            inventory: ChainInventory::default(),
+            bases: BaseSnapshots::new(),
+            leases: SeenLeases::default(),
             prune_at: Some(Monotonic(0)),
             // The second pass is the first that can detect that an earlier run's chain has ended.
             prune_pause: SILENCE_OF_ENDED,
@@ -142,19 +142,19 @@ impl Run {
     }
 
     /// Returns the next effect to execute.
-    pub fn poll_effect(&mut self) -> Option<Effect> {
+    pub fn poll_effect(&mut self) -> Option<RunEffect> {
         self.effects.pop_front()
     }
 
     /// The metrics for monitoring.
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> RunStatus {
         let safe_until = Some(self.status.safe_until).filter(|time| *time > 0);
-        Status { safe_until: safe_until.map_or(0, |time| self.clock.shown(time)), ..self.status }
+        RunStatus { safe_until: safe_until.map_or(0, |time| self.clock.shown(time)), ..self.status }
     }
 
     /// Saves the current users, and then stores the changes received so far without waiting for more. Call it
     /// before each turn until it returns `Some`.
-    pub fn stop(&mut self, now: Monotonic) -> Option<Stopped> {
+    pub fn stop(&mut self, now: Monotonic) -> Option<StopSummary> {
         let requested_at = self.stop_requested_at.unwrap_or_else(|| {
             // Seal now, because a supervisor may kill the process before the base is done.
             self.seal(now);
@@ -165,7 +165,7 @@ impl Run {
         let chain = self.chain.as_ref();
         let has_base = chain.map_or(self.status.revision > 0, |chain| self.bases.of(chain.id).is_some());
         let lacks_users = self.lacks_users();
-        let is_base_ready = matches!(self.bases.step, Step::Ready(_) | Step::Storing(_));
+        let is_base_ready = matches!(self.bases.step, BaseStep::Ready(_) | BaseStep::Storing(_));
         if !self.is_stopping {
             let is_probing = self.probing.users_at == Monotonic(0) || self.probing.has_users;
             let awaits_probe = is_probing && (has_base || is_base_ready);
@@ -178,11 +178,11 @@ impl Run {
             self.seal(now);
         }
         let stopped = match (has_base, lacks_users) {
-            (false, _) => Stopped::NoBase,
-            (true, true) => Stopped::StaleUsers,
-            (true, false) => Stopped::Complete,
+            (false, _) => StopSummary::NoBase,
+            (true, true) => StopSummary::StaleUsers,
+            (true, false) => StopSummary::Complete,
         };
-        let awaits_base = stopped != Stopped::Complete && is_base_ready;
+        let awaits_base = stopped != StopSummary::Complete && is_base_ready;
         (self.outbox.is_empty() && !awaits_base).then_some(stopped)
     }
 
@@ -202,10 +202,10 @@ impl Run {
     }
 
     /// Handles the outcome of an effect. A turn must follow.
-    pub fn handle(&mut self, outcome: Outcome, now: Now) {
+    pub fn handle(&mut self, outcome: EffectOutcome, now: ClockReading) {
         let now = self.steady(now);
         match outcome {
-            Outcome::Probed(result) => {
+            EffectOutcome::Probed(result) => {
                 let requested = self.probing.requested.take().expect("it was asked for");
                 let has_users = std::mem::take(&mut self.probing.has_users);
                 if has_users && result.is_err() {
@@ -226,14 +226,14 @@ impl Run {
                     }
                 }
             }
-            Outcome::Watched(number, _) | Outcome::TooLong(number)
+            EffectOutcome::Watched(number, _) | EffectOutcome::TooLong(number)
                 if self.watching.number() != Some(number) => {}
-            Outcome::TooLong(_) => {
+            EffectOutcome::TooLong(_) => {
                 self.watching.wants_fragments = true;
                 self.unwatch();
             }
             // A watch canceled for lack of permission also has a compact revision, but it has a reason as well.
-            Outcome::Watched(_, Ok(response))
+            EffectOutcome::Watched(_, Ok(response))
                 if response.compact_revision > 0 && response.cancel_reason.is_empty() =>
             {
                 let chain = self.chain.as_mut().expect("a watch has a chain");
@@ -242,36 +242,36 @@ impl Run {
                     Err(why) => self.end_chain(why, now.monotonic),
                 }
             }
-            Outcome::Watched(_, Ok(WatchResponse { canceled: true, cancel_reason: why, .. }) | Err(why)) => {
+            EffectOutcome::Watched(_, Ok(WatchResponse { canceled: true, cancel_reason: why, .. }) | Err(why)) => {
                 self.leave_server("watch", why, now.monotonic);
             }
-            Outcome::Watched(_, Ok(response)) => self.watched(response, now),
-            Outcome::Ttls(Ok(leases)) => {
+            EffectOutcome::Watched(_, Ok(response)) => self.watched(response, now),
+            EffectOutcome::Ttls(Ok(leases)) => {
                 let leases = self.leases.note_response(leases);
                 if let Some(chain) = &mut self.chain {
                     chain.add_leases(leases);
                 }
             }
-            Outcome::Ttls(Err(why)) => {
+            EffectOutcome::Ttls(Err(why)) => {
                 self.leases.failed(now.monotonic);
                 self.fail("read a lease TTL", Some(self.endpoint), why);
             }
-            Outcome::BaseTaken(result) => match (self.bases.step, result) {
-                (Step::Taking(watch), Ok(base)) => self.bases.step = Step::Taken(watch, base),
+            EffectOutcome::BaseTaken(result) => match (self.bases.step, result) {
+                (BaseStep::Taking(watch), Ok(base)) => self.bases.step = BaseStep::Taken(watch, base),
                 (_, Err(why)) => {
-                    self.bases.fail(Step::None, now.monotonic);
+                    self.bases.fail(BaseStep::None, now.monotonic);
                     self.fail("take a base snapshot", Some(self.endpoint), why);
                 }
                 (_, Ok(_)) => unreachable!("it was asked for"),
             },
-            Outcome::BaseStored(result) => self.base_stored(result, now.monotonic),
-            Outcome::Stored(Ok(bytes)) => self.inventory.add(self.outbox.stored(&self.config), bytes),
-            Outcome::Stored(Err(why)) => {
+            EffectOutcome::BaseStored(result) => self.base_stored(result, now.monotonic),
+            EffectOutcome::Stored(Ok(bytes)) => self.inventory.add(self.outbox.stored(&self.config), bytes),
+            EffectOutcome::Stored(Err(why)) => {
                 self.outbox.failed(now.monotonic);
                 self.fail("store changes", None, why);
             }
-            Outcome::Checked(result) => self.checked(result, now.monotonic),
-            Outcome::Pruned(result) => {
+            EffectOutcome::Checked(result) => self.checked(result, now.monotonic),
+            EffectOutcome::Pruned(result) => {
                 let pause = std::mem::replace(&mut self.prune_pause, PRUNE_INTERVAL);
                 self.prune_at = self.config.keep.map(|keep| now.monotonic + pause.min(keep / 10));
                 result.unwrap_or_else(|why| self.fail("remove expired objects", None, why));
@@ -280,7 +280,7 @@ impl Run {
     }
 
     /// Starts any work that is due.
-    pub fn turn(&mut self, now: Now) {
+    pub fn turn(&mut self, now: ClockReading) {
         let now = self.steady(now);
         self.turn_outbox(now.monotonic);
         if !self.is_stopping {
@@ -288,14 +288,14 @@ impl Run {
             if let Some(chain) = &self.chain
                 && let Some(leases) = self.leases.next_request(chain.received, now.monotonic)
             {
-                self.effects.push_back(Effect::RequestTtls(self.endpoint, leases));
+                self.effects.push_back(RunEffect::RequestTtls(self.endpoint, leases));
             }
         }
         self.turn_bases(now);
         let (Some(chain), now) = (&self.chain, now.monotonic) else { return };
         // Pruning does not wait for a base, which may not fit if backup storage is full.
         if self.config.keep.is_some() && self.prune_at.take_if(|at| *at <= now).is_some() {
-            self.effects.push_back(Effect::Prune(chain.id));
+            self.effects.push_back(RunEffect::Prune(chain.id));
         }
         let Some((base, _)) = self.bases.of(chain.id) else { return };
         self.effects.extend(self.inventory.check(&self.config, now));
@@ -312,20 +312,20 @@ impl Run {
     }
 
     /// Converts `now` to the steady clock. If the system clock was stepped, adds a `clock` note to the chain.
-    fn steady(&mut self, now: Now) -> Now {
+    fn steady(&mut self, now: ClockReading) -> ClockReading {
         #[cfg(feature = "testing")]
         if self.bugs.trusts_clock {
             return now;
         }
         let (unix, step) = self.clock.read(now);
         if let Some(step) = step {
-            self.effects.push_back(Effect::Report(Report::ClockSet(step)));
+            self.effects.push_back(RunEffect::Report(RunReport::ClockSet(step)));
             self.note_clock(unix);
         }
-        Now { unix, ..now }
+        ClockReading { unix, ..now }
     }
 
-    fn note_clock(&mut self, time: Time) {
+    fn note_clock(&mut self, time: BackupTime) {
         if let Some(chain) = &mut self.chain {
             chain.clock_steps += 1;
             self.outbox.push_note(self.clock.note(chain.id, time, self.config.is_encrypted));
@@ -334,13 +334,13 @@ impl Run {
 
     fn fail(&mut self, work: &'static str, endpoint: Option<usize>, why: String) {
         self.status.errors += 1;
-        self.effects.push_back(Effect::Report(Report::Failed(work, endpoint, why)));
+        self.effects.push_back(RunEffect::Report(RunReport::Failed(work, endpoint, why)));
     }
 
     fn leave_server(&mut self, work: &'static str, why: String, now: Monotonic) {
         self.fail(work, Some(self.endpoint), why);
         self.unwatch();
-        self.chain.iter_mut().for_each(Chain::note_absence);
+        self.chain.iter_mut().for_each(ChainTail::note_absence);
         // A probe in flight will fail on the same server, and must not make the run skip the next server.
         if self.probing.requested.is_none() {
             self.endpoint = (self.endpoint + 1) % self.config.endpoints;
@@ -355,11 +355,11 @@ impl Run {
             && self.watching.end()
         {
             chain.watch_ended();
-            self.effects.push_back(Effect::Unwatch);
+            self.effects.push_back(RunEffect::Unwatch);
         }
     }
 
-    fn end_chain(&mut self, why: Break, now: Monotonic) {
+    fn end_chain(&mut self, why: ChainBreak, now: Monotonic) {
         self.unwatch();
         self.seal(now);
         self.has_ended_without_users = self.lacks_users();
@@ -367,37 +367,37 @@ impl Run {
         self.leases.end_chain();
         // The new history may have passed this revision already, and would then look like a continuation.
         if let Some((base, _)) = self.bases.of(chain.id)
-            && why == Break::Restored
+            && why == ChainBreak::Restored
         {
-            self.outbox.push_note(Object { kind: Kind::Kept, ..base.object });
+            self.outbox.push_note(BackupObject { kind: ObjectKind::Kept, ..base.object });
         }
         self.probing.retry.delay(now, PAUSE_MAX);
         self.status.holes += 1;
-        self.effects.push_back(Effect::Report(Report::Broke(chain.received, why)));
+        self.effects.push_back(RunEffect::Report(RunReport::Broke(chain.received, why)));
     }
 
-    fn probed(&mut self, probe: Probe, (requested, received): (Time, Revision), now: Now) {
+    fn probed(&mut self, probe: ProbeResult, (requested, received): (BackupTime, Revision), now: ClockReading) {
         if self.is_stopping {
             return;
         }
-        let is_restored = |chain: &Chain| {
+        let is_restored = |chain: &ChainTail| {
             let has_older_users = probe.users.is_some() && probe.users < chain.users();
             chain.id.cluster != probe.cluster || probe.revision < received || has_older_users
         };
         if self.chain.as_ref().is_some_and(is_restored) {
-            return self.end_chain(Break::Restored, now.monotonic);
+            return self.end_chain(ChainBreak::Restored, now.monotonic);
         }
         if self.chain.is_none() {
             let id = ChainId { began: now.unix, cluster: probe.cluster, random: self.prng.next_u64() as u32 };
-            self.effects.push_back(Effect::Report(Report::Began(id, probe.revision)));
-            self.chain = Some(Chain::new(id, probe.revision));
+            self.effects.push_back(RunEffect::Report(RunReport::Began(id, probe.revision)));
+            self.chain = Some(ChainTail::new(id, probe.revision));
             if self.clock.shown(now.unix) != now.unix {
                 self.note_clock(now.unix);
             }
         }
         let chain = self.chain.as_mut().expect("it has begun");
         #[cfg(feature = "testing")]
-        let probe = Probe { users: probe.users.filter(|_| !self.bugs.ignores_users), ..probe };
+        let probe = ProbeResult { users: probe.users.filter(|_| !self.bugs.ignores_users), ..probe };
         probe.users.into_iter().for_each(|users| chain.saw_users(users, requested));
         if self.watching.number().is_none() && !self.outbox.is_full {
             let from = match chain.watch_from(probe.revision) {
@@ -406,12 +406,12 @@ impl Run {
                 Ok(from) => from,
                 Err(why) => return self.end_chain(why, now.monotonic),
             };
-            self.effects.push_back(Effect::Watch(self.endpoint, self.watching.begin(from, now.monotonic)));
+            self.effects.push_back(RunEffect::Watch(self.endpoint, self.watching.begin(from, now.monotonic)));
         }
         chain.probed(probe.revision, requested, now.unix);
     }
 
-    fn watched(&mut self, response: WatchResponse, now: Now) {
+    fn watched(&mut self, response: WatchResponse, now: ClockReading) {
         #[cfg(feature = "testing")]
         let response =
             WatchResponse { fragment: response.fragment && !self.bugs.ends_at_fragments, ..response };
@@ -422,22 +422,22 @@ impl Run {
         }
     }
 
-    fn turn_watch(&mut self, now: Now) {
+    fn turn_watch(&mut self, now: ClockReading) {
         let at = now.monotonic;
         if self.watching.age(at) > Some(PAUSE_MAX) {
-            self.probing.retry = Retry::default();
+            self.probing.retry = RetryBackoff::default();
         }
         match self.chain.as_ref().and_then(|chain| self.watching.classify(chain, &self.config, at)) {
-            Some(Verdict::Unproven) => self.end_chain(Break::Unproven, at),
-            Some(Verdict::Silent) => {
+            Some(WatchEndReason::Unproven) => self.end_chain(ChainBreak::Unproven, at),
+            Some(WatchEndReason::Silent) => {
                 self.leave_server("watch", "the watch stopped responding".to_owned(), at)
             }
             // A base in progress depends on this watch.
-            Some(Verdict::CaughtUp) if matches!(self.bases.step, Step::None) => {
+            Some(WatchEndReason::CaughtUp) if matches!(self.bases.step, BaseStep::None) => {
                 self.watching.wants_fragments = false;
                 self.unwatch();
             }
-            Some(Verdict::CaughtUp) | None => {}
+            Some(WatchEndReason::CaughtUp) | None => {}
         }
         let probing = &mut self.probing;
         if probing.requested.is_none()
@@ -446,17 +446,17 @@ impl Run {
         {
             let with_users = probing.users_at <= at || self.chain.is_none();
             if with_users {
-                probing.users_at = at + USERS_INTERVAL.min(Bases::gap(&self.config));
+                probing.users_at = at + USERS_INTERVAL.min(BaseSnapshots::gap(&self.config));
             }
             probing.has_users = with_users;
             probing.requested = Some((now.unix, self.chain.as_ref().map_or(0, |chain| chain.received)));
             probing.next_at = at + self.config.interval;
-            self.effects.push_back(Effect::Probe(self.endpoint, with_users));
+            self.effects.push_back(RunEffect::Probe(self.endpoint, with_users));
         }
     }
 
     fn turn_outbox(&mut self, now: Monotonic) {
-        let (bytes, is_idle) = (self.chain.as_ref().map_or(0, Chain::bytes), self.outbox.is_empty());
+        let (bytes, is_idle) = (self.chain.as_ref().map_or(0, ChainTail::bytes), self.outbox.is_empty());
         // Another run must not mistake an idle chain for an expired one.
         let quiet = self.config.keep.map_or(QUIET_INTERVAL, |keep| QUIET_INTERVAL.min(keep / 4));
         let is_due = match bytes {
@@ -472,7 +472,7 @@ impl Run {
         }
         self.effects.extend(self.outbox.store(now));
         if self.outbox.has_filled(&self.config) {
-            self.effects.push_back(Effect::Report(Report::Paused));
+            self.effects.push_back(RunEffect::Report(RunReport::Paused));
             self.bases.awaits_watch = true;
             self.unwatch();
         }
@@ -492,7 +492,7 @@ impl Run {
     fn checked(&mut self, result: Result<Vec<Option<u64>>, String>, now: Monotonic) {
         let lost = self.inventory.checked(result.as_deref().ok(), now);
         if let Err(why) = result {
-            self.effects.push_back(Effect::Report(Report::Unchecked(why)));
+            self.effects.push_back(RunEffect::Report(RunReport::Unchecked(why)));
             // Only an upload shows whether backup storage is unreachable, or merely denies listing.
             self.seal(now);
         }
@@ -504,57 +504,57 @@ impl Run {
         self.status.safe_until = 0;
         self.status.revision = 0;
         if self.chain.as_ref().is_some_and(|chain| chain.id == lost.chain) {
-            self.end_chain(Break::Lost(lost), now);
+            self.end_chain(ChainBreak::Lost(lost), now);
         }
     }
 
-    fn turn_bases(&mut self, moment: Now) {
+    fn turn_bases(&mut self, moment: ClockReading) {
         let (now, watch) = (moment.monotonic, self.watching.number());
-        let is_trusted = |chain: &&Chain| {
+        let is_trusted = |chain: &&ChainTail| {
             !chain.is_comparing() && (!chain.is_learning() || self.watching.age(now) >= Some(LEARNING_MAX))
         };
-        self.bases.awaits_watch &= watch.is_none() || self.chain.as_ref().is_some_and(Chain::is_behind);
+        self.bases.awaits_watch &= watch.is_none() || self.chain.as_ref().is_some_and(ChainTail::is_behind);
         let id = self.chain.as_ref().map(|chain| chain.id);
         match (self.bases.step, self.chain.as_ref().filter(is_trusted).zip(watch)) {
-            (Step::None, Some((chain, watch)))
+            (BaseStep::None, Some((chain, watch)))
                 if self.bases.begin(&self.config, chain.id, chain.users(), watch, now) =>
             {
-                self.effects.push_back(Effect::TakeBase(self.endpoint, chain.id, moment));
+                self.effects.push_back(RunEffect::TakeBase(self.endpoint, chain.id, moment));
             }
-            (Step::Taken(of, _), _) if Some(of) != watch => self.bases.fail(Step::None, now),
-            (Step::Taken(_, base), Some((chain, _))) if chain.received >= base.object.last => {
-                self.bases.step = Step::Checking(base);
+            (BaseStep::Taken(of, _), _) if Some(of) != watch => self.bases.fail(BaseStep::None, now),
+            (BaseStep::Taken(_, base), Some((chain, _))) if chain.received >= base.object.last => {
+                self.bases.step = BaseStep::Checking(base);
                 self.unwatch();
             }
-            (Step::Checking(base), _) if id != Some(base.object.chain) => self.bases.step = Step::None,
-            (Step::Checking(base), Some((chain, _))) => {
-                self.bases.step = Step::Ready(base);
+            (BaseStep::Checking(base), _) if id != Some(base.object.chain) => self.bases.step = BaseStep::None,
+            (BaseStep::Checking(base), Some((chain, _))) => {
+                self.bases.step = BaseStep::Ready(base);
                 if self.bases.of(chain.id).is_none() && base.oldest < base.object.last {
-                    self.outbox.push_note(Object { kind: Kind::History, after: base.oldest, ..base.object });
+                    self.outbox.push_note(BackupObject { kind: ObjectKind::History, after: base.oldest, ..base.object });
                 }
             }
             // The notes are needed to interpret the base, so they must be stored first.
-            (Step::Ready(base), _) if self.bases.storing.is_due(now) && !self.outbox.has_notes() => {
-                self.bases.step = Step::Storing(base);
-                self.effects.push_back(Effect::StoreBase(base.object));
+            (BaseStep::Ready(base), _) if self.bases.storing.is_due(now) && !self.outbox.has_notes() => {
+                self.bases.step = BaseStep::Storing(base);
+                self.effects.push_back(RunEffect::StoreBase(base.object));
             }
             _ => {}
         }
     }
 
     fn base_stored(&mut self, result: Result<u64, String>, now: Monotonic) {
-        let Step::Storing(base) = self.bases.step else { unreachable!("it was asked for") };
+        let BaseStep::Storing(base) = self.bases.step else { unreachable!("it was asked for") };
         match result {
             Ok(bytes) => {
-                self.bases.step = Step::None;
+                self.bases.step = BaseStep::None;
                 self.bases.last = Some((base, now));
-                self.bases.storing = Retry::default();
+                self.bases.storing = RetryBackoff::default();
                 self.bases.failing_since = None;
                 self.inventory.add(base.object, bytes);
-                self.effects.push_back(Effect::Report(Report::BaseStored(base.object)));
+                self.effects.push_back(RunEffect::Report(RunReport::BaseStored(base.object)));
             }
             Err(why) => {
-                self.bases.fail(Step::Ready(base), now);
+                self.bases.fail(BaseStep::Ready(base), now);
                 self.bases.storing.delay(now, PAUSE_MAX);
                 self.fail("store a base snapshot", None, why);
             }

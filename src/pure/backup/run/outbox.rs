@@ -4,62 +4,62 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::messages::{Config, Effect};
-use super::retry::{PAUSE_MAX, Retry};
-use crate::names::{ChainId, Kind, Object, Time};
+use super::messages::{RunConfig, RunEffect};
+use super::retry::{PAUSE_MAX, RetryBackoff};
+use crate::names::{ChainId, ObjectKind, BackupObject, BackupTime};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
 /// The objects waiting for upload.
 #[derive(Default)]
-pub(super) struct Outbox {
+pub(super) struct UploadOutbox {
     /// For a change object, the time is its chain's `complete_until` when it was sealed.
-    objects: VecDeque<(Object, Bytes, Time)>,
+    objects: VecDeque<(BackupObject, Bytes, BackupTime)>,
     bytes: usize,
     is_storing: bool,
     /// Set when the queue reaches its byte limit, and cleared when it has drained to half of that.
     pub is_full: bool,
-    retry: Retry,
+    retry: RetryBackoff,
     /// When the next change object was last empty. `sealed_at` is when the previous one was sealed.
     pub empty_at: Monotonic,
     pub sealed_at: Monotonic,
     /// The last stored change object, and its `complete_until`.
-    stored: Option<(Object, Time)>,
+    stored: Option<(BackupObject, BackupTime)>,
 }
 
-impl Outbox {
+impl UploadOutbox {
     pub(crate) fn is_empty(&self) -> bool {
         self.objects.is_empty()
     }
 
     pub(crate) fn has_notes(&self) -> bool {
-        self.objects.iter().any(|(object, ..)| object.kind != Kind::Changes)
+        self.objects.iter().any(|(object, ..)| object.kind != ObjectKind::Changes)
     }
 
-    pub(crate) fn push(&mut self, object: Object, contents: Bytes, complete_until: Time, now: Monotonic) {
+    pub(crate) fn push(&mut self, object: BackupObject, contents: Bytes, complete_until: BackupTime, now: Monotonic) {
         self.bytes += contents.len();
         self.objects.push_back((object, contents, complete_until));
         self.empty_at = now;
         self.sealed_at = now;
     }
 
-    pub(crate) fn push_note(&mut self, note: Object) {
+    pub(crate) fn push_note(&mut self, note: BackupObject) {
         self.objects.push_back((note, Bytes::new(), 0));
     }
 
     /// True once each time the queue becomes full.
-    pub(crate) fn has_filled(&mut self, config: &Config) -> bool {
+    pub(crate) fn has_filled(&mut self, config: &RunConfig) -> bool {
         self.bytes >= config.waiting_bytes_max && !std::mem::replace(&mut self.is_full, true)
     }
 
     /// Starts uploading the next object, if that is due.
-    pub(crate) fn store(&mut self, now: Monotonic) -> Option<Effect> {
+    pub(crate) fn store(&mut self, now: Monotonic) -> Option<RunEffect> {
         let (object, contents, _) = self.objects.front()?;
         if self.is_storing || !self.retry.is_due(now) {
             return None;
         }
         self.is_storing = true;
-        Some(Effect::Store(*object, contents.clone()))
+        Some(RunEffect::Store(*object, contents.clone()))
     }
 
     pub(crate) fn failed(&mut self, now: Monotonic) {
@@ -68,20 +68,20 @@ impl Outbox {
     }
 
     /// Dequeues the object whose upload has succeeded.
-    pub(crate) fn stored(&mut self, config: &Config) -> Object {
+    pub(crate) fn stored(&mut self, config: &RunConfig) -> BackupObject {
         let (object, contents, complete_until) = self.objects.pop_front().expect("it was being stored");
-        if object.kind == Kind::Changes {
+        if object.kind == ObjectKind::Changes {
             self.stored = Some((object, complete_until));
         }
         self.is_storing = false;
-        self.retry = Retry::default();
+        self.retry = RetryBackoff::default();
         self.bytes -= contents.len();
         self.is_full &= self.bytes > config.waiting_bytes_max / 2;
         object
     }
 
     /// The last stored revision of a chain, and the time up to which the stored chain is complete.
-    pub(crate) fn reached(&self, chain: ChainId) -> Option<(Revision, Time)> {
+    pub(crate) fn reached(&self, chain: ChainId) -> Option<(Revision, BackupTime)> {
         self.stored.filter(|(object, _)| object.chain == chain).map(|(object, time)| (object.last, time))
     }
 }

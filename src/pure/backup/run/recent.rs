@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::changes::Digest;
+use crate::changes::RevisionDigest;
 
 /// The limits on revisions and bytes to compare, unless more are needed to include a put.
 const ENOUGH: (usize, usize) = (1_000, 1 << 20);
@@ -14,14 +14,14 @@ const REVISIONS_MAX: usize = 100_000;
 
 /// The last revisions, the oldest first.
 #[derive(Default)]
-pub(super) struct Recent {
-    pub digests: VecDeque<Digest>,
+pub(super) struct RecentRevisions {
+    pub digests: VecDeque<RevisionDigest>,
     pub bytes: usize,
     puts: usize,
 }
 
-impl Recent {
-    pub(crate) fn push(&mut self, digest: Digest) {
+impl RecentRevisions {
+    pub(crate) fn push(&mut self, digest: RevisionDigest) {
         self.bytes += digest.bytes;
         self.puts += usize::from(digest.has_put);
         self.digests.push_back(digest);
@@ -36,7 +36,7 @@ impl Recent {
     /// Drops the oldest revision, unless the rest would be too weak as evidence. Returns whether it did.
     pub(crate) fn forget_oldest(&mut self) -> bool {
         let may_go =
-            |oldest: &Digest| self.puts > usize::from(oldest.has_put) || self.digests.len() > REVISIONS_MAX;
+            |oldest: &RevisionDigest| self.puts > usize::from(oldest.has_put) || self.digests.len() > REVISIONS_MAX;
         let Some(oldest) = self.digests.front().copied().filter(may_go) else { return false };
         self.bytes -= oldest.bytes;
         self.puts -= usize::from(oldest.has_put);

@@ -11,12 +11,12 @@ pub(super) const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// When the next attempt is allowed. The default allows one immediately.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Retry {
+pub(super) struct RetryBackoff {
     at: Monotonic,
     pause: Duration,
 }
 
-impl Retry {
+impl RetryBackoff {
     pub(crate) fn is_due(&self, now: Monotonic) -> bool {
         self.at <= now
     }

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use super::chain::Chain;
-use super::messages::{Config, Watch};
+use super::chain::ChainTail;
+use super::messages::{RunConfig, WatchSpec};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
@@ -20,7 +20,7 @@ const DOUBLINGS_MAX: u32 = 4;
 const SHORT_PART: usize = 8;
 
 /// Why a watch has to end.
-pub(super) enum Verdict {
+pub(super) enum WatchEndReason {
     /// It does not deliver what the cluster has.
     Silent,
     /// It does not deliver the last revisions of the chain again, so the cluster seems to lack their events.
@@ -31,7 +31,7 @@ pub(super) enum Verdict {
 
 /// The watches of a run. At most one is active.
 #[derive(Default)]
-pub(super) struct Watching {
+pub(super) struct RunWatches {
     count: u64,
     /// When the active watch began.
     began: Option<Monotonic>,
@@ -41,7 +41,7 @@ pub(super) struct Watching {
     pub wants_fragments: bool,
 }
 
-impl Watching {
+impl RunWatches {
     /// The number of the active watch.
     pub(crate) fn number(&self) -> Option<u64> {
         self.began.map(|_| self.count)
@@ -52,11 +52,11 @@ impl Watching {
         self.began.map(|began| now.since(began))
     }
 
-    pub(crate) fn begin(&mut self, from: Revision, now: Monotonic) -> Watch {
+    pub(crate) fn begin(&mut self, from: Revision, now: Monotonic) -> WatchSpec {
         self.count += 1;
         self.began = Some(now);
         self.heard = now;
-        Watch { number: self.count, from, is_fragmented: self.wants_fragments }
+        WatchSpec { number: self.count, from, is_fragmented: self.wants_fragments }
     }
 
     /// Returns whether one was running.
@@ -69,20 +69,20 @@ impl Watching {
     }
 
     /// Returns why the watch must end now, if it must.
-    pub(crate) fn classify(&mut self, chain: &Chain, config: &Config, now: Monotonic) -> Option<Verdict> {
+    pub(crate) fn classify(&mut self, chain: &ChainTail, config: &RunConfig, now: Monotonic) -> Option<WatchEndReason> {
         self.began?;
         let repeats_little = chain.repeated_bytes() <= config.message_bytes_max / SHORT_PART;
         if !chain.is_behind() {
             self.heard = now;
             self.doublings = 0;
             let is_done = self.wants_fragments && repeats_little && !chain.is_learning();
-            return is_done.then_some(Verdict::CaughtUp);
+            return is_done.then_some(WatchEndReason::CaughtUp);
         }
         if now.since(self.heard) <= SILENCE_MAX * (1 << self.doublings) {
             return None;
         }
         let may_be_slow = (chain.lacks_revisions() || !repeats_little) && self.doublings < DOUBLINGS_MAX;
         self.doublings += u32::from(may_be_slow);
-        Some(if chain.is_comparing() && !may_be_slow { Verdict::Unproven } else { Verdict::Silent })
+        Some(if chain.is_comparing() && !may_be_slow { WatchEndReason::Unproven } else { WatchEndReason::Silent })
     }
 }

@@ -7,21 +7,21 @@
 //! While there is a leader, each write is passed to it immediately. So writes are not indexed by stream, and this
 //! module scans for them.
 
-use super::calls::State;
-use super::connections::registry::Connections;
-use super::context::Context;
+use super::calls::CallState;
+use super::connections::registry::ConnectionTable;
+use super::context::ShardContext;
 
 /// Notifies the sequencer of all proposals that no client is waiting for any more.
 #[cold]
 pub(super) fn give_up_proposals(
-    Context { calls, sequencer, .. }: &mut Context,
-    connections: &mut Connections,
+    ShardContext { calls, sequencer, .. }: &mut ShardContext,
+    connections: &mut ConnectionTable,
 ) {
     // Only proposals have a payload.
     for (key, call) in calls.iter().filter(|(_, call)| call.in_flight.payload > 0) {
         let is_abandoned = match &call.state {
-            State::Withdrawal(_) => false,
-            State::Contender(contender) => contender.is_abandoned,
+            CallState::Withdrawal(_) => false,
+            CallState::Contender(contender) => contender.is_abandoned,
             _ => connections.get_mut(call.origin.connection).is_none_or(|connection| {
                 connection.ended || connection.given_up.contains(&call.origin.stream)
             }),
@@ -35,10 +35,10 @@ pub(super) fn give_up_proposals(
 /// Notifies the sequencer of all keepalives whose stream has ended. Retrying them would prolong a dead client's
 /// lock.
 #[cold]
-pub(super) fn give_up_renewals(Context { calls, sequencer, has_abandoned_renewals, .. }: &mut Context) {
+pub(super) fn give_up_renewals(ShardContext { calls, sequencer, has_abandoned_renewals, .. }: &mut ShardContext) {
     *has_abandoned_renewals = false;
     for (key, call) in calls.iter() {
-        if matches!(call.state, State::Renewal { of, .. } if calls.get(of).is_none()) {
+        if matches!(call.state, CallState::Renewal { of, .. } if calls.get(of).is_none()) {
             sequencer.give_up(key);
         }
     }

@@ -8,18 +8,18 @@
 
 use bytes::Bytes;
 
-use super::config::Config;
-use super::identity::Identity;
+use super::config::FrontConfig;
+use super::identity::CallerIdentity;
 use etchd_sequencer::node::View;
 use etchd_state::api::requests::{RangeRequest, TxnRequest};
-use etchd_state::api::rpcs::{Permission, Rpc};
+use etchd_state::api::rpcs::{RequiredPermission, Rpc};
 use etchd_state::api::status::{self, Status};
-use etchd_state::auth::{AccessKind, Auth, AuthError, Caller, rules};
+use etchd_state::auth::{AccessKind, AuthState, AuthError, Caller, rules};
 use etchd_stdx::types::LeaseId;
 
 /// The access that a request needs, beyond what its RPC always does.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Wanted<'a> {
+pub(super) enum RequiredAccess<'a> {
     /// Nothing more than the RPC itself.
     Nothing,
     /// To propose a log entry. Apply checks which keys it touches.
@@ -38,10 +38,10 @@ pub(super) enum Wanted<'a> {
     AllLeases,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> RequiredAccess<'a> {
     /// The access that a range request needs.
-    pub(super) fn range(request: &'a RangeRequest) -> Wanted<'a> {
-        Wanted::Keys(&request.key, &request.range_end)
+    pub(super) fn range(request: &'a RangeRequest) -> RequiredAccess<'a> {
+        RequiredAccess::Keys(&request.key, &request.range_end)
     }
 }
 
@@ -49,7 +49,7 @@ impl<'a> Wanted<'a> {
 #[derive(Clone, Debug)]
 #[must_use]
 pub(crate) struct Admission {
-    identity: Identity,
+    identity: CallerIdentity,
 }
 
 impl Admission {
@@ -78,23 +78,23 @@ impl Admission {
 /// The status to fail the request with.
 pub(super) fn admit(
     rpc: Rpc,
-    identity: Identity,
-    wanted: Wanted<'_>,
+    identity: CallerIdentity,
+    wanted: RequiredAccess<'_>,
     view: &View,
-    config: &Config,
+    config: &FrontConfig,
 ) -> Result<Admission, Status> {
     let permission = rpc.row().permission;
-    if permission == Permission::Open {
-        return Ok(Admission { identity: Identity::default() });
+    if permission == RequiredPermission::Open {
+        return Ok(Admission { identity: CallerIdentity::default() });
     }
     if view.auth.is_enabled() {
         if identity.has_bad_token() {
             return Err(status::INVALID_AUTH_TOKEN);
         }
         check(permission, identity.caller(), wanted, view, config).map_err(AuthError::status)?;
-    } else if matches!(permission, Permission::Operator | Permission::Monitor) && !identity.is_local() {
+    } else if matches!(permission, RequiredPermission::Operator | RequiredPermission::Monitor) && !identity.is_local() {
         // Without users, as with kubeadm, only a certificate can identify an operator.
-        let may_look = identity.is_certified() && permission == Permission::Monitor;
+        let may_look = identity.is_certified() && permission == RequiredPermission::Monitor;
         if !may_look {
             return Err(status::NOT_LOCAL);
         }
@@ -104,55 +104,55 @@ pub(super) fn admit(
 
 /// True if the sender may see client and key names in the metrics. Without authentication a certificate is not
 /// enough, because Prometheus has one, and many people can read what it stores.
-pub(super) fn may_see_usage(identity: Identity, view: &View, config: &Config) -> bool {
+pub(super) fn may_see_usage(identity: CallerIdentity, view: &View, config: &FrontConfig) -> bool {
     (view.auth.is_enabled() || identity.is_local())
-        && admit(Rpc::UsageTop, identity, Wanted::Nothing, view, config).is_ok()
+        && admit(Rpc::UsageTop, identity, RequiredAccess::Nothing, view, config).is_ok()
 }
 
 fn check(
-    permission: Permission,
+    permission: RequiredPermission,
     caller: Caller<'_>,
-    wanted: Wanted<'_>,
+    wanted: RequiredAccess<'_>,
     view: &View,
-    config: &Config,
+    config: &FrontConfig,
 ) -> Result<(), AuthError> {
     let auth = &view.auth;
     match permission {
-        Permission::Open | Permission::AtApply => Ok(()),
-        Permission::User => rules::check_user(auth, caller),
-        Permission::Admin | Permission::Operator => rules::check_admin(auth, caller),
-        Permission::Monitor => rules::check_monitor(auth, caller, config.monitoring_role.as_deref()),
-        Permission::Keys => check_keys(auth, caller, wanted, view),
-        Permission::AdminToChange => match wanted {
-            Wanted::Entry => rules::check_admin(auth, caller),
+        RequiredPermission::Open | RequiredPermission::AtApply => Ok(()),
+        RequiredPermission::User => rules::check_user(auth, caller),
+        RequiredPermission::Admin | RequiredPermission::Operator => rules::check_admin(auth, caller),
+        RequiredPermission::Monitor => rules::check_monitor(auth, caller, config.monitoring_role.as_deref()),
+        RequiredPermission::Keys => check_keys(auth, caller, wanted, view),
+        RequiredPermission::AdminToChange => match wanted {
+            RequiredAccess::Entry => rules::check_admin(auth, caller),
             _ => rules::check_user(auth, caller),
         },
     }
 }
 
-fn check_keys(auth: &Auth, caller: Caller<'_>, wanted: Wanted<'_>, view: &View) -> Result<(), AuthError> {
+fn check_keys(auth: &AuthState, caller: Caller<'_>, wanted: RequiredAccess<'_>, view: &View) -> Result<(), AuthError> {
     let leases = &view.leases;
     match wanted {
-        Wanted::Entry => Ok(()),
-        Wanted::Keys(key, range_end) => {
+        RequiredAccess::Entry => Ok(()),
+        RequiredAccess::Keys(key, range_end) => {
             rules::check_range(auth, caller, key, range_end)?;
             rules::check_current(auth, caller)
         }
-        Wanted::Watch(key, range_end) => rules::check_watch(auth, caller, key, range_end),
-        Wanted::Reads(txn) => {
+        RequiredAccess::Watch(key, range_end) => rules::check_watch(auth, caller, key, range_end),
+        RequiredAccess::Reads(txn) => {
             rules::check_txn(auth, leases, caller, txn)?;
             rules::check_current(auth, caller)
         }
-        Wanted::Nothing => rules::check_user(auth, caller),
-        Wanted::Renewal(lease) => {
+        RequiredAccess::Nothing => rules::check_user(auth, caller),
+        RequiredAccess::Renewal(lease) => {
             rules::check_user(auth, caller)?;
             rules::check_lease_keys(auth, leases, caller, lease, AccessKind::Write)
         }
-        Wanted::LeaseKeys(lease) => {
+        RequiredAccess::LeaseKeys(lease) => {
             rules::check_user(auth, caller)?;
             rules::check_lease_keys(auth, leases, caller, lease, AccessKind::Read)
         }
-        Wanted::AllLeases => {
+        RequiredAccess::AllLeases => {
             rules::check_user(auth, caller)?;
             let mut leases_of_all = leases.iter();
             leases_of_all.try_for_each(|lease| {

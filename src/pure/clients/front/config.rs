@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::http_policy::Access;
-pub use super::http_policy::Serves;
-use super::peer::Peer;
+use super::http_policy::HttpAccessPolicy;
+pub use super::http_policy::ListenerRole;
+use super::peer::RemotePeer;
 use crate::watch::HubConfig;
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
-use etchd_protocol::session::{self, Protocols, RpcKind};
-use etchd_protocol::wire::grpc::head::Resolved;
+use etchd_protocol::session::{self, AcceptedProtocols, RpcKind};
+use etchd_protocol::wire::grpc::head::ResolvedPath;
 use etchd_state::api::log_payload::RequestIds;
-use etchd_state::api::rpcs::{Kind, Rpc};
+use etchd_state::api::rpcs::{StreamingKind, Rpc};
 use etchd_state::credentials::jwt::Jwt;
 use etchd_state::credentials::password;
 use etchd_state::usage::UsageStats;
@@ -20,15 +20,15 @@ use etchd_stdx::prng::Prng;
 
 /// The configuration of a shard's front.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct FrontConfig {
     /// The shard's number.
     pub shard: u16,
     /// The number of shards that serve clients.
     pub shards: usize,
     /// Configuration of the sessions.
-    pub session: session::Config,
+    pub session: session::SessionConfig,
     /// What each listener serves, by its number. A listener that is not listed serves all clients.
-    pub listeners: Vec<Serves>,
+    pub listeners: Vec<ListenerRole>,
     /// The cluster's id, for response headers.
     pub cluster_id: u64,
     /// This member's id, for response headers.
@@ -36,7 +36,7 @@ pub struct Config {
     /// `--enable-grpc-gateway`: RPCs are also served as JSON over HTTP/1.
     pub has_gateway: bool,
     /// `--cors` and `--host-whitelist`.
-    pub access: Arc<Access>,
+    pub access: Arc<HttpAccessPolicy>,
     /// True if TLS clients must present a certificate (`--client-cert-auth`, `--trusted-ca-file`).
     pub requests_certificates: bool,
     /// `--max-txn-ops`: the limit on operations in a transaction.
@@ -84,15 +84,15 @@ pub struct Config {
     pub memory_limit: u64,
 }
 
-impl Config {
+impl FrontConfig {
     /// The configuration of a member's first shard with etcd's defaults.
     ///
     /// The server, the simulator, the tests and the benches start from it and override what they need, so a new
     /// field has its default in one place. `ids` supplies request ids, and three values are drawn from `seeds`.
-    pub fn standard(cluster_id: u64, member_id: u64, ids: RequestIds, seeds: &mut Prng) -> Config {
-        let mut session = session::Config::new(resolve);
+    pub fn standard(cluster_id: u64, member_id: u64, ids: RequestIds, seeds: &mut Prng) -> FrontConfig {
+        let mut session = session::SessionConfig::new(resolve);
         session.h2.seed = seeds.next_u64();
-        Config {
+        FrontConfig {
             shard: 0,
             shards: 1,
             session,
@@ -138,36 +138,36 @@ impl Config {
     }
 }
 
-impl Serves {
+impl ListenerRole {
     /// Derives this listener's session configuration from the common one.
-    pub fn session(self, mut all: session::Config, peer: &Peer) -> session::Config {
+    pub fn session(self, mut all: session::SessionConfig, peer: &RemotePeer) -> session::SessionConfig {
         let protocols = match self {
-            Serves::Clients => Protocols::Both,
-            Serves::Grpc => Protocols::Grpc,
-            Serves::Http | Serves::Metrics => Protocols::Http,
+            ListenerRole::Clients => AcceptedProtocols::Both,
+            ListenerRole::Grpc => AcceptedProtocols::Grpc,
+            ListenerRole::Http | ListenerRole::Metrics => AcceptedProtocols::Http,
         };
         // With TLS, etcd leaves HTTP/2 to Go's HTTP server, which does not count PINGs, unless the listener
         // serves only gRPC.
-        if peer.is_encrypted && self != Serves::Grpc {
+        if peer.is_encrypted && self != ListenerRole::Grpc {
             all.h2.ping_policy = None;
         }
-        session::Config { protocols, ..all }
+        session::SessionConfig { protocols, ..all }
     }
 }
 
 /// Looks up a request's `:path` in the table of RPCs, for sessions.
-pub fn resolve(path: &[u8]) -> Resolved {
+pub fn resolve(path: &[u8]) -> ResolvedPath {
     let Some(rpc) = Rpc::by_path(path) else {
         let service = path.strip_prefix(b"/").unwrap_or(path);
         let service =
             service.iter().rposition(|byte| *byte == b'/').map_or(service, |slash| &service[..slash]);
         let known = Rpc::ALL.iter().any(|rpc| rpc.row().service.as_bytes() == service);
-        return if known { Resolved::UnknownMethod } else { Resolved::UnknownService };
+        return if known { ResolvedPath::UnknownMethod } else { ResolvedPath::UnknownService };
     };
     let kind = match rpc.row().kind {
-        Kind::Unary => RpcKind::Unary,
-        Kind::ServerStream => RpcKind::ServerStream,
-        Kind::ClientStream | Kind::Bidi => RpcKind::ClientStream,
+        StreamingKind::Unary => RpcKind::Unary,
+        StreamingKind::ServerStream => RpcKind::ServerStream,
+        StreamingKind::ClientStream | StreamingKind::Bidi => RpcKind::ClientStream,
     };
-    Resolved::Rpc { route: rpc as u16, kind }
+    ResolvedPath::Rpc { route: rpc as u16, kind }
 }

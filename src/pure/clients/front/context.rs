@@ -8,45 +8,45 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::calls::early_reads::EarlyReads;
-use super::calls::{Call, Calls, Origin, State};
-use super::config::{Config, Serves};
-use super::connections::connection::Connection;
-use super::generations::Generations;
+use super::calls::{Call, CallTable, CallOrigin, CallState};
+use super::config::{FrontConfig, ListenerRole};
+use super::connections::connection::ClientConnection;
+use super::generations::StoreGenerations;
 use super::identity::Authenticator;
-use super::leaderless::Leaderless;
-use super::locks::contender::Contender;
+use super::leaderless::LeaderlessState;
+use super::locks::contender::LockContender;
 use super::locks::waiting_lines::WaitingLines;
-use super::locks::withdrawal::{GrantedKeys, Withdrawal};
+use super::locks::withdrawal::{GrantedKeys, KeyWithdrawal};
 use super::memory::MemoryLedger;
-use super::record::Recorder;
-use super::schedule::Scheduler;
+use super::record::RequestRecorder;
+use super::schedule::ClientScheduler;
 use super::sequencer::SequencerLink;
-use super::watches::Watches;
+use super::watches::ShardWatches;
 use etchd_protocol::session::{HttpRequest, StreamId};
-use etchd_sequencer::node::{Proposal, Rejection, Reply, SequencerRequest, View};
-use etchd_state::api::log_payload::{self, Header};
-use etchd_state::api::rpcs::Priority;
+use etchd_sequencer::node::{Proposal, RequestRejection, SequencerReply, SequencerRequest, View};
+use etchd_state::api::log_payload::{self, EntryHeader};
+use etchd_state::api::rpcs::RequestPriority;
 use etchd_state::api::status::{self, Status};
-use etchd_state::apply::{ApplyError, Outcome};
+use etchd_state::apply::{ApplyError, ApplyOutcome};
 use etchd_state::auth::AuthError;
 use etchd_state::credentials::JobQueue;
-use etchd_state::usage::{Held, Holding};
+use etchd_state::usage::{HeldResource, ResourceHolding};
 use etchd_stdx::limits::account::LONG_RESPONSES_MAX;
 use etchd_stdx::limits::locks::WITHDRAWAL_SECONDS;
 use etchd_stdx::limits::raft::LEADERLESS_ELECTIONS_MAX;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
-use etchd_store::mvcc::Version;
+use etchd_store::mvcc::KeyVersion;
 
 /// Where an HTTP request comes from.
 #[derive(Clone, Copy, Debug)]
 pub struct HttpOrigin {
     /// The client's connection.
-    pub connection: Key,
+    pub connection: SlabKey,
     /// The stream for the response.
     pub stream: StreamId,
     /// What the connection's listener serves.
-    pub serves: Serves,
+    pub serves: ListenerRole,
     /// True if the client uses TLS.
     pub is_encrypted: bool,
     /// True if the request is for the metrics, and its sender may see the names of clients and keys.
@@ -54,28 +54,28 @@ pub struct HttpOrigin {
 }
 
 /// The parts that all requests of a shard share.
-pub(super) struct Context {
-    pub(super) config: Config,
-    pub(super) calls: Calls,
+pub(super) struct ShardContext {
+    pub(super) config: FrontConfig,
+    pub(super) calls: CallTable,
     pub(super) sequencer: SequencerLink,
-    pub(super) watches: Watches,
+    pub(super) watches: ShardWatches,
     pub(super) early_reads: EarlyReads,
     pub(super) waiting_lines: WaitingLines,
     pub(super) granted_keys: GrantedKeys,
-    pub(super) scheduler: Scheduler,
-    pub(super) recorder: Recorder,
+    pub(super) scheduler: ClientScheduler,
+    pub(super) recorder: RequestRecorder,
     pub(super) memory: MemoryLedger,
     pub(super) authenticator: Authenticator,
     /// Password and token jobs, which run on separate threads. Each is identified by the call that waits for it.
     pub(super) credential_jobs: JobQueue,
     pub(super) http: VecDeque<(HttpOrigin, HttpRequest)>,
     /// Calls that resume in the next turn in which the sequencer accepts requests. Some may have ended.
-    pub(super) steps: VecDeque<Key>,
+    pub(super) steps: VecDeque<SlabKey>,
     /// The versions looked up in advance for the next gets. They belong to one connection and one view, so the
     /// list is empty except while newly received bytes are being handled.
-    pub(super) found_ahead: VecDeque<(StreamId, Version)>,
-    pub(super) leaderless: Leaderless,
-    pub(super) generations: Generations,
+    pub(super) found_ahead: VecDeque<(StreamId, KeyVersion)>,
+    pub(super) leaderless: LeaderlessState,
+    pub(super) generations: StoreGenerations,
     /// True if requests of some connections wait for a leader.
     pub(super) wants_leader: bool,
     /// True if a client has cancelled a call or disconnected since `abandoned` last scanned for proposals.
@@ -105,12 +105,12 @@ pub enum LockBug {
     LeavesSharedKey,
 }
 
-impl Context {
+impl ShardContext {
     /// Takes the next call that was waiting for sequencer credit. Withdrawals queued before it are proposed.
     pub(super) fn next_step(&mut self, view: &View) -> Option<Call> {
         while self.sequencer.has_credit() {
             let key = self.steps.pop_front()?;
-            if self.calls.get(key).is_some_and(|call| matches!(call.state, State::Withdrawal(_))) {
+            if self.calls.get(key).is_some_and(|call| matches!(call.state, CallState::Withdrawal(_))) {
                 self.propose_withdrawal(key, view);
             } else if let Some(call) = self.calls.remove(key) {
                 return Some(call);
@@ -119,24 +119,24 @@ impl Context {
         None
     }
 
-    pub(super) fn new(config: Config) -> Context {
-        Context {
-            calls: Calls::default(),
+    pub(super) fn new(config: FrontConfig) -> ShardContext {
+        ShardContext {
+            calls: CallTable::default(),
             sequencer: SequencerLink::new(config.shard),
-            watches: Watches::new(config.hub.clone(), config.seed),
+            watches: ShardWatches::new(config.hub.clone(), config.seed),
             early_reads: EarlyReads::default(),
             waiting_lines: WaitingLines::default(),
             granted_keys: GrantedKeys::default(),
-            scheduler: Scheduler::default(),
-            recorder: Recorder::new(&config),
+            scheduler: ClientScheduler::default(),
+            recorder: RequestRecorder::new(&config),
             memory: MemoryLedger::new(config.held_bytes_max()),
             authenticator: Authenticator::new(config.jwt.clone()),
             credential_jobs: JobQueue::default(),
             http: VecDeque::new(),
             steps: VecDeque::new(),
             found_ahead: VecDeque::new(),
-            leaderless: Leaderless::No,
-            generations: Generations::default(),
+            leaderless: LeaderlessState::No,
+            generations: StoreGenerations::default(),
             wants_leader: false,
             has_abandoned: false,
             has_abandoned_renewals: false,
@@ -151,7 +151,7 @@ impl Context {
     }
 
     /// Sends a request to the sequencer on behalf of a call.
-    pub(super) fn send_request(&mut self, key: Key, request: SequencerRequest) {
+    pub(super) fn send_request(&mut self, key: SlabKey, request: SequencerRequest) {
         let call = self.calls.get_mut(key).expect("only a call that is there can wait for a reply");
         self.recorder.note_sequencer_request(call, &request);
         if let SequencerRequest::Propose(proposal) = &request {
@@ -163,22 +163,22 @@ impl Context {
 
     /// Starts the ReadIndex that early reads wait for, unless one is in flight. It is charged to the client of
     /// `origin`.
-    pub(super) fn catch_up(&mut self, origin: Origin) {
+    pub(super) fn catch_up(&mut self, origin: CallOrigin) {
         if self.early_reads.poll_read_index() {
-            let call = self.calls.insert(Call::new(origin, State::CatchUp));
+            let call = self.calls.insert(Call::new(origin, CallState::CatchUp));
             self.send_request(call, SequencerRequest::ReadIndex);
         }
     }
 
     /// True while the turn has work budget for this connection's requests, and its client has credits.
     #[inline]
-    pub(super) fn may_work(&self, connection: &Connection) -> bool {
+    pub(super) fn may_work(&self, connection: &ClientConnection) -> bool {
         self.scheduler.may_work(connection.client, &self.sequencer)
     }
 
     /// Attributes a connection to the user of its latest request, or with `None` to its address again.
     #[cold]
-    pub(super) fn change_client(&mut self, connection: &mut Connection, user: Option<&Arc<str>>) {
+    pub(super) fn change_client(&mut self, connection: &mut ClientConnection, user: Option<&Arc<str>>) {
         self.recorder.meter.collect(connection);
         let (client, totals) = self.scheduler.shares.join(
             user.map(|user| &**user),
@@ -188,11 +188,11 @@ impl Context {
         );
         self.scheduler.shares.leave(std::mem::replace(&mut connection.client, client));
         connection.user = user.cloned();
-        connection.memory = Holding::new(totals, Held::Bytes);
+        connection.memory = ResourceHolding::new(totals, HeldResource::Bytes);
     }
 
     /// True if the first request in the connection's queue for long responses may start.
-    pub(super) fn has_turn(&self, connection: &mut Connection) -> bool {
+    pub(super) fn has_turn(&self, connection: &mut ClientConnection) -> bool {
         let first = connection.long_responses.waiting.front();
         let Some(call) = first.and_then(|key| self.calls.get(*key)) else { return false };
         let weight = if call.origin.rpc.row().class.is_made_in_one_piece() { LONG_RESPONSES_MAX } else { 1 };
@@ -201,7 +201,7 @@ impl Context {
 
     /// Records a connection's usage and the limits that it has hit, and schedules it if events remain for the next
     /// turn.
-    pub(super) fn note(&mut self, connection: &mut Connection) {
+    pub(super) fn note(&mut self, connection: &mut ClientConnection) {
         self.recorder.meter.note(connection);
         self.memory.record(connection);
         connection.session.drain_bounds(&mut self.recorder.counters.bounds_reached);
@@ -215,7 +215,7 @@ impl Context {
     }
 
     /// Ends a stream with a status.
-    pub(super) fn end_stream(&mut self, connection: &mut Connection, key: Key, status: &Status) {
+    pub(super) fn end_stream(&mut self, connection: &mut ClientConnection, key: SlabKey, status: &Status) {
         let Some(call) = self.calls.get(key) else { return };
         let origin = call.origin;
         connection.calls.remove(&origin.stream);
@@ -226,11 +226,11 @@ impl Context {
 
     /// Ends a call that its client has cancelled, or whose deadline has passed. If the sequencer's reply is
     /// pending, the call is not counted as ended.
-    pub(super) fn give_up(&mut self, connection: &mut Connection, key: Key, status: &Status) {
+    pub(super) fn give_up(&mut self, connection: &mut ClientConnection, key: SlabKey, status: &Status) {
         if let Some(call) = self.calls.get(key) {
             let origin = call.origin;
             // No client waits for the reply to a departed contender.
-            if matches!(call.state, State::Contender(_)) || !call.waits_for_sequencer() {
+            if matches!(call.state, CallState::Contender(_)) || !call.waits_for_sequencer() {
                 self.recorder.ended(&origin, connection, status, 0, self.now);
             } else {
                 self.recorder.left(&origin, status, self.now);
@@ -242,10 +242,10 @@ impl Context {
     /// Ends the login, password change or lock wait of a client that has half-closed its HTTP/1 connection. Most
     /// such clients have left, while password hashing is CPU-intensive and others wait for the lock. etcd ends all
     /// requests of such clients.
-    pub(super) fn end_costly(&mut self, connection: &mut Connection) {
-        let is_costly = |key: &&Key| match self.calls.get(**key).map(|call| &call.state) {
-            Some(State::Login(login)) => !login.is_requested(),
-            Some(State::Password(_) | State::Contender(_)) => true,
+    pub(super) fn end_costly(&mut self, connection: &mut ClientConnection) {
+        let is_costly = |key: &&SlabKey| match self.calls.get(**key).map(|call| &call.state) {
+            Some(CallState::Login(login)) => !login.is_requested(),
+            Some(CallState::Password(_) | CallState::Contender(_)) => true,
             _ => false,
         };
         if let Some(key) = connection.calls.values().find(is_costly).copied() {
@@ -254,17 +254,17 @@ impl Context {
     }
 
     /// Removes a cancelled call. If the sequencer's reply is pending, the call is kept until it arrives.
-    fn cancel(&mut self, connection: &mut Connection, key: Key) {
+    fn cancel(&mut self, connection: &mut ClientConnection, key: SlabKey) {
         let Some(call) = self.calls.get_mut(key) else { return };
         if let Some(hub_stream) = call.hub_stream() {
             self.watches.close(hub_stream);
         }
-        if matches!(call.state, State::Members { .. }) {
+        if matches!(call.state, CallState::Members { .. }) {
             self.sequencer.give_up(key);
         }
-        self.has_abandoned_renewals |= matches!(call.state, State::KeepAlive { outstanding: 1.., .. });
+        self.has_abandoned_renewals |= matches!(call.state, CallState::KeepAlive { outstanding: 1.., .. });
         if call.waits_for_sequencer() {
-            if let State::Contender(contender) = &mut call.state {
+            if let CallState::Contender(contender) = &mut call.state {
                 contender.is_abandoned = true;
             }
             return;
@@ -272,13 +272,13 @@ impl Context {
         connection.release(call);
         let Some(mut call) = self.calls.remove(key) else { return };
         self.recorder.retire(&mut call, &mut self.calls);
-        if let State::Contender(contender) = &mut call.state {
+        if let CallState::Contender(contender) = &mut call.state {
             self.withdraw(call.origin, contender);
         }
     }
 
     /// Removes a contender whose call is ending from its waiting line.
-    pub(super) fn leave_line(&mut self, contender: &mut Contender) {
+    pub(super) fn leave_line(&mut self, contender: &mut LockContender) {
         if std::mem::take(&mut contender.has_rivals) {
             self.waiting_lines.leave(&contender.name);
         }
@@ -286,11 +286,11 @@ impl Context {
 
     /// Cleans up after a contender whose request has failed or whose client has left. Its key is deleted unless
     /// another call may have reported success for it.
-    pub(super) fn withdraw(&mut self, origin: Origin, contender: &mut Contender) {
+    pub(super) fn withdraw(&mut self, origin: CallOrigin, contender: &mut LockContender) {
         let has_waited = contender.has_rivals;
         self.leave_line(contender);
         let Some(admission) = contender.admission.take_if(|_| contender.created > 0) else { return };
-        let withdrawal = Withdrawal {
+        let withdrawal = KeyWithdrawal {
             is_as_in_etcd: has_waited && admission.caller().name.is_empty(),
             admission,
             name: contender.name.clone(),
@@ -299,7 +299,7 @@ impl Context {
             created: contender.created,
             until: self.withdrawal_deadline(),
         };
-        let call = self.calls.insert(Call::new(origin, State::Withdrawal(Box::new(withdrawal))));
+        let call = self.calls.insert(Call::new(origin, CallState::Withdrawal(Box::new(withdrawal))));
         self.steps.push_back(call);
     }
 
@@ -312,7 +312,7 @@ impl Context {
     /// If that is a retry, it then creates a key of its own, which it can withdraw in turn.
     pub(super) fn hurry_withdrawal(&mut self, view: &View) {
         let is_withdrawal =
-            |key: &Key| matches!(self.calls.get(*key), Some(Call { state: State::Withdrawal(_), .. }));
+            |key: &SlabKey| matches!(self.calls.get(*key), Some(Call { state: CallState::Withdrawal(_), .. }));
         if self.steps.back().is_some_and(is_withdrawal)
             && self.sequencer.has_credit()
             && let Some(key) = self.steps.pop_back()
@@ -322,8 +322,8 @@ impl Context {
     }
 
     /// Proposes to delete a key that a client has left behind.
-    pub(super) fn propose_withdrawal(&mut self, key: Key, view: &View) {
-        let Some(Call { state: State::Withdrawal(withdrawal), .. }) = self.calls.get(key) else { return };
+    pub(super) fn propose_withdrawal(&mut self, key: SlabKey, view: &View) {
+        let Some(Call { state: CallState::Withdrawal(withdrawal), .. }) = self.calls.get(key) else { return };
         let txn = withdrawal.txn(view.lock_rules);
         #[cfg(any(test, feature = "testing"))]
         let txn = match self.lock_bug {
@@ -348,12 +348,12 @@ impl Context {
         let username = withdrawal.admission.caller().name;
         // The user may have changed since the client's request. Apply checks the current permissions.
         let auth_revision = if username.is_empty() { 0 } else { view.auth.revision() };
-        let payload = log_payload::encode_typed(&Header { id, username, auth_revision }, &txn);
+        let payload = log_payload::encode_typed(&EntryHeader { id, username, auth_revision }, &txn);
         // High priority: other contenders are waiting for it, so it reduces load.
         let proposal = Proposal {
             id,
             payload: payload.into(),
-            priority: Priority::High,
+            priority: RequestPriority::High,
             cost: 0,
             is_plain: true,
             until_clean: false,
@@ -363,30 +363,30 @@ impl Context {
 
     /// Handles a reply that no client waits for, because it concerns a key that a client left behind, or is shared
     /// by early reads. Returns false for other replies.
-    pub(super) fn handle_late_reply(&mut self, call: &mut Call, reply: &Reply) -> bool {
+    pub(super) fn handle_late_reply(&mut self, call: &mut Call, reply: &SequencerReply) -> bool {
         match &mut call.state {
-            State::Contender(contender) if contender.is_abandoned => {
-                if let Reply::Applied(Outcome::Txn(txn)) = reply {
+            CallState::Contender(contender) if contender.is_abandoned => {
+                if let SequencerReply::Applied(ApplyOutcome::Txn(txn)) = reply {
                     contender.note_entry(txn);
                 }
                 self.withdraw(call.origin, contender);
             }
-            State::Withdrawal(withdrawal) => {
+            CallState::Withdrawal(withdrawal) => {
                 // Retry, because the key's lease may be long, and others would wait for it to expire. Any change
                 // to users or roles rejects the entries in flight.
                 let is_lost = matches!(
                     reply,
-                    Reply::Rejected(Rejection::TimedOut | Rejection::NotProposed | Rejection::LeaderFailed)
-                        | Reply::Applied(Outcome::Failed(ApplyError::Auth(AuthError::AuthOldRevision)))
+                    SequencerReply::Rejected(RequestRejection::TimedOut | RequestRejection::NotProposed | RequestRejection::LeaderFailed)
+                        | SequencerReply::Applied(ApplyOutcome::Failed(ApplyError::Auth(AuthError::AuthOldRevision)))
                 );
                 if is_lost && self.now < withdrawal.until {
                     withdrawal.is_as_in_etcd = false;
-                    let state = std::mem::replace(&mut call.state, State::Requested);
+                    let state = std::mem::replace(&mut call.state, CallState::Requested);
                     let again = self.calls.insert(Call::new(call.origin, state));
                     self.steps.push_back(again);
                 }
             }
-            State::CatchUp => {
+            CallState::CatchUp => {
                 self.early_reads.handle_read_index(&mut self.steps);
                 // The reply has just freed the credit for the next one.
                 self.catch_up(call.origin);

@@ -16,21 +16,21 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The shutdown state of a shard.
 #[derive(Clone, Copy)]
-pub(super) struct Drain {
+pub(super) struct DrainState {
     /// How long an HTTP/2 client has to confirm that it will start no more calls.
     pub timeout: Duration,
     /// When to scan for frozen clients next. `None` in a cluster.
     pub check_at: Option<Monotonic>,
 }
 
-impl Drain {
-    pub(crate) fn new(is_alone: bool, now: Monotonic) -> Drain {
+impl DrainState {
+    pub(crate) fn new(is_alone: bool, now: Monotonic) -> DrainState {
         let timeout = if is_alone {
             Duration::from_millis(DRAIN_IDLE_MILLISECONDS)
         } else {
             Duration::from_secs(DRAIN_SECONDS)
         };
-        Drain { timeout, check_at: is_alone.then_some(now + CHECK_INTERVAL) }
+        DrainState { timeout, check_at: is_alone.then_some(now + CHECK_INTERVAL) }
     }
 
     /// True if a scan for frozen clients is due. In that case it schedules the next one.

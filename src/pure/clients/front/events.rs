@@ -4,21 +4,21 @@ use bytes::Bytes;
 use std::sync::Arc;
 
 use super::admission;
-use super::calls::Origin;
-use super::config::Serves;
-use super::connections::connection::Connection;
-use super::context::{Context, HttpOrigin};
-use super::leaderless::Leaderless;
+use super::calls::CallOrigin;
+use super::config::ListenerRole;
+use super::connections::connection::ClientConnection;
+use super::context::{ShardContext, HttpOrigin};
+use super::leaderless::LeaderlessState;
 use super::overtaking;
-use super::request::{ConnectionScope, Request};
+use super::request::{ConnectionScope, IncomingRequest};
 use super::run;
-use super::services::{self, Handler, lease};
+use super::services::{self, RpcHandler, lease};
 use super::superseded;
-use etchd_protocol::session::{HttpRequest, Meta, SessionEvent, StreamId, Texts};
+use etchd_protocol::session::{HttpRequest, RequestMetadata, SessionEvent, StreamId, MetadataValues};
 use etchd_sequencer::node::View;
-use etchd_state::api::rpcs::{Class, Kind, Rpc, ServedBy};
+use etchd_state::api::rpcs::{SchedulingClass, StreamingKind, Rpc, ServedBy};
 use etchd_state::api::status::{self, Status};
-use etchd_state::usage::Measure;
+use etchd_state::usage::UsageMetric;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 
@@ -32,7 +32,7 @@ pub(super) fn take(scope: &mut ConnectionScope<'_>, now: Monotonic) {
         run::begin_with_leader(scope);
         run::run_waiting(scope);
         if !scope.context.may_work(scope.connection) {
-            let Context { scheduler, sequencer, .. } = &*scope.context;
+            let ShardContext { scheduler, sequencer, .. } = &*scope.context;
             if urgent_left == 0 || !scheduler.may_go_first(scope.connection, scope.view, sequencer) {
                 scope.context.scheduler.wait(scope.connection);
                 break;
@@ -52,7 +52,7 @@ pub(super) fn take(scope: &mut ConnectionScope<'_>, now: Monotonic) {
         take_overtaking(scope, now);
     }
     let units = scope.context.scheduler.end_part(owner, scope.connection.client);
-    scope.connection.usage[Measure::Time as usize] += u64::from(units);
+    scope.connection.usage[UsageMetric::Time as usize] += u64::from(units);
     if scope.connection.session.is_closed() {
         scope.connection.linger(scope.context.is_draining, now);
     }
@@ -116,7 +116,7 @@ fn handle(scope: &mut ConnectionScope<'_>, event: SessionEvent) {
             // An open-ended stream was meant to last until its deadline, so it has not failed.
             let call = scope.connection.calls.get(&stream).and_then(|call| scope.context.calls.get(*call));
             let is_planned =
-                call.is_some_and(|call| call.is_endless() && call.origin.rpc.row().kind != Kind::Unary);
+                call.is_some_and(|call| call.is_endless() && call.origin.rpc.row().kind != StreamingKind::Unary);
             give_up(
                 scope,
                 stream,
@@ -150,7 +150,7 @@ fn may_see_usage(
     ConnectionScope { context, connection, view }: &mut ConnectionScope<'_>,
     request: &HttpRequest,
 ) -> bool {
-    if connection.serves == Serves::Metrics {
+    if connection.serves == ListenerRole::Metrics {
         if context.config.metrics_expose_names {
             return true;
         }
@@ -160,8 +160,8 @@ fn may_see_usage(
             return false;
         }
     }
-    let texts = Texts { authorization: request.field("authorization").map(Arc::from), ..Texts::default() };
-    let meta = Meta { texts: Some(Arc::new(texts)), is_forwarded: request.is_forwarded(), ..Meta::default() };
+    let texts = MetadataValues { authorization: request.field("authorization").map(Arc::from), ..MetadataValues::default() };
+    let meta = RequestMetadata { texts: Some(Arc::new(texts)), is_forwarded: request.is_forwarded(), ..RequestMetadata::default() };
     let identity = context.authenticator.identify(&mut None, &connection.peer, &meta, view, context.now);
     admission::may_see_usage(identity, view, &context.config)
 }
@@ -184,13 +184,13 @@ fn begin(
     scope: &mut ConnectionScope<'_>,
     stream: StreamId,
     rpc: Rpc,
-    meta: Meta,
+    meta: RequestMetadata,
     message: &Bytes,
-    begin: impl FnOnce(&mut Request<'_>),
+    begin: impl FnOnce(&mut IncomingRequest<'_>),
 ) {
     let checked = check(rpc, &meta, scope.view, scope.context.leaderless);
-    let Connection { key, client: owner, .. } = *scope.connection;
-    let origin = Origin {
+    let ClientConnection { key, client: owner, .. } = *scope.connection;
+    let origin = CallOrigin {
         connection: key,
         client: owner,
         stream,
@@ -199,7 +199,7 @@ fn begin(
         request_bytes: message.len() as u32,
         has_user: false,
     };
-    let mut request = Request::new(scope.responder(origin), meta, message);
+    let mut request = IncomingRequest::new(scope.responder(origin), meta, message);
     request.record_beginning();
     match checked.and_then(|()| count_request(&mut request.scope(), rpc)) {
         Ok(()) => begin(&mut request),
@@ -210,10 +210,10 @@ fn begin(
 /// Counts a request for its client, and checks it against the limits.
 #[inline]
 fn count_request(scope: &mut ConnectionScope<'_>, rpc: Rpc) -> Result<(), Status> {
-    scope.connection.usage[Measure::Requests as usize] += 1;
+    scope.connection.usage[UsageMetric::Requests as usize] += 1;
     let limits = &scope.view.settings.client_limits;
     let is_limited = limits.requests_per_second.is_some() || limits.bytes.is_some();
-    if !is_limited || matches!(rpc.row().class, Class::Liveness | Class::Unlimited) {
+    if !is_limited || matches!(rpc.row().class, SchedulingClass::Liveness | SchedulingClass::Unlimited) {
         return Ok(());
     }
     if limits.bytes.is_some() {
@@ -226,7 +226,7 @@ fn count_request(scope: &mut ConnectionScope<'_>, rpc: Rpc) -> Result<(), Status
 }
 
 /// Checks whether this member can serve an RPC now.
-fn check(rpc: Rpc, meta: &Meta, view: &View, leaderless: Leaderless) -> Result<(), Status> {
+fn check(rpc: Rpc, meta: &RequestMetadata, view: &View, leaderless: LeaderlessState) -> Result<(), Status> {
     if meta.client_version().is_some_and(|version| std::str::from_utf8(version).is_err()) {
         return Err(status::INVALID_CLIENT_API_VERSION);
     }
@@ -244,8 +244,8 @@ fn check(rpc: Rpc, meta: &Meta, view: &View, leaderless: Leaderless) -> Result<(
 }
 
 /// Opens a request stream.
-fn open_stream(request: &mut Request<'_>) {
-    let Handler::Stream(open, _) = services::handler(request.origin().rpc) else {
+fn open_stream(request: &mut IncomingRequest<'_>) {
+    let RpcHandler::Stream(open, _) = services::handler(request.origin().rpc) else {
         unreachable!("only streams of requests begin without a message")
     };
     let call = open(request);

@@ -4,7 +4,7 @@
 //! requests are served in between. Messages stay in the hub until it is their connection's turn. Later events are
 //! appended there, and share the same send. A stream that waits here does not count as stalled.
 //!
-//! Urgent messages (see `watch::Ready`) have their own queue, and the hub collects no further events until it is
+//! Urgent messages (see `ReadyStream`) have their own queue, and the hub collects no further events until it is
 //! empty. This bounds what a stream holds, so that no watcher falls behind merely by waiting. If that keeps the
 //! hub behind for long, the shard has more events than it can send. All urgent messages then go to their sessions
 //! immediately, so that the watchers of the large fan-out fall behind, and the others stay current.
@@ -12,10 +12,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::connections::connection::Connection;
-use super::connections::registry::Connections;
+use super::connections::connection::ClientConnection;
+use super::connections::registry::ConnectionTable;
 use etchd_stdx::limits::slice::EVENT_UNITS;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 /// Each time this many work units are spent on requests, one more send is allowed in the same turn.
@@ -30,7 +30,7 @@ const BEHIND_MAX: Duration = Duration::from_secs(1);
 
 /// One of the two queues of connections.
 #[derive(Clone, Copy)]
-pub(super) enum Lane {
+pub(super) enum FanOutLane {
     Urgent,
     Deferrable,
 }
@@ -38,7 +38,7 @@ pub(super) enum Lane {
 /// The connections that wait for their messages. Each is at most once in each lane, and some may be closed.
 #[derive(Default)]
 pub(super) struct FanOut {
-    lanes: [VecDeque<Key>; 2],
+    lanes: [VecDeque<SlabKey>; 2],
     /// Since when the hub has been behind the newest revision.
     behind_since: Option<Monotonic>,
     is_overloaded: bool,
@@ -48,7 +48,7 @@ pub(super) struct FanOut {
 
 impl FanOut {
     /// Queues a call whose stream has messages.
-    pub(super) fn add(&mut self, connection: &mut Connection, call: Key, lane: Lane) {
+    pub(super) fn add(&mut self, connection: &mut ClientConnection, call: SlabKey, lane: FanOutLane) {
         connection.ready_calls.push_back(call);
         if !std::mem::replace(&mut connection.is_in_lane[lane as usize], true) {
             self.lanes[lane as usize].push_back(connection.key);
@@ -62,12 +62,12 @@ impl FanOut {
         self.is_overloaded = self.behind_since.is_some_and(|since| since + BEHIND_MAX <= now);
         self.sends_left = [sends + (request_units / UNITS_PER_SEND) as usize + behind; 2];
         if self.is_overloaded {
-            self.sends_left[Lane::Urgent as usize] = usize::MAX;
+            self.sends_left[FanOutLane::Urgent as usize] = usize::MAX;
         }
     }
 
     /// Charges the send of a connection that has been given its messages.
-    pub(super) fn served(&mut self, lane: Lane, connection: &mut Connection) {
+    pub(super) fn served(&mut self, lane: FanOutLane, connection: &mut ClientConnection) {
         let unsent = connection.session.unsent_bytes();
         connection.sends_at_once = unsent <= SENT_AT_ONCE_BYTES_MAX && !self.is_overloaded;
         let sends = 1 + if connection.sends_at_once { unsent / BYTES_PER_SEND } else { 0 };
@@ -75,7 +75,7 @@ impl FanOut {
     }
 
     /// Takes the next connection of a lane that has ready calls, if the turn has a send left for it.
-    pub(super) fn poll(&mut self, lane: Lane, connections: &mut Connections) -> Option<Key> {
+    pub(super) fn poll(&mut self, lane: FanOutLane, connections: &mut ConnectionTable) -> Option<SlabKey> {
         while self.sends_left[lane as usize] > 0 {
             let key = self.lanes[lane as usize].pop_front()?;
             let Some(connection) = connections.get_mut(key) else { continue };
@@ -88,7 +88,7 @@ impl FanOut {
     }
 
     pub(super) fn has_urgent(&self) -> bool {
-        !self.lanes[Lane::Urgent as usize].is_empty()
+        !self.lanes[FanOutLane::Urgent as usize].is_empty()
     }
 
     pub(super) fn is_empty(&self) -> bool {

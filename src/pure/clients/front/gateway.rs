@@ -5,9 +5,9 @@ use bytes::Bytes;
 use super::config::resolve;
 use super::request::ConnectionScope;
 use crate::gateway;
-use crate::gateway::socket::{self, Opened, SocketText, is_upgrade};
-use etchd_protocol::session::{Code, HttpRequest, JsonCall, JsonWriter, RpcKind, Session, StreamId, Upgrade};
-use etchd_protocol::wire::grpc::head::Resolved;
+use crate::gateway::socket::{self, AcceptedUpgrade, SocketText, is_upgrade};
+use etchd_protocol::session::{Code, HttpRequest, JsonCall, JsonWriter, RpcKind, Session, StreamId, SocketUpgrade};
+use etchd_protocol::wire::grpc::head::ResolvedPath;
 use etchd_protocol::wire::http1::reason;
 use etchd_state::api::rpcs::Rpc;
 use etchd_stdx::time::Monotonic;
@@ -59,8 +59,8 @@ pub(super) fn begin(
             let text = gateway::status(status.code, &status.text);
             reject(http, &[("Content-Type", "application/json")], Bytes::from(text));
         }
-        Ok(gateway::Begun { rpc, meta, timeout, messages }) => {
-            let Resolved::Rpc { route, kind } = resolve(rpc.row().path.as_bytes()) else {
+        Ok(gateway::ParsedRequest { rpc, meta, timeout, messages }) => {
+            let ResolvedPath::Rpc { route, kind } = resolve(rpc.row().path.as_bytes()) else {
                 unreachable!("it is in the table")
             };
             let deadline = timeout.map(|timeout| now + timeout);
@@ -73,17 +73,17 @@ pub(super) fn begin(
 }
 
 /// Upgrades the connection to WebSocket.
-fn begin_socket(session: &mut Session, stream: StreamId, opened: Opened, message_bytes_max: usize) {
+fn begin_socket(session: &mut Session, stream: StreamId, opened: AcceptedUpgrade, message_bytes_max: usize) {
     let found = opened.rpc.map(|rpc| resolve(rpc.row().path.as_bytes()));
     let (route, kind) = match found {
-        Some(Resolved::Rpc { route, kind }) => (route, kind),
+        Some(ResolvedPath::Rpc { route, kind }) => (route, kind),
         // The error is sent over the WebSocket, because a web page can't read a failed upgrade's response.
         _ => (0, RpcKind::Unary),
     };
     let (messages, fields, deadline) = (Vec::new(), Vec::new(), None);
     let call = JsonCall { route, kind, meta: opened.meta, messages, deadline, fields, writer: WRITER };
     let reader = Box::new(SocketText::new(Rpc::ALL[usize::from(route)], message_bytes_max));
-    session.begin_socket(stream, call, Upgrade { fields: opened.fields, reader });
+    session.begin_socket(stream, call, SocketUpgrade { fields: opened.fields, reader });
     if found.is_none() {
         session.send_status(stream, Code::NotFound, "Not Found");
     }

@@ -3,15 +3,15 @@
 //! Owns: the last view of the previous store, while long reads finish on it.
 //! Always true: no walk or cursor of one store is used with another, and nothing reads the placeholder that a
 //! member without data publishes.
-//! Not here: what the watchers get (`watch::Hub::store_replaced`).
+//! Not here: what the watchers get (`watch::WatchHub::store_replaced`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::calls::{Call, Calls, State};
+use super::calls::{Call, CallTable, CallState};
 use super::locks::{contender, observer};
-use etchd_sequencer::node::{Install, View};
-use etchd_stdx::slab::Key;
+use etchd_sequencer::node::{InstallPhase, View};
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 /// How long reads may keep the previous store in memory.
@@ -21,21 +21,21 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The store that the shard's calls refer to, and the one before it.
 #[derive(Default)]
-pub(super) struct Generations {
-    seen: (u32, Install),
+pub(super) struct StoreGenerations {
+    seen: (u32, InstallPhase),
     /// A view of the current store, taken once it has stopped changing.
     frozen: Option<Arc<View>>,
-    previous: Option<Previous>,
+    previous: Option<PreviousStore>,
 }
 
-struct Previous {
+struct PreviousStore {
     view: Arc<View>,
     check_at: Monotonic,
     until: Monotonic,
 }
 
-impl Generations {
-    /// True if [`Generations::follow`] has to be called before the view is used.
+impl StoreGenerations {
+    /// True if [`StoreGenerations::follow`] has to be called before the view is used.
     #[inline]
     pub(super) fn is_behind(&self, view: &View) -> bool {
         self.seen != (view.generation, view.install)
@@ -43,7 +43,7 @@ impl Generations {
 
     /// True while the member has dropped its data to load a snapshot.
     pub(super) fn has_no_data(&self) -> bool {
-        self.seen.1 == Install::NoData
+        self.seen.1 == InstallPhase::NoData
     }
 
     /// The view in which a read has to continue, if that is not the newest one.
@@ -58,7 +58,7 @@ impl Generations {
 
     /// Releases the previous store once no read needs it or the grace period is over. Returns the reads to end.
     #[inline]
-    pub(super) fn turn(&mut self, calls: &Calls, now: Monotonic) -> Option<Vec<Key>> {
+    pub(super) fn turn(&mut self, calls: &CallTable, now: Monotonic) -> Option<Vec<SlabKey>> {
         let previous = self.previous.as_mut().filter(|previous| previous.check_at <= now)?;
         previous.check_at = now + CHECK_INTERVAL;
         let reads = former_reads(calls);
@@ -68,23 +68,23 @@ impl Generations {
     /// Adapts all calls to a view with a different generation or install stage. If the store has changed, returns
     /// the reads that cannot continue.
     #[cold]
-    pub(super) fn follow(&mut self, calls: &mut Calls, view: &View, now: Monotonic) -> Option<Vec<Key>> {
+    pub(super) fn follow(&mut self, calls: &mut CallTable, view: &View, now: Monotonic) -> Option<Vec<SlabKey>> {
         let (generation, _) = std::mem::replace(&mut self.seen, (view.generation, view.install));
-        let frozen = (view.install == Install::OldData).then(|| Arc::new(view.clone()));
+        let frozen = (view.install == InstallPhase::OldData).then(|| Arc::new(view.clone()));
         let frozen = std::mem::replace(&mut self.frozen, frozen);
         if generation == view.generation {
             return None;
         }
         let older = former_reads(calls);
-        let keys: Vec<Key> = calls.iter().map(|(key, _)| key).collect();
+        let keys: Vec<SlabKey> = calls.iter().map(|(key, _)| key).collect();
         for key in keys {
             if move_call(calls.get_mut(key).expect("it was just listed"), view) {
                 calls.read_in_turn(key);
             }
         }
         // A member without data needs the previous store's memory immediately.
-        let frozen = frozen.filter(|_| view.install != Install::NoData);
-        self.previous = frozen.map(|view| Previous { view, check_at: now, until: now + GRACE });
+        let frozen = frozen.filter(|_| view.install != InstallPhase::NoData);
+        self.previous = frozen.map(|view| PreviousStore { view, check_at: now, until: now + GRACE });
         Some(if self.previous.is_some() { older } else { former_reads(calls) })
     }
 }
@@ -93,13 +93,13 @@ impl Generations {
 fn move_call(call: &mut Call, view: &View) -> bool {
     call.began_in_previous_store = true;
     match &mut call.state {
-        State::Contender(contender) => {
+        CallState::Contender(contender) => {
             contender.is_lost_in_gap = contender.created > 0 && !contender.has_key(&view.kv);
-            let contender::Stage::Searching(walk) = &mut contender.stage else { return false };
+            let contender::ContenderStage::Searching(walk) = &mut contender.stage else { return false };
             *walk = None;
         }
-        State::Observer(observer) => {
-            let observer::Stage::Searching(walk) = &mut observer.stage else { return false };
+        CallState::Observer(observer) => {
+            let observer::ObserverStage::Searching(walk) = &mut observer.stage else { return false };
             *walk = None;
         }
         _ => return false,
@@ -111,15 +111,15 @@ fn reads_former(call: &Call) -> bool {
     call.began_in_previous_store
         && matches!(
             call.state,
-            State::Range { .. }
-                | State::Txn { .. }
-                | State::Hash { .. }
-                | State::Size(_)
-                | State::RangeStream(_)
-                | State::Snapshot(_)
+            CallState::Range { .. }
+                | CallState::Txn { .. }
+                | CallState::Hash { .. }
+                | CallState::Size(_)
+                | CallState::RangeStream(_)
+                | CallState::Snapshot(_)
         )
 }
 
-fn former_reads(calls: &Calls) -> Vec<Key> {
+fn former_reads(calls: &CallTable) -> Vec<SlabKey> {
     calls.iter().filter(|(_, call)| reads_former(call)).map(|(key, _)| key).collect()
 }

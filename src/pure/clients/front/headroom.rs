@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use super::calls::Calls;
-use crate::watch::Hub;
+use super::calls::CallTable;
+use crate::watch::WatchHub;
 use etchd_stdx::limits::memory::{GROWTH_BYTES_PER_NANOSECOND_MAX, LARGE_RESPONSE_BYTES_MIN};
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 /// The longest time for which a measurement is trusted.
@@ -16,21 +16,21 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Schedules a shard's memory measurements.
 #[derive(Default)]
-pub(super) struct Headroom {
+pub(super) struct HeadroomGuard {
     /// The memory that was free at the last measurement lasts at least until this time.
     safe_until: Monotonic,
 }
 
-impl Headroom {
+impl HeadroomGuard {
     /// The calls to abort. `measure` returns the bytes still available to responses.
     #[inline]
     pub(crate) fn calls_to_end(
         &mut self,
-        calls: &Calls,
-        hub: &Hub,
+        calls: &CallTable,
+        hub: &WatchHub,
         measure: impl FnOnce() -> u64,
         now: Monotonic,
-    ) -> Vec<Key> {
+    ) -> Vec<SlabKey> {
         if now < self.safe_until {
             return Vec::new();
         }

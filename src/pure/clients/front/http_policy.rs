@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::gateway::socket::Page;
+use crate::gateway::socket::OriginTrust;
 use etchd_protocol::session::HttpRequest;
 
 /// What a listener serves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Serves {
+pub enum ListenerRole {
     /// gRPC and all other requests.
     #[default]
     Clients,
@@ -22,17 +22,17 @@ pub enum Serves {
 
 /// The rules that the operator has set for HTTP requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Access {
+pub struct HttpAccessPolicy {
     /// The origins from which browsers may send requests (`--cors`).
-    pub origins: Allowed,
+    pub origins: Allowlist,
     /// The hosts that plaintext requests may name (`--host-whitelist`). A page that uses DNS rebinding to reach
     /// this server names a different host.
-    pub hosts: Allowed,
+    pub hosts: Allowlist,
 }
 
 /// An allowlist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Allowed {
+pub enum Allowlist {
     /// Every value is allowed.
     #[default]
     All,
@@ -40,11 +40,11 @@ pub enum Allowed {
     These(BTreeSet<String>),
 }
 
-impl Allowed {
+impl Allowlist {
     fn has(&self, text: &str) -> bool {
         match self {
-            Allowed::All => true,
-            Allowed::These(texts) => texts.contains(text),
+            Allowlist::All => true,
+            Allowlist::These(texts) => texts.contains(text),
         }
     }
 }
@@ -63,17 +63,17 @@ pub enum NotServed {
 /// The value of `Access-Control-Allow-Origin`. With `None`, browsers hide the response from the page.
 pub type AllowedOrigin = Option<String>;
 
-impl Access {
+impl HttpAccessPolicy {
     /// Applies the rules to a request on a listener of this kind. With `has_gateway`, paths under `/v3/` exist.
     pub fn check(
         &self,
         request: &HttpRequest,
-        serves: Serves,
+        serves: ListenerRole,
         is_encrypted: bool,
         has_gateway: bool,
     ) -> (AllowedOrigin, Result<(), NotServed>) {
-        let moved = moved(request, has_gateway && serves != Serves::Metrics).map_err(NotServed::Moved);
-        if serves == Serves::Metrics {
+        let moved = moved(request, has_gateway && serves != ListenerRole::Metrics).map_err(NotServed::Moved);
+        if serves == ListenerRole::Metrics {
             return (None, moved);
         }
         let text = |name| String::from_utf8_lossy(request.field(name).unwrap_or_default()).into_owned();
@@ -83,30 +83,30 @@ impl Access {
             return (None, Err(NotServed::Host(host.to_owned())));
         }
         let origin = match &self.origins {
-            Allowed::All => Some("*".to_owned()),
-            Allowed::These(_) => Some(text("origin")).filter(|origin| self.names(origin)),
+            Allowlist::All => Some("*".to_owned()),
+            Allowlist::These(_) => Some(text("origin")).filter(|origin| self.names(origin)),
         };
         (origin, if request.method == "OPTIONS" { Err(NotServed::Preflight) } else { moved })
     }
 
     /// Classifies the web page that a request comes from.
-    pub fn page(&self, request: &HttpRequest) -> Page {
-        let Some(origin) = request.field("origin").map(String::from_utf8_lossy) else { return Page::Trusted };
+    pub fn page(&self, request: &HttpRequest) -> OriginTrust {
+        let Some(origin) = request.field("origin").map(String::from_utf8_lossy) else { return OriginTrust::Trusted };
         // A proxy may serve a page and this server at one address.
         let host = request.field("host").unwrap_or_default();
         let is_own =
             origin.split_once("://").is_some_and(|(_, rest)| rest.as_bytes().eq_ignore_ascii_case(host));
         match self.origins {
-            _ if is_own || self.names(&origin) => Page::Trusted,
-            Allowed::All => Page::Anonymous,
-            Allowed::These(_) => Page::Foreign,
+            _ if is_own || self.names(&origin) => OriginTrust::Trusted,
+            Allowlist::All => OriginTrust::Anonymous,
+            Allowlist::These(_) => OriginTrust::Foreign,
         }
     }
 
     /// True if `--cors` lists this origin. Each list entry needs a port, but browsers omit the default port, and
     /// lowercase the host.
     fn names(&self, origin: &str) -> bool {
-        let Allowed::These(listed) = &self.origins else { return false };
+        let Allowlist::These(listed) = &self.origins else { return false };
         listed
             .iter()
             .any(|listed| without_usual_port(listed).eq_ignore_ascii_case(without_usual_port(origin)))
@@ -193,7 +193,7 @@ mod tests {
     }
 
     fn send_request(
-        access: &Access,
+        access: &HttpAccessPolicy,
         method: &str,
         target: &str,
         fields: &[(&str, &str)],
@@ -202,14 +202,14 @@ mod tests {
     }
 
     fn query_by(
-        access: &Access,
+        access: &HttpAccessPolicy,
         is_encrypted: bool,
         method: &str,
         target: &str,
         fields: &[(&str, &str)],
     ) -> (AllowedOrigin, String) {
         let (origin, result) =
-            access.check(&request(method, target, fields), Serves::Clients, is_encrypted, true);
+            access.check(&request(method, target, fields), ListenerRole::Clients, is_encrypted, true);
         (origin, result.map_or_else(|not| format!("{not:?}"), |()| "served".to_owned()))
     }
 
@@ -226,11 +226,11 @@ mod tests {
             ("http://127.0.0.1:2379//health", "/health"),
             ("/\u{e9}//x", "/%C3%A9/x"),
         ] {
-            let said = send_request(&Access::default(), "GET", target, &[]).1;
+            let said = send_request(&HttpAccessPolicy::default(), "GET", target, &[]).1;
             assert_eq!(said, format!("Moved({location:?})"), "{target}");
         }
         for target in ["/", "/v3/kv/range", "/v3/", "/health?a=//", "/a..b/...", "*", "/%2e%2e/x"] {
-            assert_eq!(send_request(&Access::default(), "GET", target, &[]).1, "served", "{target}");
+            assert_eq!(send_request(&HttpAccessPolicy::default(), "GET", target, &[]).1, "served", "{target}");
         }
     }
 
@@ -238,8 +238,8 @@ mod tests {
     fn origins_match_as_browsers_send_them() {
         let listed = ["https://A.example:443", "http://b.example:80", "https://c.example:80"];
         let access =
-            Access { origins: Allowed::These(listed.map(str::to_owned).into()), ..Access::default() };
-        let page = |access: &Access, origin| {
+            HttpAccessPolicy { origins: Allowlist::These(listed.map(str::to_owned).into()), ..HttpAccessPolicy::default() };
+        let page = |access: &HttpAccessPolicy, origin| {
             access.page(&request("GET", "/", &[("host", "h:1"), ("origin", origin)]))
         };
         for origin in
@@ -247,26 +247,26 @@ mod tests {
         {
             assert_eq!(send_request(&access, "GET", "/", &[("origin", origin)]).0.as_deref(), Some(origin));
             assert_eq!(
-                (page(&access, origin), page(&Access::default(), origin)),
-                (Page::Trusted, Page::Anonymous)
+                (page(&access, origin), page(&HttpAccessPolicy::default(), origin)),
+                (OriginTrust::Trusted, OriginTrust::Anonymous)
             );
         }
         for origin in
             ["http://a.example", "https://a.example:8443", "https://c.example", "http://h:2", "null", ""]
         {
             assert_eq!(send_request(&access, "GET", "/", &[("origin", origin)]).0, None);
-            assert_eq!(page(&access, origin), Page::Foreign, "{origin}");
+            assert_eq!(page(&access, origin), OriginTrust::Foreign, "{origin}");
         }
         assert_eq!(
             (page(&access, "https://h:1"), access.page(&request("GET", "/", &[]))),
-            (Page::Trusted, Page::Trusted)
+            (OriginTrust::Trusted, OriginTrust::Trusted)
         );
     }
 
     #[test]
     fn hosts_and_origins_as_etcd_checks_them() {
-        let these = |texts: &[&str]| Allowed::These(texts.iter().map(|text| (*text).to_owned()).collect());
-        let access = Access {
+        let these = |texts: &[&str]| Allowlist::These(texts.iter().map(|text| (*text).to_owned()).collect());
+        let access = HttpAccessPolicy {
             origins: these(&["http://a.example:80"]),
             hosts: these(&["ok.example", "::1", "127.0.0.1"]),
         };
@@ -299,9 +299,9 @@ mod tests {
             (Some("http://a.example:80".to_owned()), "Preflight".to_owned())
         );
         assert_eq!(origin("https://a.example"), (None, "Preflight".to_owned()));
-        assert_eq!(send_request(&Access::default(), "GET", "/", &[]).0.as_deref(), Some("*"));
+        assert_eq!(send_request(&HttpAccessPolicy::default(), "GET", "/", &[]).0.as_deref(), Some("*"));
         // An empty --host-whitelist rejects every host.
-        let nobody = Access { hosts: these(&[""]), ..Access::default() };
+        let nobody = HttpAccessPolicy { hosts: these(&[""]), ..HttpAccessPolicy::default() };
         assert_eq!(send_request(&nobody, "GET", "/", &[("host", "a")]).1, "Host(\"a\")");
     }
 }

@@ -1,15 +1,15 @@
 //! The sender of a request: the user whom its token or its connection's certificate names.
 //!
 //! Owns: the wall-clock time for signed tokens, and the token uses to report to the sequencer.
-//! Always true: only the [`Authenticator`] creates an [`Identity`] that names a user.
+//! Always true: only the [`Authenticator`] creates an [`CallerIdentity`] that names a user.
 //! Not here: what a user may do (`admission`), and how a user logs in (`services/auth`).
 
 use std::sync::Arc;
 
-use super::peer::Peer;
-use etchd_protocol::session::Meta;
+use super::peer::RemotePeer;
+use etchd_protocol::session::RequestMetadata;
 use etchd_sequencer::node::View;
-use etchd_state::auth::{Auth, Caller, PasswordHash};
+use etchd_state::auth::{AuthState, Caller, PasswordHash};
 use etchd_state::credentials::USE_REPORTED_AFTER;
 use etchd_state::credentials::jwt::Jwt;
 use etchd_stdx::time::Monotonic;
@@ -17,7 +17,7 @@ use etchd_stdx::types::LogIndex;
 
 /// The sender of one request. While authentication is off, it names no user.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Identity {
+pub(super) struct CallerIdentity {
     name: Option<Arc<str>>,
     revision: u64,
     token: TokenState,
@@ -39,7 +39,7 @@ enum TokenState {
     Ahead,
 }
 
-impl Identity {
+impl CallerIdentity {
     /// True if the request has a token that is not valid.
     pub(super) fn has_bad_token(&self) -> bool {
         self.token != TokenState::Fine
@@ -81,26 +81,26 @@ pub(crate) struct StreamUser {
 
 impl StreamUser {
     /// The user whom the certificate names, if the request has no token.
-    pub(super) fn of_certificate(peer: &Peer, meta: &Meta) -> Option<StreamUser> {
+    pub(super) fn of_certificate(peer: &RemotePeer, meta: &RequestMetadata) -> Option<StreamUser> {
         let name = certified_name(peer, meta).filter(|_| meta.token().is_none())?;
         Some(StreamUser { name, password: None })
     }
 
     /// The user of a request's token, with the user's current password hash.
-    pub(super) fn of_token(identity: &Identity, meta: &Meta, auth: &Auth) -> Option<StreamUser> {
+    pub(super) fn of_token(identity: &CallerIdentity, meta: &RequestMetadata, auth: &AuthState) -> Option<StreamUser> {
         let user = auth.user(identity.user().filter(|_| meta.token().is_some())?)?;
         Some(StreamUser { name: Arc::clone(&user.name), password: Some(user.password.clone()) })
     }
 
     /// False once the user has been deleted, or the password has changed since the login.
-    pub(super) fn is_current(&self, auth: &Auth) -> bool {
+    pub(super) fn is_current(&self, auth: &AuthState) -> bool {
         let user = auth.user(&self.name);
         user.is_some_and(|user| self.password.as_ref().is_none_or(|password| *password == user.password))
     }
 }
 
 /// The user of a request without a token. A gateway's certificate does not identify the gateway's client.
-fn certified_name(peer: &Peer, meta: &Meta) -> Option<Arc<str>> {
+fn certified_name(peer: &RemotePeer, meta: &RequestMetadata) -> Option<Arc<str>> {
     if meta.via_gateway { None } else { peer.common_name.clone() }
 }
 
@@ -160,16 +160,16 @@ impl Authenticator {
     pub(super) fn identify(
         &mut self,
         known_token: &mut Option<KnownToken>,
-        peer: &Peer,
-        meta: &Meta,
+        peer: &RemotePeer,
+        meta: &RequestMetadata,
         view: &View,
         now: Monotonic,
-    ) -> Identity {
+    ) -> CallerIdentity {
         if !view.auth.is_enabled() {
-            return Identity {
+            return CallerIdentity {
                 is_local: peer.is_local && !meta.is_forwarded,
                 is_certified: peer.common_name.is_some() && !meta.is_forwarded && !meta.via_gateway,
-                ..Identity::default()
+                ..CallerIdentity::default()
             };
         }
         match meta.token() {
@@ -177,7 +177,7 @@ impl Authenticator {
             None => {
                 let name = certified_name(peer, meta);
                 let revision = if name.is_some() { view.auth.revision() } else { 0 };
-                Identity { name, revision, ..Identity::default() }
+                CallerIdentity { name, revision, ..CallerIdentity::default() }
             }
         }
     }
@@ -187,22 +187,22 @@ impl Authenticator {
         &mut self,
         user: &StreamUser,
         known_token: &mut Option<KnownToken>,
-        meta: &Meta,
+        meta: &RequestMetadata,
         view: &View,
         now: Monotonic,
-    ) -> Identity {
+    ) -> CallerIdentity {
         if let Some(text) = meta.token().filter(|_| self.jwt.is_none()) {
             // Each use extends a simple token, which the client may need for other requests.
             self.identify_by_token(known_token, text, view, now);
         }
         if user.is_current(&view.auth) {
-            Identity {
+            CallerIdentity {
                 name: Some(Arc::clone(&user.name)),
                 revision: view.auth.revision(),
-                ..Identity::default()
+                ..CallerIdentity::default()
             }
         } else {
-            Identity { token: TokenState::Bad, ..Identity::default() }
+            CallerIdentity { token: TokenState::Bad, ..CallerIdentity::default() }
         }
     }
 
@@ -212,7 +212,7 @@ impl Authenticator {
         text: &Arc<[u8]>,
         view: &View,
         now: Monotonic,
-    ) -> Identity {
+    ) -> CallerIdentity {
         let known = known_token.as_ref().filter(|known| Arc::ptr_eq(&known.text, text));
         let is_known = known.is_some_and(|known| self.is_valid(known, view));
         if !is_known {
@@ -221,7 +221,7 @@ impl Authenticator {
         let Some(known) = known_token else {
             let is_ahead = self.jwt.is_none() && is_ahead(text, view.applied);
             let token = if is_ahead { TokenState::Ahead } else { TokenState::Bad };
-            return Identity { token, ..Identity::default() };
+            return CallerIdentity { token, ..CallerIdentity::default() };
         };
         let revision = match &mut known.kind {
             TokenKind::Signed { revision, .. } => *revision,
@@ -233,7 +233,7 @@ impl Authenticator {
                 view.auth.revision()
             }
         };
-        Identity { name: Some(Arc::clone(&known.user)), revision, ..Identity::default() }
+        CallerIdentity { name: Some(Arc::clone(&known.user)), revision, ..CallerIdentity::default() }
     }
 
     fn is_valid(&self, known: &KnownToken, view: &View) -> bool {

@@ -12,17 +12,17 @@
 
 use std::time::Duration;
 
-use super::calls::{Call, Calls, State};
+use super::calls::{Call, CallTable, CallState};
 use super::superseded;
 use etchd_sequencer::node::View;
 use etchd_state::api::status::{self, Status};
 use etchd_stdx::limits::raft::LEADERLESS_ELECTIONS_MAX;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 /// Whether the member receives updates, and if not, how far the timeouts have advanced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Leaderless {
+pub(super) enum LeaderlessState {
     /// The member receives updates.
     #[default]
     No,
@@ -35,15 +35,15 @@ pub(super) enum Leaderless {
     Ended([bool; 2]),
 }
 
-impl Leaderless {
-    /// The next time at which [`Leaderless::turn`] has to be called.
+impl LeaderlessState {
+    /// The next time at which [`LeaderlessState::turn`] has to be called.
     pub(super) fn next_timeout(self) -> Option<Monotonic> {
-        if let Leaderless::Electing(at) | Leaderless::Until(at) = self { Some(at) } else { None }
+        if let LeaderlessState::Electing(at) | LeaderlessState::Until(at) = self { Some(at) } else { None }
     }
 
     /// True if requests that require a leader are rejected instead of waiting for one.
     pub(super) fn rejects(self) -> bool {
-        matches!(self, Leaderless::Until(_) | Leaderless::Ended(_))
+        matches!(self, LeaderlessState::Until(_) | LeaderlessState::Ended(_))
     }
 
     /// Checks whether the member receives updates. Returns the calls that must end, and their status: waiting
@@ -51,42 +51,42 @@ impl Leaderless {
     #[inline]
     pub(super) fn turn(
         &mut self,
-        calls: &Calls,
+        calls: &CallTable,
         view: &View,
         wait: Duration,
         now: Monotonic,
-    ) -> Option<(Vec<Key>, Status)> {
+    ) -> Option<(Vec<SlabKey>, Status)> {
         if view.is_superseded {
-            *self = Leaderless::No;
+            *self = LeaderlessState::No;
             return Some((superseded::endless_calls(calls), status::NOT_HERE));
         }
         let has_leader = view.leader != 0;
         if has_leader && !view.is_left_behind {
-            *self = Leaderless::No;
+            *self = LeaderlessState::No;
             return None;
         }
         let election = wait / LEADERLESS_ELECTIONS_MAX;
         let reasons = [!has_leader, view.is_left_behind];
         // A different reason ends different streams, which have already been without updates for long enough.
-        if matches!(*self, Leaderless::Ended(before) if before != reasons) {
-            *self = Leaderless::Until(now);
+        if matches!(*self, LeaderlessState::Ended(before) if before != reasons) {
+            *self = LeaderlessState::Until(now);
         }
         match *self {
-            Leaderless::No => *self = Leaderless::Electing(now + election),
-            Leaderless::Electing(at) if at <= now => {
-                *self = Leaderless::Until(at + wait.saturating_sub(election));
-                let waits = |call: &Call| !has_leader && matches!(call.state, State::NoLeader { .. });
+            LeaderlessState::No => *self = LeaderlessState::Electing(now + election),
+            LeaderlessState::Electing(at) if at <= now => {
+                *self = LeaderlessState::Until(at + wait.saturating_sub(election));
+                let waits = |call: &Call| !has_leader && matches!(call.state, CallState::NoLeader { .. });
                 let ending = calls.iter().filter(|(_, call)| waits(call)).map(|(key, _)| key);
                 return Some((ending.collect(), status::NO_LEADER));
             }
-            Leaderless::Until(at) if at <= now => {
-                *self = Leaderless::Ended(reasons);
+            LeaderlessState::Until(at) if at <= now => {
+                *self = LeaderlessState::Ended(reasons);
                 let ends = |call: &Call| match &call.state {
                     _ if view.is_left_behind && call.hub_stream().is_some() => true,
                     _ if has_leader => false,
-                    State::Watch { meta, .. } | State::KeepAlive { meta, .. } => meta.require_leader,
-                    State::Observer(observer) => observer.requires_leader,
-                    State::NoLeader { .. } => true,
+                    CallState::Watch { meta, .. } | CallState::KeepAlive { meta, .. } => meta.require_leader,
+                    CallState::Observer(observer) => observer.requires_leader,
+                    CallState::NoLeader { .. } => true,
                     _ => false,
                 };
                 let ending = calls.iter().filter(|(_, call)| ends(call)).map(|(key, _)| key);
@@ -94,7 +94,7 @@ impl Leaderless {
                 let status = if view.is_left_behind { status::NOT_HERE } else { status::NO_LEADER };
                 return Some((ending.collect(), status));
             }
-            Leaderless::Electing(_) | Leaderless::Until(_) | Leaderless::Ended(_) => {}
+            LeaderlessState::Electing(_) | LeaderlessState::Until(_) | LeaderlessState::Ended(_) => {}
         }
         None
     }

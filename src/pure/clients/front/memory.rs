@@ -8,27 +8,27 @@
 //!
 //! | memory | limit | reaction in | when exceeded |
 //! |---|---|---|---|
-//! | proposals in flight | [`Budgets::proposals`]; a quarter of *free* for all shards | `sequencer` | requests wait |
-//! | queued watch events | [`Budgets::watch_queues`]; another quarter | `watch::Hub` | watchers fall behind |
-//! | the buffers of all connections | [`Config::held_bytes_max`], plus half of that | the session | new streams are rejected |
+//! | proposals in flight | [`MemoryBudgets::proposals`]; a quarter of *free* for all shards | `sequencer` | requests wait |
+//! | queued watch events | [`MemoryBudgets::watch_queues`]; another quarter | `watch::WatchHub` | watchers fall behind |
+//! | the buffers of all connections | [`FrontConfig::held_bytes_max`], plus half of that | the session | new streams are rejected |
 //! | the buffers of one connection, by purpose | `limits::account` | the session | its requests and lists wait or are rejected |
 //! | the buffers of one client | `--client-max-bytes` | the session, `events` | requests are rejected |
-//! | what stalled responses pin | [`Budgets::pinned`] | `pinned` | the largest are aborted |
+//! | what stalled responses pin | [`MemoryBudgets::pinned`] | `pinned` | the largest are aborted |
 //! | one very large response | the memory left before an OOM kill | `headroom` | it is aborted |
 //!
 //! The first three rows add up. The next two divide the third among connections and clients. The last two
 //! are backstops: they also count memory that the others have allowed, because that sum can exceed *free*.
 
-use super::config::Config;
-use super::connections::connection::Connection;
-use super::schedule::shares::Shares;
-use etchd_protocol::session::Pressure;
+use super::config::FrontConfig;
+use super::connections::connection::ClientConnection;
+use super::schedule::shares::ClientShares;
+use etchd_protocol::session::MemoryPressure;
 use etchd_sequencer::node::View;
-use etchd_state::usage::Held;
+use etchd_state::usage::HeldResource;
 
 /// The budgets that follow the sequencer's latest memory measurement, in bytes.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Budgets {
+pub(super) struct MemoryBudgets {
     /// For this shard's proposals in flight, and their responses.
     pub proposals: usize,
     /// For the events in this shard's watch streams.
@@ -43,7 +43,7 @@ pub(super) struct Budgets {
 
 /// What a shard holds for its clients, and how much it may hold.
 pub(crate) struct MemoryLedger {
-    pub(super) budgets: Budgets,
+    pub(super) budgets: MemoryBudgets,
     /// The bytes that all connections hold.
     held_bytes: usize,
     held_bytes_max: usize,
@@ -52,14 +52,14 @@ pub(crate) struct MemoryLedger {
 impl MemoryLedger {
     /// The ledger of a shard that is under memory pressure while its connections hold more than `held_bytes_max`.
     pub(super) fn new(held_bytes_max: usize) -> MemoryLedger {
-        MemoryLedger { budgets: Budgets::default(), held_bytes: 0, held_bytes_max }
+        MemoryLedger { budgets: MemoryBudgets::default(), held_bytes: 0, held_bytes_max }
     }
 
     /// Derives the budgets from a view.
     #[inline]
-    pub(super) fn update_budgets(&mut self, view: &View, config: &Config) {
+    pub(super) fn update_budgets(&mut self, view: &View, config: &FrontConfig) {
         let (of_member, of_shard) = (view.request_budget as u64, view.request_budget / config.shards);
-        self.budgets = Budgets {
+        self.budgets = MemoryBudgets {
             proposals: of_shard,
             watch_queues: of_shard.min(config.hub.queues_bytes_max),
             // Responses may hold as much as they leave free, which is half of what would be free without them.
@@ -75,7 +75,7 @@ impl MemoryLedger {
 
     /// Updates the totals with what a connection holds now.
     #[inline]
-    pub(super) fn record(&mut self, connection: &mut Connection) {
+    pub(super) fn record(&mut self, connection: &mut ClientConnection) {
         let held = connection.session.held_bytes() + connection.oversized_send;
         self.held_bytes = self.held_bytes - std::mem::replace(&mut connection.held_bytes, held) + held;
         // All shards share a client's total, so it is maintained only while it has a limit.
@@ -83,30 +83,30 @@ impl MemoryLedger {
     }
 
     /// Takes a closed connection out of the shard's total. Dropping it releases its part of its client's total.
-    pub(super) fn remove(&mut self, connection: &Connection) {
+    pub(super) fn remove(&mut self, connection: &ClientConnection) {
         self.held_bytes -= connection.held_bytes;
     }
 
     /// What a connection may hold while the shard is under memory pressure, and `None` otherwise. Clients share
     /// half the limit equally, so the connections that are still served add at most that much on top.
     #[inline]
-    pub(crate) fn share(&self, connection: &Connection, shares: &Shares) -> Option<usize> {
+    pub(crate) fn share(&self, connection: &ClientConnection, shares: &ClientShares) -> Option<usize> {
         (self.held_bytes > self.held_bytes_max)
             .then(|| self.held_bytes_max / 2 / shares.parts_of_memory(connection.client))
     }
 
     /// Reports to a connection's session whether the shard or its client is short of memory.
     #[inline]
-    pub(super) fn set_pressure(&self, connection: &mut Connection, shares: &Shares) {
-        let excess = |most| connection.memory.client().held(Held::Bytes).saturating_sub(most) as usize;
-        connection.session.set_pressure(Pressure {
+    pub(super) fn set_pressure(&self, connection: &mut ClientConnection, shares: &ClientShares) {
+        let excess = |most| connection.memory.client().held(HeldResource::Bytes).saturating_sub(most) as usize;
+        connection.session.set_pressure(MemoryPressure {
             is_shard_full: self.share(connection, shares).is_some_and(|share| connection.held_bytes > share),
             client_excess: self.budgets.client.map_or(0, excess),
         });
     }
 
     /// True if the connections and these bytes of queued watch events approach the shard's share of
-    /// [`Budgets::pinned`].
+    /// [`MemoryBudgets::pinned`].
     #[inline]
     pub(super) fn is_near_pinned_budget(&self, queued_bytes: usize) -> bool {
         self.held_bytes + queued_bytes > self.budgets.proposals / 2

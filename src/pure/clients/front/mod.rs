@@ -56,46 +56,46 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use connections::connection::Connection;
-use connections::output::Output;
-use connections::registry::Connections;
-use context::Context;
-use drain::Drain;
-use fan_out::Lane;
-use headroom::Headroom;
-use pinned::{Pinned, Victim};
-use record::Recorder;
+use connections::connection::ClientConnection;
+use connections::output::OutputQueues;
+use connections::registry::ConnectionTable;
+use context::ShardContext;
+use drain::DrainState;
+use fan_out::FanOutLane;
+use headroom::HeadroomGuard;
+use pinned::{PinTracker, AbortTarget};
+use record::RequestRecorder;
 use request::ConnectionScope;
-use schedule::Scheduler;
+use schedule::ClientScheduler;
 use sequencer::SequencerLink;
 
 use crate::watch;
-use etchd_protocol::session::{Bound, HttpRequest, ResetCode, Transmit};
-use etchd_sequencer::node::{FromSequencer, Install, Rejection, ToSequencer, View};
+use etchd_protocol::session::{ClientLimit, HttpRequest, ResetCode, Transmit};
+use etchd_sequencer::node::{FromSequencer, InstallPhase, RequestRejection, ToSequencer, View};
 use etchd_state::api::status::{self, Status};
 use etchd_state::credentials::{CredentialJob, CredentialResult};
-use etchd_state::usage::{LogLoad, ProcessorWaits};
+use etchd_state::usage::{LogLoad, RunQueueWaits};
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 
 #[cfg(any(test, feature = "testing"))]
 pub use calls::FetchBug;
-pub use config::{Config, Serves, resolve};
-pub use connections::output::Outgoing;
+pub use config::{FrontConfig, ListenerRole, resolve};
+pub use connections::output::ConnectionAction;
 pub use context::HttpOrigin;
 #[cfg(any(test, feature = "testing"))]
 pub use context::LockBug;
-pub use http_policy::{Access, Allowed, AllowedOrigin, NotServed};
-pub use peer::Peer;
+pub use http_policy::{HttpAccessPolicy, Allowlist, AllowedOrigin, NotServed};
+pub use peer::RemotePeer;
 pub use record::access_log::AccessLine;
-pub use record::counters::{ClientCount, Counters, Durations, RpcCounts, seconds};
+pub use record::counters::{ClientCount, ShardCounters, RpcDurations, RpcCounts, seconds};
 pub use record::meter::REPORT_INTERVAL;
 pub use record::slow_log::SlowRequests;
-pub use record::{Records, Warning};
+pub use record::{RequestRecords, ClientWarning};
 
 /// Units that one long read may use before it yields to the next.
 const RANGE_QUANTUM_UNITS: u32 = 128;
@@ -103,15 +103,15 @@ const RANGE_QUANTUM_UNITS: u32 = 128;
 /// The clients of one shard.
 ///
 /// The event loop reports events with `handle_*`, and then collects the resulting actions with `poll_*`. It calls
-/// [`Front::turn`] once per turn, and [`Front::read`] after the short responses have been sent.
-pub struct Front {
-    context: Context,
-    connections: Connections,
-    output: Output,
-    headroom: Headroom,
-    pinned: Pinned,
+/// [`ClientFrontend::turn`] once per turn, and [`ClientFrontend::read`] after the short responses have been sent.
+pub struct ClientFrontend {
+    context: ShardContext,
+    connections: ConnectionTable,
+    output: OutputQueues,
+    headroom: HeadroomGuard,
+    pinned: PinTracker,
     /// Set once a graceful stop has begun.
-    drain: Option<Drain>,
+    drain: Option<DrainState>,
     /// For tests: the common name assigned, without certificates, to the clients of each of these listeners.
     #[cfg(any(test, feature = "testing"))]
     client_names: std::collections::BTreeMap<usize, std::sync::Arc<str>>,
@@ -119,13 +119,13 @@ pub struct Front {
 
 /// A shard's current gauge values.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Gauges {
+pub struct FrontGauges {
     /// Bytes that the sessions hold for their clients.
     pub held_bytes: usize,
     /// Requests that await the sequencer's reply.
     pub outstanding: usize,
     /// The numbers of watches and of their events.
-    pub watch: watch::Counts,
+    pub watch: watch::WatchCounts,
     /// The total time for which greedy clients were throttled.
     pub paused: Duration,
 }
@@ -133,28 +133,28 @@ pub struct Gauges {
 /// The lengths of a shard's queues. Each field reports the longest queue of its kind.
 #[cfg(any(test, feature = "testing"))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Queues {
+pub struct FrontQueues {
     /// Requests that await the sequencer's reply.
     pub requests: usize,
     /// Bytes of their payloads.
     pub request_bytes: usize,
     /// Queues of a connection.
-    pub session: etchd_protocol::session::Queues,
+    pub session: etchd_protocol::session::SessionQueues,
     /// Bytes of the events of a watch stream.
     pub watch_bytes: usize,
 }
 
-impl Front {
+impl ClientFrontend {
     /// A shard without clients.
-    pub fn new(config: Config) -> Front {
-        let mut connections = Connections::default();
+    pub fn new(config: FrontConfig) -> ClientFrontend {
+        let mut connections = ConnectionTable::default();
         connections.set_live_max(config.connections_max);
-        Front {
-            context: Context::new(config),
+        ClientFrontend {
+            context: ShardContext::new(config),
             connections,
-            output: Output::default(),
-            headroom: Headroom::default(),
-            pinned: Pinned::default(),
+            output: OutputQueues::default(),
+            headroom: HeadroomGuard::default(),
+            pinned: PinTracker::default(),
             drain: None,
             #[cfg(any(test, feature = "testing"))]
             client_names: Default::default(),
@@ -174,7 +174,7 @@ impl Front {
         &mut self,
         unix_seconds: impl FnOnce() -> u64,
         cpu_time: impl FnOnce() -> Duration,
-        waits: impl FnOnce() -> ProcessorWaits,
+        waits: impl FnOnce() -> RunQueueWaits,
         response_budget: impl FnOnce() -> u64,
         now: Monotonic,
     ) {
@@ -182,7 +182,7 @@ impl Front {
             self.context.authenticator.set_unix_seconds(unix_seconds());
         }
         self.context.scheduler.read_clocks(cpu_time, waits, now);
-        let Context { calls, watches, .. } = &self.context;
+        let ShardContext { calls, watches, .. } = &self.context;
         let ending = self.headroom.calls_to_end(calls, &watches.hub, response_budget, now);
         if !ending.is_empty() {
             self.set_time(now);
@@ -199,7 +199,7 @@ impl Front {
         }
         self.context.recorder.slow_log.threshold = view.settings.slow_request;
         self.context.recorder.slow_log.has_whole_keys = view.settings.access_log.has_whole_keys;
-        let Context { memory, sequencer, watches, config, .. } = &mut self.context;
+        let ShardContext { memory, sequencer, watches, config, .. } = &mut self.context;
         memory.update_budgets(view, config);
         sequencer.set_bytes_max(memory.budgets.proposals);
         watches.hub.set_queues_bytes_max(memory.budgets.watch_queues);
@@ -227,12 +227,12 @@ impl Front {
             }
         }
         while let Some(key) = self.connections.poll_silent(now) {
-            self.close(key, Some(Bound::Descriptors));
+            self.close(key, Some(ClientLimit::Descriptors));
         }
         for key in self.connections.take_stalled(&self.context.memory, &self.context.scheduler.shares, now) {
-            self.close(key, Some(Bound::Stalled));
+            self.close(key, Some(ClientLimit::Stalled));
         }
-        let Context { calls, config, leaderless, wants_leader, scheduler, .. } = &mut self.context;
+        let ShardContext { calls, config, leaderless, wants_leader, scheduler, .. } = &mut self.context;
         if view.leader != 0 && std::mem::take(wants_leader) {
             let waiting = self.connections.iter_mut().filter(|found| !found.waiting_for_leader.is_empty());
             waiting.for_each(|connection| scheduler.wait(connection));
@@ -248,7 +248,7 @@ impl Front {
         }
         while let Some(call) = self.context.calls.take_fetched() {
             self.visit(call.origin.connection, |context, connection| {
-                let work = &mut Work::fetching(limits::slice::READ_BEGIN_UNITS);
+                let work = &mut WorkBudget::fetching(limits::slice::READ_BEGIN_UNITS);
                 reads::resume(&mut ConnectionScope { context, connection, view }, call, work);
             });
         }
@@ -279,38 +279,38 @@ impl Front {
     /// Adapts to a snapshot install. Every method that takes a view calls this before it uses the view.
     #[inline]
     fn follow(&mut self, view: &View) {
-        let Context { generations, calls, waiting_lines, watches, now, .. } = &mut self.context;
+        let ShardContext { generations, calls, waiting_lines, watches, now, .. } = &mut self.context;
         if generations.is_behind(view)
             && let Some(ending) = generations.follow(calls, view, *now)
         {
             waiting_lines.store_replaced();
-            watches.hub.store_replaced(&view.kv, view.install != Install::NoData);
+            watches.hub.store_replaced(&view.kv, view.install != InstallPhase::NoData);
             self.end_streams(ending, &status::LOST_IN_SNAPSHOT);
         }
     }
 
     /// Aborts a response that pins too much memory or disk space.
-    fn abort(&mut self, victim: Victim) {
-        let (Victim::Snapshot(key, _) | Victim::Stream(key, _) | Victim::Connection(key)) = victim;
+    fn abort(&mut self, victim: AbortTarget) {
+        let (AbortTarget::Snapshot(key, _) | AbortTarget::Stream(key, _) | AbortTarget::Connection(key)) = victim;
         let Some(connection) = self.connections.get_mut(key) else { return };
         self.context.recorder.aborted(connection);
         match victim {
-            Victim::Snapshot(_, call) => self.end_streams(vec![call], &status::SNAPSHOT_TOO_SLOW),
+            AbortTarget::Snapshot(_, call) => self.end_streams(vec![call], &status::SNAPSHOT_TOO_SLOW),
             // No status can follow a partial message. etcd's client resumes its watches after this reset code.
-            Victim::Stream(_, stream) => self.visit(key, |context, connection| {
+            AbortTarget::Stream(_, stream) => self.visit(key, |context, connection| {
                 connection.session.reset(stream, ResetCode::Internal);
                 if let Some(call) = connection.calls.remove(&stream) {
                     context.give_up(connection, call, &status::NO_MEMORY_FOR_RESPONSE);
                 }
             }),
-            Victim::Connection(_) => self.close(key, None),
+            AbortTarget::Connection(_) => self.close(key, None),
         }
     }
 
     /// Finds new events and delivers queued messages to some connections. `request_units` is the work spent on
     /// requests since the last call.
     fn serve_watches(&mut self, view: &View, request_units: u32) {
-        let Context { watches, calls, config, now, .. } = &mut self.context;
+        let ShardContext { watches, calls, config, now, .. } = &mut self.context;
         if watches.permitted.is_behind(&view.auth) {
             locks::election::follow_users(calls, &view.auth);
         }
@@ -319,7 +319,7 @@ impl Front {
         watches.queue_ready(calls, &mut self.connections);
         let behind = watches.hub.revisions_behind(&view.kv);
         watches.fan_out.begin_turn(config.hub.sends_per_turn, request_units, behind, *now);
-        for lane in [Lane::Urgent, Lane::Deferrable] {
+        for lane in [FanOutLane::Urgent, FanOutLane::Deferrable] {
             while let Some(key) = self.context.watches.fan_out.poll(lane, &mut self.connections) {
                 self.visit(key, |context, connection| {
                     while let Some(call) = connection.ready_calls.pop_front() {
@@ -331,7 +331,7 @@ impl Front {
         }
     }
 
-    /// True if [`Front::read`] has something to do.
+    /// True if [`ClientFrontend::read`] has something to do.
     pub fn is_reading(&self) -> bool {
         self.context.calls.is_reading(|reader| self.context.scheduler.may_read(reader))
     }
@@ -347,9 +347,9 @@ impl Front {
         self.follow(view);
         let mut left = self.context.scheduler.take_read_units();
         while left > 0 {
-            let Context { calls, scheduler, .. } = &mut self.context;
+            let ShardContext { calls, scheduler, .. } = &mut self.context;
             let Some(key) = calls.next_to_read(|reader| scheduler.may_read(reader)) else { return };
-            let mut work = Work::fetching(left.min(RANGE_QUANTUM_UNITS));
+            let mut work = WorkBudget::fetching(left.min(RANGE_QUANTUM_UNITS));
             // The call is gone if it was cancelled.
             if let Some(call) = self.context.calls.remove(key) {
                 self.visit(call.origin.connection, |context, connection| {
@@ -360,7 +360,7 @@ impl Front {
         }
     }
 
-    /// The time at which [`Front::turn`] and [`Front::report_usage`] have to be called if nothing else
+    /// The time at which [`ClientFrontend::turn`] and [`ClientFrontend::report_usage`] have to be called if nothing else
     /// happens.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         let due = [
@@ -392,9 +392,9 @@ impl Front {
     /// Begins a graceful stop: open requests finish, and no new ones start. The timeout is shorter if the member
     /// `is_alone` in its cluster.
     pub fn drain(&mut self, is_alone: bool, now: Monotonic) {
-        let Drain { timeout, .. } = *self.drain.insert(Drain::new(is_alone, now));
+        let DrainState { timeout, .. } = *self.drain.insert(DrainState::new(is_alone, now));
         self.context.is_draining = true;
-        let keys: Vec<Key> = self.connections.iter().map(|connection| connection.key).collect();
+        let keys: Vec<SlabKey> = self.connections.iter().map(|connection| connection.key).collect();
         for key in keys {
             self.visit(key, |_, connection| connection.session.go_away_graceful(now, timeout));
         }
@@ -411,27 +411,27 @@ impl Front {
 
     /// Handles a new client, after its TLS handshake if any. During a stop, it is served and drained like the
     /// others.
-    pub fn handle_accepted(&mut self, key: Key, listener: usize, peer: Peer, now: Monotonic) {
+    pub fn handle_accepted(&mut self, key: SlabKey, listener: usize, peer: RemotePeer, now: Monotonic) {
         #[cfg(any(test, feature = "testing"))]
         let peer = match self.client_names.get(&listener) {
-            Some(name) => Peer { common_name: Some(std::sync::Arc::clone(name)), ..peer },
+            Some(name) => RemotePeer { common_name: Some(std::sync::Arc::clone(name)), ..peer },
             None => peer,
         };
         let config = &self.context.config;
         let serves = config.listeners.get(listener).copied().unwrap_or_default();
         let client = self.context.scheduler.shares.join(None, &peer, &config.usage_stats, now);
-        let connection = Connection::new(key, serves, peer, client, config.session, config.seed, now);
+        let connection = ClientConnection::new(key, serves, peer, client, config.session, config.seed, now);
         self.connections.insert(Box::new(connection));
-        if let Some(Drain { timeout, .. }) = self.drain {
+        if let Some(DrainState { timeout, .. }) = self.drain {
             self.visit(key, |_, connection| connection.session.go_away_graceful(now, timeout));
         }
         while let Some(late) = self.connections.poll_late_handshake(now) {
-            self.close(late, Some(Bound::Handshakes));
+            self.close(late, Some(ClientLimit::Handshakes));
         }
     }
 
     /// Handles input from a client.
-    pub fn handle_bytes(&mut self, key: Key, bytes: &[u8], view: &View, now: Monotonic) {
+    pub fn handle_bytes(&mut self, key: SlabKey, bytes: &[u8], view: &View, now: Monotonic) {
         self.set_time(now);
         self.follow(view);
         self.context.recorder.counters.received_bytes += bytes.len() as u64;
@@ -447,8 +447,8 @@ impl Front {
     }
 
     /// Handles EOF from a client, or a broken connection if `at_once` is set. If this returns true, the connection
-    /// has to be closed now. Otherwise [`Outgoing::Close`] follows.
-    pub fn handle_closed(&mut self, key: Key, at_once: bool, view: &View, now: Monotonic) -> bool {
+    /// has to be closed now. Otherwise [`ConnectionAction::Close`] follows.
+    pub fn handle_closed(&mut self, key: SlabKey, at_once: bool, view: &View, now: Monotonic) -> bool {
         self.set_time(now);
         self.follow(view);
         let mut close = false;
@@ -465,7 +465,7 @@ impl Front {
     }
 
     /// Handles the completion of a send.
-    pub fn handle_sent(&mut self, key: Key, view: &View, now: Monotonic) {
+    pub fn handle_sent(&mut self, key: SlabKey, view: &View, now: Monotonic) {
         self.set_time(now);
         self.follow(view);
         self.visit(key, |context, connection| {
@@ -516,7 +516,7 @@ impl Front {
         self.handle_replies([(message, view)].into_iter());
     }
 
-    /// Handles the result of a job from [`Front::poll_credential_job`].
+    /// Handles the result of a job from [`ClientFrontend::poll_credential_job`].
     pub fn handle_credential_done(
         &mut self,
         job: u64,
@@ -528,7 +528,7 @@ impl Front {
         self.follow(view);
         self.context.credential_jobs.done(job, &result);
         // The client may have abandoned the call meanwhile.
-        let Some(call) = self.context.calls.remove(Key::from_u64(job)) else { return };
+        let Some(call) = self.context.calls.remove(SlabKey::from_u64(job)) else { return };
         self.visit(call.origin.connection, |context, connection| {
             run::handle_job_done(&mut ConnectionScope { context, connection, view }, call, result);
         });
@@ -537,21 +537,21 @@ impl Front {
     /// The next request for the sequencer. The credits can be exceeded only by one notice, and by the results of
     /// credential jobs that were already running.
     pub fn poll_request(&mut self) -> Option<ToSequencer> {
-        let Context { sequencer, authenticator, .. } = &mut self.context;
+        let ShardContext { sequencer, authenticator, .. } = &mut self.context;
         sequencer.poll(&mut authenticator.tokens_used)
     }
 
-    /// The next job for [`Front::handle_credential_done`], with its id.
+    /// The next job for [`ClientFrontend::handle_credential_done`], with its id.
     pub fn poll_credential_job(&mut self) -> Option<(u64, CredentialJob)> {
-        let Context { calls, credential_jobs, sequencer, .. } = &mut self.context;
+        let ShardContext { calls, credential_jobs, sequencer, .. } = &mut self.context;
         // A finished job proposes without a credit. Waiting for a free one would let other requests starve it.
         if sequencer.is_overdrawn() {
             return None;
         }
-        credential_jobs.pop(|token| calls.get(Key::from_u64(token)).is_some())
+        credential_jobs.pop(|token| calls.get(SlabKey::from_u64(token)).is_some())
     }
 
-    /// The next records to fetch from their files. [`Front::turn`] has to be called when that is done.
+    /// The next records to fetch from their files. [`ClientFrontend::turn`] has to be called when that is done.
     #[inline]
     pub fn poll_fetch(&mut self) -> Option<Fetch> {
         self.context
@@ -565,12 +565,12 @@ impl Front {
     /// The next I/O action for a connection. Bytes to send are put into `transmit`, which has to be empty.
     ///
     /// Connections with little to send go first. Bulk senders share `budget`, the turn's byte allowance for them
-    /// (see [`Front::has_bulk`]).
-    pub fn poll_outgoing(&mut self, transmit: &mut Transmit, budget: &mut usize) -> Option<Outgoing> {
-        let Front { connections, context, output, .. } = self;
+    /// (see [`ClientFrontend::has_bulk`]).
+    pub fn poll_outgoing(&mut self, transmit: &mut Transmit, budget: &mut usize) -> Option<ConnectionAction> {
+        let ClientFrontend { connections, context, output, .. } = self;
         let outgoing = output.poll(connections, &mut context.scheduler, transmit, budget);
         match outgoing {
-            Some(Outgoing::Send(key)) => {
+            Some(ConnectionAction::Send(key)) => {
                 context.recorder.counters.sent_bytes += transmit.len() as u64;
                 if transmit.len() >= drain::BULK_BYTES
                     && let Some(connection) = connections.get_mut(key)
@@ -581,21 +581,21 @@ impl Front {
                     self.visit(key, |_, connection| connection.oversized_send = transmit.len());
                 }
             }
-            Some(Outgoing::Close(key)) => self.forget(key),
-            Some(Outgoing::PauseReceive(_) | Outgoing::ResumeReceive(_)) | None => {}
+            Some(ConnectionAction::Close(key)) => self.forget(key),
+            Some(ConnectionAction::PauseReceive(_) | ConnectionAction::ResumeReceive(_)) | None => {}
         }
         outgoing
     }
 
     /// True if connections have work for the next turn: bulk sends, queued input or queued calls.
     pub fn has_bulk(&self) -> bool {
-        let Context { scheduler, sequencer, steps, .. } = &self.context;
+        let ShardContext { scheduler, sequencer, steps, .. } = &self.context;
         self.output.has_bulk()
             || !steps.is_empty() && sequencer.has_credit()
             || scheduler.has_input(sequencer)
     }
 
-    /// The next HTTP request. Pass its response to [`Front::respond_http`].
+    /// The next HTTP request. Pass its response to [`ClientFrontend::respond_http`].
     pub fn poll_http(&mut self) -> Option<(HttpOrigin, HttpRequest)> {
         self.context.http.pop_front()
     }
@@ -620,7 +620,7 @@ impl Front {
         request: &HttpRequest,
         from: &HttpOrigin,
     ) -> (AllowedOrigin, Result<(), NotServed>) {
-        let Config { access, has_gateway, .. } = &self.context.config;
+        let FrontConfig { access, has_gateway, .. } = &self.context.config;
         access.check(request, from.serves, from.is_encrypted, *has_gateway)
     }
 
@@ -629,7 +629,7 @@ impl Front {
         self.context.config.has_gateway && crate::gateway::is_path(&request.path)
     }
 
-    /// Starts or rejects a gateway request from [`Front::poll_http`]. `fields` are headers for every response.
+    /// Starts or rejects a gateway request from [`ClientFrontend::poll_http`]. `fields` are headers for every response.
     pub fn begin_json(
         &mut self,
         origin: HttpOrigin,
@@ -651,13 +651,13 @@ impl Front {
     }
 
     /// Starts a ReadIndex, which completes when the view reflects everything that any client observed before this
-    /// call. [`Front::poll_read_index`] returns the result.
+    /// call. [`ClientFrontend::poll_read_index`] returns the result.
     pub fn begin_read_index(&mut self) {
         self.context.sequencer.begin_read_index();
     }
 
-    /// The next result of [`Front::begin_read_index`]. Results come in the order of the calls.
-    pub fn poll_read_index(&mut self) -> Option<Result<(), Rejection>> {
+    /// The next result of [`ClientFrontend::begin_read_index`]. Results come in the order of the calls.
+    pub fn poll_read_index(&mut self) -> Option<Result<(), RequestRejection>> {
         self.context.sequencer.poll_read_index()
     }
 
@@ -677,13 +677,13 @@ impl Front {
     }
 
     /// The shard's counters since startup.
-    pub fn counters(&self) -> &Counters {
+    pub fn counters(&self) -> &ShardCounters {
         &self.context.recorder.counters
     }
 
     /// The shard's current gauge values.
-    pub fn gauges(&self) -> Gauges {
-        Gauges {
+    pub fn gauges(&self) -> FrontGauges {
+        FrontGauges {
             held_bytes: self.context.memory.held_bytes(),
             outstanding: self.context.sequencer.in_flight.requests,
             watch: self.context.watches.hub.counts(),
@@ -692,14 +692,14 @@ impl Front {
     }
 
     /// The records to log or export for the requests that have ended since the last call.
-    pub fn take_records(&mut self, now: Monotonic) -> Records {
+    pub fn take_records(&mut self, now: Monotonic) -> RequestRecords {
         self.context.recorder.take_records(now)
     }
 
     /// The next warning for the log.
     #[inline]
-    pub fn poll_warning(&mut self) -> Option<Warning> {
-        let denied = self.context.watches.permitted.poll_denied().map(|user| Warning::DeniedWatches { user });
+    pub fn poll_warning(&mut self) -> Option<ClientWarning> {
+        let denied = self.context.watches.permitted.poll_denied().map(|user| ClientWarning::DeniedWatches { user });
         denied.or_else(|| self.context.recorder.warnings.pop())
     }
 
@@ -707,7 +707,7 @@ impl Front {
     /// and members. `cpu` and `log` are the core's CPU time and the WAL's load since the last call, which should
     /// be [`REPORT_INTERVAL`] ago.
     pub fn report_usage(&mut self, core: usize, cpu: Duration, log: LogLoad, view: &View, now: Monotonic) {
-        let Context { recorder: Recorder { meter, .. }, scheduler: Scheduler { shares, .. }, config, .. } =
+        let ShardContext { recorder: RequestRecorder { meter, .. }, scheduler: ClientScheduler { shares, .. }, config, .. } =
             &mut self.context;
         for key in meter.take_counting() {
             if let Some(connection) = self.connections.get_mut(key) {
@@ -725,7 +725,7 @@ impl Front {
 
     /// Runs `serve` on a connection, and then updates its scheduling state: queued input, pending output, whether
     /// to read from it, and its timer.
-    fn visit(&mut self, key: Key, serve: impl FnOnce(&mut Context, &mut Connection)) {
+    fn visit(&mut self, key: SlabKey, serve: impl FnOnce(&mut ShardContext, &mut ClientConnection)) {
         let Some(mut connection) = self.connections.take(key) else { return };
         serve(&mut self.context, &mut connection);
         self.context.note(&mut connection);
@@ -734,7 +734,7 @@ impl Front {
         self.connections.put_back(connection);
     }
 
-    fn end_streams(&mut self, streams: Vec<Key>, status: &Status) {
+    fn end_streams(&mut self, streams: Vec<SlabKey>, status: &Status) {
         for key in streams {
             if let Some(call) = self.context.calls.get(key) {
                 self.visit(call.origin.connection, |context, connection| {
@@ -745,7 +745,7 @@ impl Front {
     }
 
     /// Closes a connection. `reached` is the limit that its client hit, if that is the reason.
-    fn close(&mut self, key: Key, reached: Option<Bound>) {
+    fn close(&mut self, key: SlabKey, reached: Option<ClientLimit>) {
         if let Some(bound) = reached {
             self.context.recorder.counters.bounds_reached[bound as usize] += 1;
         }
@@ -754,7 +754,7 @@ impl Front {
     }
 
     /// Removes a connection. Only its calls that await a sequencer reply remain.
-    fn forget(&mut self, key: Key) {
+    fn forget(&mut self, key: SlabKey) {
         let Some(mut connection) = self.connections.remove(key) else { return };
         self.context.memory.remove(&connection);
         self.context.has_abandoned = true;
@@ -780,7 +780,7 @@ impl Front {
         self.client_names.insert(listener, name.into());
     }
 
-    /// Turns on the injected bug M24 (see `Context::deny_every`).
+    /// Turns on the injected bug M24 (see `ShardContext::deny_every`).
     #[cfg(any(test, feature = "testing"))]
     pub fn deny_every(&mut self, writes: u64) {
         self.context.deny_every = writes;
@@ -803,7 +803,7 @@ impl Front {
     #[cfg(any(test, feature = "testing"))]
     pub fn waiting_calls(&self) -> Vec<etchd_state::api::rpcs::Rpc> {
         let is_stream =
-            |call: &calls::Call| call.is_endless() && !matches!(call.state, calls::State::Contender(_));
+            |call: &calls::Call| call.is_endless() && !matches!(call.state, calls::CallState::Contender(_));
         self.context
             .calls
             .iter()
@@ -814,8 +814,8 @@ impl Front {
 
     /// The current queue lengths, for the bounded-memory checker.
     #[cfg(any(test, feature = "testing"))]
-    pub fn queues(&self) -> Queues {
-        let mut fullest = etchd_protocol::session::Queues::default();
+    pub fn queues(&self) -> FrontQueues {
+        let mut fullest = etchd_protocol::session::SessionQueues::default();
         for session in self.connections.iter().map(|connection| connection.session.queues()) {
             fullest.unsent_bytes = fullest.unsent_bytes.max(session.unsent_bytes);
             fullest.output_bytes = fullest.output_bytes.max(session.output_bytes);
@@ -823,7 +823,7 @@ impl Front {
             fullest.events = fullest.events.max(session.events);
             fullest.unfinished_bytes = fullest.unfinished_bytes.max(session.unfinished_bytes);
         }
-        Queues {
+        FrontQueues {
             requests: self.context.sequencer.in_flight.requests,
             request_bytes: self.context.sequencer.in_flight.payload_bytes,
             session: fullest,

@@ -11,8 +11,8 @@
 use bytes::Bytes;
 
 use super::request::ConnectionScope;
-use super::services::{self, Freshness, Handler, kv};
-use etchd_protocol::session::{Meta, SessionEvent};
+use super::services::{self, ViewFreshness, RpcHandler, kv};
+use etchd_protocol::session::{RequestMetadata, SessionEvent};
 use etchd_state::api::rpcs::Rpc;
 use etchd_stdx::limits::shares::URGENT_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
@@ -35,7 +35,7 @@ pub(super) fn poll(
         connection.session.extend_window();
     }
     let ops_max = context.config.txn_ops_max;
-    let may_overtake = |route, meta: &Meta, message: &[u8]| {
+    let may_overtake = |route, meta: &RequestMetadata, message: &[u8]| {
         view.leader == 0
             && (meta.require_leader || needs_no_leader(Rpc::ALL[usize::from(route)], message, ops_max))
     };
@@ -52,9 +52,9 @@ pub(super) fn poll(
 fn needs_no_leader(rpc: Rpc, message: &[u8], ops_max: usize) -> bool {
     match (rpc, services::handler(rpc)) {
         (Rpc::Status | Rpc::HealthCheck | Rpc::HealthWatch | Rpc::HealthList, _) => true,
-        (Rpc::Range | Rpc::RangeStream | Rpc::MemberList, Handler::Read(_, freshness)) => {
+        (Rpc::Range | Rpc::RangeStream | Rpc::MemberList, RpcHandler::Read(_, freshness)) => {
             message.len() <= URGENT_BYTES_MAX
-                && freshness(&Bytes::copy_from_slice(message), ops_max) != Freshness::Linearizable
+                && freshness(&Bytes::copy_from_slice(message), ops_max) != ViewFreshness::Linearizable
         }
         (Rpc::Txn, _) => {
             message.len() <= URGENT_BYTES_MAX

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 /// The other end of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Peer {
+pub struct RemotePeer {
     /// The common name of the client's verified certificate. `None` if it presented none, or if none was requested
     /// (`--client-cert-auth`).
     pub common_name: Option<Arc<str>>,

@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::identity::StreamUser;
-use crate::watch::{Hub, StreamKey};
+use crate::watch::{WatchHub, StreamKey};
 use etchd_sequencer::node::View;
-use etchd_state::auth::{Auth, PasswordHash, Permissions};
+use etchd_state::auth::{AuthState, PasswordHash, Permissions};
 use etchd_stdx::limits::watch::DENIED_HOLD_SECONDS;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 
 /// The work units for checking the permissions of one user.
 const CHECK_UNITS: u32 = 2;
@@ -29,7 +29,7 @@ const RECREATION_REVISIONS: u64 = 3;
 
 /// The client of a watch stream, or an observer of an election.
 #[derive(Clone, Debug)]
-pub(crate) struct Subscriber {
+pub(crate) struct WatchSubscriber {
     /// While authentication is off, this is the user whom a certificate will name once it is on.
     user: Option<StreamUser>,
     /// False if authentication was off. The client may have credentials that it has not presented.
@@ -40,17 +40,17 @@ pub(crate) struct Subscriber {
     is_deleted: bool,
 }
 
-impl Subscriber {
-    pub(super) fn new(user: Option<StreamUser>, auth: &Auth) -> Subscriber {
+impl WatchSubscriber {
+    pub(super) fn new(user: Option<StreamUser>, auth: &AuthState) -> WatchSubscriber {
         let is_authenticated = auth.is_enabled();
-        let mut subscriber = Subscriber { user, is_authenticated, seen: (0, None), is_deleted: false };
+        let mut subscriber = WatchSubscriber { user, is_authenticated, seen: (0, None), is_deleted: false };
         subscriber.follow(auth);
         subscriber
     }
 
     /// Detects whether the user was deleted since the last call. One view can skip many changes, for example after
     /// a snapshot. A new password then counts as a deletion, because the state cannot distinguish the two.
-    pub(super) fn follow(&mut self, auth: &Auth) {
+    pub(super) fn follow(&mut self, auth: &AuthState) {
         let user = self.user.as_ref().and_then(|user| auth.user(&user.name));
         let now = (auth.revision(), user.map(|user| user.password.clone()));
         let (revision, password) = std::mem::replace(&mut self.seen, now);
@@ -63,30 +63,30 @@ impl Subscriber {
         self.user.as_ref().filter(|_| !self.is_deleted).map_or("", |user| &user.name)
     }
 
-    pub(super) fn may_read(&self, auth: &Auth, key: &[u8], range_end: &[u8]) -> bool {
+    pub(super) fn may_read(&self, auth: &AuthState, key: &[u8], range_end: &[u8]) -> bool {
         auth.may_read(self.name(), key, range_end)
     }
 
-    fn access(&self, auth: &Auth) -> Access {
+    fn access(&self, auth: &AuthState) -> ReadAccess {
         if !auth.is_enabled() {
-            return Access::Unrestricted;
+            return ReadAccess::Unrestricted;
         }
-        Access::Restricted(auth.permissions(self.name()))
+        ReadAccess::Restricted(auth.permissions(self.name()))
     }
 }
 
 /// What a subscriber may read. Its watches need a check only when this changes.
 #[derive(PartialEq)]
-enum Access {
+enum ReadAccess {
     Unrestricted,
     Restricted(Option<Permissions>),
 }
 
 struct StreamAccess {
-    subscriber: Subscriber,
+    subscriber: WatchSubscriber,
     is_json: bool,
     /// The access that all its watches were checked against. `None` forces a check.
-    checked: Option<Access>,
+    checked: Option<ReadAccess>,
     /// When its held watches are cancelled.
     hold_until: Option<Monotonic>,
 }
@@ -101,7 +101,7 @@ struct StreamCheck {
 
 /// The clients' watch streams, and the progress of their permission check.
 #[derive(Default)]
-pub(super) struct Permitted {
+pub(super) struct WatchPermissions {
     streams: BTreeMap<StreamKey, StreamAccess>,
     /// Whether authentication was on when the last check began, and the auth revision then.
     auth: (bool, u64),
@@ -115,9 +115,9 @@ pub(super) struct Permitted {
     denied: BTreeSet<Arc<str>>,
 }
 
-impl Permitted {
+impl WatchPermissions {
     /// Records that a watch on this stream was admitted.
-    pub(super) fn add(&mut self, stream: StreamKey, subscriber: Subscriber, is_json: bool, auth: &Auth) {
+    pub(super) fn add(&mut self, stream: StreamKey, subscriber: WatchSubscriber, is_json: bool, auth: &AuthState) {
         let known = self.streams.entry(stream).or_insert_with(|| StreamAccess {
             checked: Some(subscriber.access(auth)),
             subscriber: subscriber.clone(),
@@ -149,14 +149,14 @@ impl Permitted {
         if self.denied.is_empty() || self.is_checking() { None } else { self.denied.pop_first() }
     }
 
-    /// True if users or roles have changed since the last call of [`Permitted::check`].
-    pub(super) fn is_behind(&self, auth: &Auth) -> bool {
+    /// True if users or roles have changed since the last call of [`WatchPermissions::check`].
+    pub(super) fn is_behind(&self, auth: &AuthState) -> bool {
         self.auth.1 != auth.revision()
     }
 
     /// Begins the checks that are due, and continues them for a slice.
     #[inline]
-    pub(super) fn check(&mut self, hub: &mut Hub, view: &View, now: Monotonic, work: &mut Work) {
+    pub(super) fn check(&mut self, hub: &mut WatchHub, view: &View, now: Monotonic, work: &mut WorkBudget) {
         let auth = (view.auth.is_enabled(), view.auth.revision());
         let before = std::mem::replace(&mut self.auth, auth);
         if before != auth && (before.0 || auth.0) {
@@ -186,7 +186,7 @@ impl Permitted {
         }
     }
 
-    fn step(&mut self, hub: &mut Hub, view: &View, now: Monotonic) {
+    fn step(&mut self, hub: &mut WatchHub, view: &View, now: Monotonic) {
         let Some(check) = &mut self.current else { return self.begin_stream(hub, view, now) };
         let (stream, is_hold_over) = (check.stream, check.is_hold_over);
         let (Some(id), Some(access)) = (check.ids.pop(), self.streams.get_mut(&stream)) else {
@@ -215,7 +215,7 @@ impl Permitted {
         }
     }
 
-    fn begin_stream(&mut self, hub: &Hub, view: &View, now: Monotonic) {
+    fn begin_stream(&mut self, hub: &WatchHub, view: &View, now: Monotonic) {
         let Some(stream) = self.unchecked.pop() else { return };
         let Some(known) = self.streams.get_mut(&stream) else { return };
         known.subscriber.follow(&view.auth);
@@ -229,7 +229,7 @@ impl Permitted {
 
     /// Finishes the check of a stream. One opened before `auth enable` ends, or continues as its certificate's
     /// user.
-    fn finish_stream(&mut self, stream: StreamKey, hub: &mut Hub, view: &View) {
+    fn finish_stream(&mut self, stream: StreamKey, hub: &mut WatchHub, view: &View) {
         self.current = None;
         let Some(access) = self.streams.get_mut(&stream) else { return };
         // The deleted user's watches are cancelled. A certificate may open new ones for its successor.

@@ -2,18 +2,18 @@
 
 use bytes::Bytes;
 
-use super::calls::{Call, Slice, State};
+use super::calls::{Call, SliceOutcome, CallState};
 use super::request::{ConnectionScope, Responder};
 use super::services;
-use etchd_protocol::session::Meta;
+use etchd_protocol::session::RequestMetadata;
 use etchd_stdx::limits;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 
 /// Starts a read. A short one completes immediately. A long one waits for its turn among the connection's long
 /// responses.
-pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &Bytes) {
+pub(super) fn begin(to: &mut Responder<'_>, state: CallState, meta: RequestMetadata, message: &Bytes) {
     let may_begin = to.connection.may_make(state.weight());
-    if !may_begin && matches!(state, State::RangeStream(_)) {
+    if !may_begin && matches!(state, CallState::RangeStream(_)) {
         // Clients request a stream if they expect many records, and its first records are sent before the
         // number of records is known.
         return to.wait_for_turn(meta, message.clone());
@@ -21,23 +21,23 @@ pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &
     let mut call = Call::new(to.origin, state);
     call.request_bytes = message.len();
     call.has_no_turn = !may_begin;
-    let mut work = Work::fetching(limits::slice::READ_BEGIN_UNITS);
+    let mut work = WorkBudget::fetching(limits::slice::READ_BEGIN_UNITS);
     let slice = services::read(to, &mut call, &mut work);
     to.context.scheduler.work.charge(work.used());
     match slice {
-        Slice::Done => {}
+        SliceOutcome::Done => {}
         // None of the response has been sent.
         _ if call.has_no_turn && call.state.is_unsent() => {
             to.wait_for_turn(meta, message.clone());
         }
-        Slice::More | Slice::NoSpace | Slice::Deferred | Slice::Fetch(_) => {
+        SliceOutcome::More | SliceOutcome::NoSpace | SliceOutcome::Deferred | SliceOutcome::Fetch(_) => {
             to.scope().keep_read(call, slice);
         }
     }
 }
 
 /// Gives a read another slice.
-pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call, work: &mut Work) {
+pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call, work: &mut WorkBudget) {
     scope.connection.calls.remove(&call.origin.stream);
     let unsent_bytes = scope.connection.session.unsent_bytes();
     let former = scope.context.generations.view_for(&call);
@@ -47,10 +47,10 @@ pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call, work: &mut
     scope.context.scheduler.has_read(call.origin.client, call.origin.rpc.row().class, work.used());
     scope.context.recorder.has_read(&call, scope.connection, unsent_bytes, work.used());
     match slice {
-        Slice::Done => {
+        SliceOutcome::Done => {
             scope.connection.release(&mut call);
             scope.context.recorder.retire(&mut call, &mut scope.context.calls);
         }
-        Slice::More | Slice::NoSpace | Slice::Deferred | Slice::Fetch(_) => scope.keep_read(call, slice),
+        SliceOutcome::More | SliceOutcome::NoSpace | SliceOutcome::Deferred | SliceOutcome::Fetch(_) => scope.keep_read(call, slice),
     }
 }

@@ -1,7 +1,7 @@
 //! A request as a value, with its sender, its message, and the destination of its response.
 //!
-//! A handler gets a [`Request`]. It decodes the message, and has the request admitted under the identity that came
-//! with it. Only an [`Admitted`] request can be responded to, proposed, or passed to the sequencer. A call that
+//! A handler gets a [`IncomingRequest`]. It decodes the message, and has the request admitted under the identity that came
+//! with it. Only an [`AdmittedRequest`] request can be responded to, proposed, or passed to the sequencer. A call that
 //! responds later uses a [`Responder`].
 
 use std::ops::{Deref, DerefMut, Range};
@@ -10,47 +10,47 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::admission::{Admission, Wanted, admit};
-use super::calls::{Call, Origin, Slice, State};
-use super::config::Config;
-use super::connections::connection::Connection;
-use super::context::Context;
-use super::identity::{Identity, StreamUser};
-use super::permitted::Subscriber;
+use super::admission::{Admission, RequiredAccess, admit};
+use super::calls::{Call, CallOrigin, SliceOutcome, CallState};
+use super::config::FrontConfig;
+use super::connections::connection::ClientConnection;
+use super::context::ShardContext;
+use super::identity::{CallerIdentity, StreamUser};
+use super::permitted::WatchSubscriber;
 use super::sequencer::InFlightBytes;
 use crate::watch::{StreamKey, WatchCreate};
-use etchd_protocol::session::{Bound, Meta, Piece, SharedBytes};
+use etchd_protocol::session::{ClientLimit, RequestMetadata, ResponsePiece, SharedBytes};
 use etchd_sequencer::node::{Proposal, SequencerRequest, View};
 use etchd_state::api::codec::Encode;
-use etchd_state::api::log_payload::{self, Header};
-use etchd_state::api::requests::{InternalRequest, Operation};
-use etchd_state::api::responses::{self, Body, ResponseHeader};
-use etchd_state::api::rpcs::{Permission, Priority};
+use etchd_state::api::log_payload::{self, EntryHeader};
+use etchd_state::api::requests::{InternalRequest, LogOperation};
+use etchd_state::api::responses::{self, BodyBuilder, ResponseHeader};
+use etchd_state::api::rpcs::{RequiredPermission, RequestPriority};
 use etchd_state::api::status::{self, Status};
 use etchd_state::apply::status_of;
 use etchd_state::auth::Caller;
 use etchd_state::credentials::CredentialJob;
 use etchd_stdx::limits;
 use etchd_stdx::limits::account::{HEAD_START_MILLISECONDS, LONG_RESPONSES_MAX};
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::RecordRef;
 
 /// A connection that is being served, with the parts of the shard that its requests use.
 pub(super) struct ConnectionScope<'a> {
-    pub(super) context: &'a mut Context,
-    pub(super) connection: &'a mut Connection,
+    pub(super) context: &'a mut ShardContext,
+    pub(super) connection: &'a mut ClientConnection,
     pub(super) view: &'a View,
 }
 
 impl ConnectionScope<'_> {
     /// The responder for one of the connection's requests.
-    pub(super) fn responder(&mut self, origin: Origin) -> Responder<'_> {
+    pub(super) fn responder(&mut self, origin: CallOrigin) -> Responder<'_> {
         Responder { context: self.context, connection: self.connection, view: self.view, origin }
     }
 
     /// Registers a read that its last slice did not finish.
-    pub(super) fn keep_read(&mut self, mut call: Call, slice: Slice) {
+    pub(super) fn keep_read(&mut self, mut call: Call, slice: SliceOutcome) {
         self.connection.charge(&mut call);
         let (origin, lacks_key) = (call.origin, call.key.is_none());
         let key = self.context.calls.insert(call);
@@ -59,90 +59,90 @@ impl ConnectionScope<'_> {
             self.context.recorder.continues(origin, key);
         }
         match slice {
-            Slice::More => self.context.calls.read_in_turn(key),
-            Slice::Deferred => self.connection.deferred.push_back(key),
-            Slice::Fetch(fetch) => self.context.calls.fetch_for(key, fetch),
-            Slice::NoSpace | Slice::Done => {}
+            SliceOutcome::More => self.context.calls.read_in_turn(key),
+            SliceOutcome::Deferred => self.connection.deferred.push_back(key),
+            SliceOutcome::Fetch(fetch) => self.context.calls.fetch_for(key, fetch),
+            SliceOutcome::NoSpace | SliceOutcome::Done => {}
         }
     }
 }
 
 /// The destination of a request's response.
 pub(super) struct Responder<'a> {
-    pub(super) context: &'a mut Context,
-    pub(super) connection: &'a mut Connection,
+    pub(super) context: &'a mut ShardContext,
+    pub(super) connection: &'a mut ClientConnection,
     pub(super) view: &'a View,
-    pub(super) origin: Origin,
+    pub(super) origin: CallOrigin,
 }
 
 /// A request with a message, before it was admitted.
-pub(super) struct Request<'a> {
+pub(super) struct IncomingRequest<'a> {
     responder: Responder<'a>,
-    pub(super) meta: Meta,
+    pub(super) meta: RequestMetadata,
     pub(super) message: &'a Bytes,
-    identity: Identity,
+    identity: CallerIdentity,
 }
 
 /// An admitted request. It dereferences to its responder.
-pub(super) struct Admitted<'r, 'a> {
+pub(super) struct AdmittedRequest<'r, 'a> {
     responder: &'r mut Responder<'a>,
     admission: Admission,
 }
 
 /// What is left to do for a request when its handler returns. Only an admitted request can have something
 /// left to do.
-pub(super) struct Handled(Next);
+pub(super) struct HandlerOutcome(NextAction);
 
-/// The next step for a request (see [`Handled`]).
-pub(super) enum Next {
+/// The next step for a request (see [`HandlerOutcome`]).
+pub(super) enum NextAction {
     /// Nothing. The response was sent, or a call is waiting to send it.
     Nothing,
     /// Run this read. A short one completes immediately.
-    Read(State),
+    Read(CallState),
     /// Restart the request when it has its turn among the connection's long responses.
     WaitForTurn,
 }
 
 /// The result of a handler for requests with one message: what is left to do, or the status that ends the
 /// request.
-pub(super) type HandlerResult = Result<Handled, Status>;
+pub(super) type HandlerResult = Result<HandlerOutcome, Status>;
 
-impl Handled {
-    pub(super) fn next(self) -> Next {
+impl HandlerOutcome {
+    pub(super) fn next(self) -> NextAction {
         self.0
     }
 }
 
-impl<'a> Request<'a> {
+impl<'a> IncomingRequest<'a> {
     /// A request that has just arrived, or one that restarts after waiting.
     #[inline]
-    pub(super) fn new(responder: Responder<'a>, meta: Meta, message: &'a Bytes) -> Request<'a> {
-        let Context { authenticator, now, .. } = &mut *responder.context;
-        let Connection { known_token, peer, .. } = &mut *responder.connection;
+    pub(super) fn new(responder: Responder<'a>, meta: RequestMetadata, message: &'a Bytes) -> IncomingRequest<'a> {
+        let ShardContext { authenticator, now, .. } = &mut *responder.context;
+        let ClientConnection { known_token, peer, .. } = &mut *responder.connection;
         let identity = authenticator.identify(known_token, peer, &meta, responder.view, *now);
-        Request::with_identity(responder, meta, message, identity)
+        IncomingRequest::with_identity(responder, meta, message, identity)
     }
 
     /// A message of a stream that has authenticated as this user.
     pub(super) fn of_user(
         responder: Responder<'a>,
-        meta: Meta,
+        meta: RequestMetadata,
         message: &'a Bytes,
         user: &StreamUser,
-    ) -> Request<'a> {
-        let Context { authenticator, now, .. } = &mut *responder.context;
+    ) -> IncomingRequest<'a> {
+        let ShardContext { authenticator, now, .. } = &mut *responder.context;
         let known_token = &mut responder.connection.known_token;
         let identity = authenticator.identify_again(user, known_token, &meta, responder.view, *now);
-        Request::with_identity(responder, meta, message, identity)
+        IncomingRequest::with_identity(responder, meta, message, identity)
     }
 
     #[inline]
     fn with_identity(
         mut responder: Responder<'a>,
-        meta: Meta,
+        meta: RequestMetadata,
         message: &'a Bytes,
-        identity: Identity,
-    ) -> Request<'a> {
+        identity: CallerIdentity,
+    ) -> IncomingRequest<'a> {
         // A request without a user, such as a login, does not detach a connection from its user.
         let is_named = identity.user().is_some() || !responder.view.auth.is_enabled();
         if is_named && identity.user() != responder.connection.user.as_ref() {
@@ -150,7 +150,7 @@ impl<'a> Request<'a> {
             responder.origin.client = responder.connection.client;
         }
         responder.origin.has_user = identity.user().is_some();
-        Request { responder, meta, message, identity }
+        IncomingRequest { responder, meta, message, identity }
     }
 
     /// Notifies the recorder that the request has arrived.
@@ -173,7 +173,7 @@ impl<'a> Request<'a> {
     }
 
     /// Where the request comes from, and its RPC.
-    pub(super) fn origin(&self) -> Origin {
+    pub(super) fn origin(&self) -> CallOrigin {
         self.responder.origin
     }
 
@@ -188,17 +188,17 @@ impl<'a> Request<'a> {
     }
 
     /// Suspends the request in a call that the client can cancel. It is admitted when it restarts.
-    pub(super) fn suspend(&mut self, state: impl FnOnce(Bytes, Meta) -> State) -> Key {
+    pub(super) fn suspend(&mut self, state: impl FnOnce(Bytes, RequestMetadata) -> CallState) -> SlabKey {
         self.responder.open_charged_call(state(self.message.clone(), std::mem::take(&mut self.meta)))
     }
 
     /// True if the member has to apply more of the log before it can know the sender.
     pub(super) fn is_ahead(&self) -> bool {
-        self.identity.is_ahead() && self.responder.origin.rpc.row().permission != Permission::Open
+        self.identity.is_ahead() && self.responder.origin.rpc.row().permission != RequiredPermission::Open
     }
 
     /// The user of the request's token, if users and roles have not changed since it was issued. An older
-    /// signed token may come from a previous password. Call this before [`Request::admit`].
+    /// signed token may come from a previous password. Call this before [`IncomingRequest::admit`].
     pub(super) fn logged_in_user(&self) -> Option<StreamUser> {
         let auth = &self.responder.view.auth;
         let is_current = self.identity.caller().revision == auth.revision();
@@ -206,17 +206,17 @@ impl<'a> Request<'a> {
     }
 
     /// The client whose permissions the events for this request depend on, unless they are not checked. Call
-    /// this before [`Request::admit`].
-    pub(super) fn subscriber(&self) -> Option<Subscriber> {
+    /// this before [`IncomingRequest::admit`].
+    pub(super) fn subscriber(&self) -> Option<WatchSubscriber> {
         let Responder { context, connection, view, .. } = &self.responder;
         context.config.cancels_denied_watches.then(|| {
             let user = StreamUser::of_token(&self.identity, &self.meta, &view.auth)
                 .or_else(|| StreamUser::of_certificate(&connection.peer, &self.meta));
-            Subscriber::new(user, &view.auth)
+            WatchSubscriber::new(user, &view.auth)
         })
     }
 
-    pub(super) fn config(&self) -> &Config {
+    pub(super) fn config(&self) -> &FrontConfig {
         &self.responder.context.config
     }
 
@@ -231,11 +231,11 @@ impl<'a> Request<'a> {
     /// # Errors
     /// Returns the status that ends the request.
     #[inline]
-    pub(super) fn admit(&mut self, wanted: Wanted<'_>) -> Result<Admitted<'_, 'a>, Status> {
+    pub(super) fn admit(&mut self, wanted: RequiredAccess<'_>) -> Result<AdmittedRequest<'_, 'a>, Status> {
         let identity = std::mem::take(&mut self.identity);
         let Responder { context, view, origin, .. } = &self.responder;
         let admission = admit(origin.rpc, identity, wanted, view, &context.config)?;
-        Ok(Admitted { responder: &mut self.responder, admission })
+        Ok(AdmittedRequest { responder: &mut self.responder, admission })
     }
 
     /// The responder of a request that was not admitted. It is for rejections, and for RPCs that need no
@@ -245,7 +245,7 @@ impl<'a> Request<'a> {
     }
 }
 
-impl<'a> Deref for Admitted<'_, 'a> {
+impl<'a> Deref for AdmittedRequest<'_, 'a> {
     type Target = Responder<'a>;
 
     fn deref(&self) -> &Responder<'a> {
@@ -253,39 +253,39 @@ impl<'a> Deref for Admitted<'_, 'a> {
     }
 }
 
-impl<'a> DerefMut for Admitted<'_, 'a> {
+impl<'a> DerefMut for AdmittedRequest<'_, 'a> {
     fn deref_mut(&mut self) -> &mut Responder<'a> {
         self.responder
     }
 }
 
-impl Admitted<'_, '_> {
+impl AdmittedRequest<'_, '_> {
     /// Responds to a unary RPC.
-    pub(super) fn respond(self, message: &impl Encode) -> Handled {
+    pub(super) fn respond(self, message: &impl Encode) -> HandlerOutcome {
         self.responder.respond(message);
-        Handled(Next::Nothing)
+        HandlerOutcome(NextAction::Nothing)
     }
 
     /// Begins a read.
-    pub(super) fn read(self, state: State) -> Handled {
-        Handled(Next::Read(state))
+    pub(super) fn read(self, state: CallState) -> HandlerOutcome {
+        HandlerOutcome(NextAction::Read(state))
     }
 
     /// Makes the request wait for its turn among the connection's long responses.
-    pub(super) fn wait_for_turn(self) -> Handled {
-        Handled(Next::WaitForTurn)
+    pub(super) fn wait_for_turn(self) -> HandlerOutcome {
+        HandlerOutcome(NextAction::WaitForTurn)
     }
 
     /// Finishes handling a request that has been responded to, or for which a call was created.
-    pub(super) fn leave(self) -> Handled {
-        Handled(Next::Nothing)
+    pub(super) fn leave(self) -> HandlerOutcome {
+        HandlerOutcome(NextAction::Nothing)
     }
 
     /// Sends a request to the sequencer. Its reply goes to a new call with this state.
-    pub(super) fn send_request(self, request: SequencerRequest, state: State) -> Handled {
+    pub(super) fn send_request(self, request: SequencerRequest, state: CallState) -> HandlerOutcome {
         let call = self.responder.call(state);
         self.responder.context.send_request(call, request);
-        Handled(Next::Nothing)
+        HandlerOutcome(NextAction::Nothing)
     }
 
     /// Sends a request to the sequencer. Its reply goes to a new call, whose state receives the admission so that
@@ -293,56 +293,56 @@ impl Admitted<'_, '_> {
     pub(super) fn request_for(
         self,
         request: SequencerRequest,
-        state: impl FnOnce(Admission) -> State,
-    ) -> Handled {
+        state: impl FnOnce(Admission) -> CallState,
+    ) -> HandlerOutcome {
         let call = self.responder.call(state(self.admission));
         self.responder.context.send_request(call, request);
-        Handled(Next::Nothing)
+        HandlerOutcome(NextAction::Nothing)
     }
 
     /// Requests a membership change from the sequencer. If the client cancels its call before a leader has
     /// received the change, the change is abandoned.
-    pub(super) fn request_change(self, request: SequencerRequest, member: u64) -> Handled {
-        let call = self.responder.open_call(State::Members { changed: member });
+    pub(super) fn request_change(self, request: SequencerRequest, member: u64) -> HandlerOutcome {
+        let call = self.responder.open_call(CallState::Members { changed: member });
         self.responder.context.send_request(call, request);
-        Handled(Next::Nothing)
+        HandlerOutcome(NextAction::Nothing)
     }
 
     /// Proposes an entry. Its outcome becomes the response.
-    pub(super) fn propose(self, proposal: Proposal) -> Handled {
-        self.send_request(SequencerRequest::Propose(proposal), State::Requested)
+    pub(super) fn propose(self, proposal: Proposal) -> HandlerOutcome {
+        self.send_request(SequencerRequest::Propose(proposal), CallState::Requested)
     }
 
-    /// Like [`Admitted::propose`], and counts `response_bytes` against the in-flight limit until the reply
+    /// Like [`AdmittedRequest::propose`], and counts `response_bytes` against the in-flight limit until the reply
     /// arrives. Writes in flight complete even if their client stops reading, so nothing else bounds the memory of
     /// their responses.
-    pub(super) fn propose_reserving(self, proposal: Proposal, response_bytes: usize) -> Handled {
+    pub(super) fn propose_reserving(self, proposal: Proposal, response_bytes: usize) -> HandlerOutcome {
         let Responder { context, origin, .. } = self.responder;
         let in_flight = InFlightBytes { payload: 0, response: response_bytes };
-        let call = context.calls.insert(Call { in_flight, ..Call::new(*origin, State::Requested) });
+        let call = context.calls.insert(Call { in_flight, ..Call::new(*origin, CallState::Requested) });
         context.send_request(call, SequencerRequest::Propose(proposal));
-        Handled(Next::Nothing)
+        HandlerOutcome(NextAction::Nothing)
     }
 
     /// Proposes an entry for a call that the client can cancel, and whose state gets the admission.
-    pub(super) fn propose_for(self, proposal: Proposal, state: impl FnOnce(Admission) -> State) -> Handled {
+    pub(super) fn propose_for(self, proposal: Proposal, state: impl FnOnce(Admission) -> CallState) -> HandlerOutcome {
         let call = self.responder.open_charged_call(state(self.admission));
         self.responder.context.send_request(call, SequencerRequest::Propose(proposal));
-        Handled(Next::Nothing)
+        HandlerOutcome(NextAction::Nothing)
     }
 
-    /// Like [`Admitted::request_for`], for a response that may be long and is built in one piece. The request
+    /// Like [`AdmittedRequest::request_for`], for a response that may be long and is built in one piece. The request
     /// waits until its connection has no other long response. Later ones wait for it, but only for a limited time,
     /// because a request that is lost with its leader gets its reply late.
     pub(super) fn query_alone(
         self,
         request: SequencerRequest,
-        state: impl FnOnce(Admission) -> State,
-    ) -> Handled {
+        state: impl FnOnce(Admission) -> CallState,
+    ) -> HandlerOutcome {
         let Responder { context, connection, origin, .. } = self.responder;
         debug_assert!(origin.rpc.row().class.is_made_in_one_piece());
         if !connection.may_make(LONG_RESPONSES_MAX) {
-            return Handled(Next::WaitForTurn);
+            return HandlerOutcome(NextAction::WaitForTurn);
         }
         let call = Call { weight: LONG_RESPONSES_MAX, ..Call::new(*origin, state(self.admission)) };
         let key = context.calls.insert(call);
@@ -350,15 +350,15 @@ impl Admitted<'_, '_> {
         connection.long_responses.weight += LONG_RESPONSES_MAX;
         connection.long_responses.alone = Some((key, until));
         context.send_request(key, request);
-        Handled(Next::Nothing)
+        HandlerOutcome(NextAction::Nothing)
     }
 
     /// Starts a credential job. Its result goes to a new call, whose state receives the admission so that the
     /// request can continue with it.
-    pub(super) fn compute(self, job: CredentialJob, state: impl FnOnce(Admission) -> State) -> Handled {
+    pub(super) fn compute(self, job: CredentialJob, state: impl FnOnce(Admission) -> CallState) -> HandlerOutcome {
         let state = state(self.admission);
         self.responder.compute(job, state);
-        Handled(Next::Nothing)
+        HandlerOutcome(NextAction::Nothing)
     }
 
     /// Builds a log entry, with the checks that a shard can do. The sequencer checks whether there is space for
@@ -372,7 +372,7 @@ impl Admitted<'_, '_> {
     pub(super) fn proposal(
         &mut self,
         cost: u64,
-        encode: impl FnOnce(&Header<'_>) -> Vec<u8>,
+        encode: impl FnOnce(&EntryHeader<'_>) -> Vec<u8>,
     ) -> Result<Proposal, Status> {
         let proposal = self.entry(cost, encode);
         let alarms = &self.responder.view.alarms;
@@ -394,22 +394,22 @@ impl Admitted<'_, '_> {
         log_payload::check_size(entry.payload.len(), self.responder.context.config.request_bytes_max)
     }
 
-    /// Builds a log entry without checking alarms (see [`Admitted::proposal`]).
+    /// Builds a log entry without checking alarms (see [`AdmittedRequest::proposal`]).
     #[inline]
-    pub(super) fn entry(&mut self, cost: u64, encode: impl FnOnce(&Header<'_>) -> Vec<u8>) -> Proposal {
+    pub(super) fn entry(&mut self, cost: u64, encode: impl FnOnce(&EntryHeader<'_>) -> Vec<u8>) -> Proposal {
         let id = self.responder.context.config.ids.next();
         let Caller { name: username, revision: auth_revision } = self.admission.caller();
-        let payload = encode(&Header { id, username, auth_revision });
+        let payload = encode(&EntryHeader { id, username, auth_revision });
         let has_priorities = self.responder.context.config.has_priorities;
         let priority =
-            if has_priorities { self.responder.origin.rpc.row().priority } else { Priority::Normal };
+            if has_priorities { self.responder.origin.rpc.row().priority } else { RequestPriority::Normal };
         Proposal { id, payload: payload.into(), priority, cost, is_plain: true, until_clean: false }
     }
 
     /// An entry for an operation that is not itself the message of a client. It adds nothing to the data.
-    pub(super) fn entry_of(&mut self, operation: Operation) -> Proposal {
+    pub(super) fn entry_of(&mut self, operation: LogOperation) -> Proposal {
         self.entry(0, |header| {
-            let Header { id, username, auth_revision } = *header;
+            let EntryHeader { id, username, auth_revision } = *header;
             log_payload::encode(&InternalRequest {
                 id,
                 username: username.to_owned(),
@@ -422,8 +422,8 @@ impl Admitted<'_, '_> {
 
 impl<'a> Responder<'a> {
     /// Continues a request that was admitted before its call waited.
-    pub(super) fn readmit(&mut self, admission: Admission) -> Admitted<'_, 'a> {
-        Admitted { responder: self, admission }
+    pub(super) fn readmit(&mut self, admission: Admission) -> AdmittedRequest<'_, 'a> {
+        AdmittedRequest { responder: self, admission }
     }
 
     /// The connection of the request, with the parts of the shard.
@@ -433,7 +433,7 @@ impl<'a> Responder<'a> {
 
     /// The header of a response at this revision.
     pub(super) fn header(&self, revision: Revision) -> ResponseHeader {
-        let Config { cluster_id, member_id, .. } = self.context.config;
+        let FrontConfig { cluster_id, member_id, .. } = self.context.config;
         ResponseHeader { cluster_id, member_id, revision, raft_term: self.view.term.0 }
     }
 
@@ -462,7 +462,7 @@ impl<'a> Responder<'a> {
     }
 
     /// Responds to a unary RPC with a message that may contain records.
-    pub(super) fn respond_with_body(&mut self, body: Body) {
+    pub(super) fn respond_with_body(&mut self, body: BodyBuilder) {
         self.record_response(body.message_len(), 0);
         let (stream, session) = (self.origin.stream, &mut self.connection.session);
         // A longer message is not worth a copy.
@@ -482,7 +482,7 @@ impl<'a> Responder<'a> {
     }
 
     /// Sends a message of a stream that may have records.
-    pub(super) fn send_body(&mut self, body: Body) {
+    pub(super) fn send_body(&mut self, body: BodyBuilder) {
         let (pieces, bytes) = body.finish();
         self.context.recorder.note_response(&self.origin, 1, bytes);
         let pieces = pieces.into_iter().map(session_piece).collect();
@@ -490,7 +490,7 @@ impl<'a> Responder<'a> {
     }
 
     /// Sends a part of a message whose length was announced.
-    pub(super) fn append_body(&mut self, body: Body) {
+    pub(super) fn append_body(&mut self, body: BodyBuilder) {
         let (pieces, bytes) = body.finish();
         self.context.recorder.note_response(&self.origin, 0, bytes);
         let pieces = pieces.into_iter().map(session_piece).collect();
@@ -498,12 +498,12 @@ impl<'a> Responder<'a> {
     }
 
     /// Creates a call for the request. The client can't cancel it.
-    pub(super) fn call(&mut self, state: State) -> Key {
+    pub(super) fn call(&mut self, state: CallState) -> SlabKey {
         self.context.calls.insert(Call::new(self.origin, state))
     }
 
     /// Creates a call for the request that the client can cancel, and that may get more events.
-    pub(super) fn open_call(&mut self, state: State) -> Key {
+    pub(super) fn open_call(&mut self, state: CallState) -> SlabKey {
         let key = self.call(state);
         self.connection.calls.insert(self.origin.stream, key);
         key
@@ -511,7 +511,7 @@ impl<'a> Responder<'a> {
 
     /// Creates a call that the client can cancel, and charges the connection's account for the memory that it
     /// keeps.
-    pub(super) fn open_charged_call(&mut self, state: State) -> Key {
+    pub(super) fn open_charged_call(&mut self, state: CallState) -> SlabKey {
         let mut call = Call::new(self.origin, state);
         self.connection.charge(&mut call);
         let key = self.context.calls.insert(call);
@@ -520,7 +520,7 @@ impl<'a> Responder<'a> {
     }
 
     /// Resumes the request with this state in the next turn in which the sequencer accepts requests.
-    pub(super) fn resume_later(&mut self, state: State) {
+    pub(super) fn resume_later(&mut self, state: CallState) {
         let call = self.open_charged_call(state);
         self.context.steps.push_back(call);
     }
@@ -528,18 +528,18 @@ impl<'a> Responder<'a> {
     /// Creates a watch for the server's own use. The creation response is the first message of the returned
     /// stream, which must be assigned to a call.
     pub(super) fn watch(&mut self, watch: &WatchCreate) -> StreamKey {
-        let Context { watches, recorder, now, .. } = &mut *self.context;
+        let ShardContext { watches, recorder, now, .. } = &mut *self.context;
         let stream = watches.open(*now);
         watches.hub.create(stream, watch, Ok(()), &self.view.kv);
-        recorder.counters.bounds_reached[Bound::Watches as usize] += watches.hub.drain_rejected();
+        recorder.counters.bounds_reached[ClientLimit::Watches as usize] += watches.hub.drain_rejected();
         stream
     }
 
     /// Starts a credential job. Its result goes to a new call with this state.
-    pub(super) fn compute(&mut self, job: CredentialJob, state: State) {
+    pub(super) fn compute(&mut self, job: CredentialJob, state: CallState) {
         let call = self.open_charged_call(state);
-        let Context { calls, credential_jobs, .. } = &mut *self.context;
-        let is_wanted = |token| calls.get(Key::from_u64(token)).is_some();
+        let ShardContext { calls, credential_jobs, .. } = &mut *self.context;
+        let is_wanted = |token| calls.get(SlabKey::from_u64(token)).is_some();
         let client = self.connection.key.to_u64();
         if let Err(status) = credential_jobs.push(client, call.to_u64(), job, is_wanted) {
             self.context.end_stream(self.connection, call, &status);
@@ -548,17 +548,17 @@ impl<'a> Responder<'a> {
 
     /// Waits until the request's stream has space. If the client has cancelled the stream, the request ends here,
     /// because no event will arrive for it.
-    pub(super) fn wait_for_space(&mut self) -> Slice {
+    pub(super) fn wait_for_space(&mut self) -> SliceOutcome {
         if self.connection.session.want_space(self.origin.stream) {
-            return Slice::NoSpace;
+            return SliceOutcome::NoSpace;
         }
         self.end(&status::CONTEXT_CANCELED);
-        Slice::Done
+        SliceOutcome::Done
     }
 
     /// Makes a request wait for its turn among the connection's long responses.
-    pub(super) fn wait_for_turn(&mut self, meta: Meta, message: Bytes) {
-        let call = self.open_charged_call(State::Waiting { message, meta });
+    pub(super) fn wait_for_turn(&mut self, meta: RequestMetadata, message: Bytes) {
+        let call = self.open_charged_call(CallState::Waiting { message, meta });
         self.connection.long_responses.waiting.push_back(call);
     }
 }
@@ -580,15 +580,15 @@ impl AsRef<[u8]> for RecordMemory {
 }
 
 /// A record's stored message, sent without copying.
-pub(super) fn record_piece(record: RecordRef) -> Piece {
+pub(super) fn record_piece(record: RecordRef) -> ResponsePiece {
     let range: Range<usize> = 0..record.kv_bytes().len();
     let memory: SharedBytes = Arc::new(RecordMemory(record));
-    Piece::Shared(memory, range)
+    ResponsePiece::Shared(memory, range)
 }
 
-fn session_piece(piece: responses::Piece) -> Piece {
+fn session_piece(piece: responses::BodyPiece) -> ResponsePiece {
     match piece {
-        responses::Piece::Bytes(bytes) => Piece::from(bytes),
-        responses::Piece::Record(record) => record_piece(record),
+        responses::BodyPiece::Bytes(bytes) => ResponsePiece::from(bytes),
+        responses::BodyPiece::Record(record) => record_piece(record),
     }
 }

@@ -16,49 +16,49 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::calls::{Call, Origin, State};
-use super::connections::connection::Connection;
-use super::context::Context;
+use super::calls::{Call, CallOrigin, CallState};
+use super::connections::connection::ClientConnection;
+use super::context::ShardContext;
 use super::locks::{election, steps};
 use super::reads;
-use super::record::{Readings, meter};
-use super::request::{ConnectionScope, Next, Request};
-use super::services::{self, Freshness, Handler, auth, lease};
+use super::record::{CounterReadings, meter};
+use super::request::{ConnectionScope, NextAction, IncomingRequest};
+use super::services::{self, ViewFreshness, RpcHandler, auth, lease};
 use super::superseded;
-use etchd_protocol::session::Meta;
-use etchd_sequencer::node::{FromSequencer, Install, Reply, SequencerRequest, View};
+use etchd_protocol::session::RequestMetadata;
+use etchd_sequencer::node::{FromSequencer, InstallPhase, SequencerReply, SequencerRequest, View};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
 use etchd_state::credentials::CredentialResult;
 use etchd_stdx::limits;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 
 /// Starts a single-message request, or makes it wait for a leader or for ReadIndex.
-pub(super) fn begin(request: &mut Request<'_>) {
+pub(super) fn begin(request: &mut IncomingRequest<'_>) {
     let (origin, view, message) = (request.origin(), request.view(), request.message);
     if request.meta.require_leader && view.leader == 0 {
-        let call = request.suspend(|message, meta| State::NoLeader { message, meta });
+        let call = request.suspend(|message, meta| CallState::NoLeader { message, meta });
         return request.scope().connection.waiting_for_leader.push_back(call);
     }
     if view.local_read_ok {
         return run(request);
     }
     let freshness = match services::handler(origin.rpc) {
-        Handler::Read(_, freshness) => freshness(message, request.config().txn_ops_max),
-        Handler::Call(_) | Handler::Stream(..) => Freshness::ANY,
+        RpcHandler::Read(_, freshness) => freshness(message, request.config().txn_ops_max),
+        RpcHandler::Call(_) | RpcHandler::Stream(..) => ViewFreshness::ANY,
     };
-    if let (Freshness::Revision(revision), false) = (freshness, request.is_ahead()) {
+    if let (ViewFreshness::Revision(revision), false) = (freshness, request.is_ahead()) {
         let may_catch_up = revision > view.kv.revision() && view.leader != 0 && !view.is_left_behind;
         return if may_catch_up { wait_for_revision(request) } else { run(request) };
     }
-    if view.rejects_clients() && freshness == Freshness::Linearizable {
+    if view.rejects_clients() && freshness == ViewFreshness::Linearizable {
         let rejection = learner_rejection(view, &request.meta);
         return request.without_admission().end(&rejection);
     }
     let meta = std::mem::take(&mut request.meta);
-    let mut call = Call::new(origin, State::ReadIndex { message: message.clone(), meta });
+    let mut call = Call::new(origin, CallState::ReadIndex { message: message.clone(), meta });
     let ConnectionScope { context, connection, .. } = request.scope();
     connection.charge(&mut call);
     let key = context.calls.insert(call);
@@ -68,7 +68,7 @@ pub(super) fn begin(request: &mut Request<'_>) {
 /// The status with which a learner rejects a request. A shadow stays in the member list for days, and gateway
 /// clients such as Patroni fail over only after `Unavailable`. etcd's gRPC client fails over only after the usual
 /// learner error.
-pub(super) fn learner_rejection(view: &View, meta: &Meta) -> Status {
+pub(super) fn learner_rejection(view: &View, meta: &RequestMetadata) -> Status {
     if view.verdict.is_some() && meta.is_json {
         status::LEARNER_UNAVAILABLE
     } else {
@@ -77,9 +77,9 @@ pub(super) fn learner_rejection(view: &View, meta: &Meta) -> Status {
 }
 
 /// Makes a serializable read wait for one ReadIndex, but no longer than an election timeout.
-fn wait_for_revision(request: &mut Request<'_>) {
+fn wait_for_revision(request: &mut IncomingRequest<'_>) {
     let election_timeout = request.config().leaderless_max / limits::raft::LEADERLESS_ELECTIONS_MAX;
-    let call = request.suspend(|message, meta| State::Early { message, meta });
+    let call = request.suspend(|message, meta| CallState::Early { message, meta });
     let (origin, context) = (request.origin(), request.scope().context);
     context.early_reads.add(call, context.now + election_timeout);
     context.catch_up(origin);
@@ -90,7 +90,7 @@ pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call) {
     scope.connection.take_up(&mut call);
     let mut to = scope.responder(call.origin);
     match call.state {
-        State::Early { message, meta } => run(&mut Request::new(to, meta, &message)),
+        CallState::Early { message, meta } => run(&mut IncomingRequest::new(to, meta, &message)),
         state => services::resume(&mut to, state),
     }
 }
@@ -99,9 +99,9 @@ pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call) {
 ///
 /// A backlogged session emits no new calls. But one ReadIndex or election releases many earlier calls at once, and
 /// their responses would all be queued.
-fn run(request: &mut Request<'_>) {
+fn run(request: &mut IncomingRequest<'_>) {
     if request.scope().connection.session.is_backlogged() {
-        let call = request.suspend(|message, meta| State::Waiting { message, meta });
+        let call = request.suspend(|message, meta| CallState::Waiting { message, meta });
         return request.scope().connection.deferred.push_back(call);
     }
     let (origin, message) = (request.origin(), request.message);
@@ -114,14 +114,14 @@ fn run(request: &mut Request<'_>) {
     }
 }
 
-fn readings(request: &mut Request<'_>) -> Readings {
+fn readings(request: &mut IncomingRequest<'_>) -> CounterReadings {
     let ConnectionScope { context, connection, .. } = request.scope();
     let (units, proposed_bytes) = (context.scheduler.work.used(), context.sequencer.in_flight.payload_bytes);
-    Readings { unsent_bytes: connection.session.unsent_bytes(), units, proposed_bytes }
+    CounterReadings { unsent_bytes: connection.session.unsent_bytes(), units, proposed_bytes }
 }
 
-fn call_handler(request: &mut Request<'_>) {
-    let (Handler::Call(handle) | Handler::Read(handle, _)) = services::handler(request.origin().rpc) else {
+fn call_handler(request: &mut IncomingRequest<'_>) {
+    let (RpcHandler::Call(handle) | RpcHandler::Read(handle, _)) = services::handler(request.origin().rpc) else {
         unreachable!("streams of requests do not come here")
     };
     let (rpc, view) = (request.origin().rpc, request.view());
@@ -130,7 +130,7 @@ fn call_handler(request: &mut Request<'_>) {
     let is_stale = view.is_left_behind
         && !view.is_learner
         && !matches!(rpc, Rpc::Hash | Rpc::HashKV | Rpc::Snapshot | Rpc::UsageSize);
-    let lacks_data = (is_stale || view.install == Install::NoData)
+    let lacks_data = (is_stale || view.install == InstallPhase::NoData)
         && services::reads_keys(rpc, request.message, request.config().txn_ops_max);
     // The request may have waited since it was checked.
     let result = superseded::check(rpc, view)
@@ -138,16 +138,16 @@ fn call_handler(request: &mut Request<'_>) {
     let (meta, message) = (std::mem::take(&mut request.meta), request.message);
     let to = request.without_admission();
     match result.map(|handled| handled.next()) {
-        Ok(Next::Nothing) => {}
-        Ok(Next::Read(state)) => reads::begin(to, state, meta, message),
-        Ok(Next::WaitForTurn) => to.wait_for_turn(meta, message.clone()),
+        Ok(NextAction::Nothing) => {}
+        Ok(NextAction::Read(state)) => reads::begin(to, state, meta, message),
+        Ok(NextAction::WaitForTurn) => to.wait_for_turn(meta, message.clone()),
         Err(status) => to.end(&status),
     }
     to.context.recorder.offer_key(&to.origin, &mut to.context.calls, || meter::key_of(rpc, message));
 }
 
 /// Accepts a message on the request stream whose call is `stream`. It is handled now or after ReadIndex, in order.
-pub(super) fn take_message(scope: &mut ConnectionScope<'_>, stream: Key, message: Bytes) {
+pub(super) fn take_message(scope: &mut ConnectionScope<'_>, stream: SlabKey, message: Bytes) {
     let Some(call) = scope.context.calls.get(stream) else { return };
     let (origin, has_waiting) = (call.origin, call.messages_waiting > 0);
     scope.context.recorder.received(&origin, scope.connection, message.len());
@@ -159,7 +159,7 @@ pub(super) fn take_message(scope: &mut ConnectionScope<'_>, stream: Key, message
     let ConnectionScope { context, connection, .. } = scope;
     // Hold further messages until this one has been handled.
     connection.session.hold_messages(origin.stream);
-    let mut call = Call::new(origin, State::Message { message, of: stream });
+    let mut call = Call::new(origin, CallState::Message { message, of: stream });
     connection.charge(&mut call);
     let key = context.calls.insert(call);
     context.calls.get_mut(stream).expect("it was found above").messages_waiting += 1;
@@ -168,12 +168,12 @@ pub(super) fn take_message(scope: &mut ConnectionScope<'_>, stream: Key, message
 
 /// Handles a message that has waited for ReadIndex. If ReadIndex failed and the token may still be valid, the
 /// stream ends with that failure. Clients then reopen it, whereas they abandon a watch whose token is rejected.
-fn resume_with_message(scope: &mut ConnectionScope<'_>, stream: Key, message: &Bytes, reply: &Reply) {
+fn resume_with_message(scope: &mut ConnectionScope<'_>, stream: SlabKey, message: &Bytes, reply: &SequencerReply) {
     let Some(call) = scope.context.calls.get_mut(stream) else { return };
     call.messages_waiting -= 1;
     let (is_last, id) = (call.messages_waiting == 0, call.origin.stream);
     let mut request = stream_request(scope, stream, message);
-    if let (Reply::Rejected(rejection), true) = (reply, request.is_ahead()) {
+    if let (SequencerReply::Rejected(rejection), true) = (reply, request.is_ahead()) {
         return scope.context.end_stream(scope.connection, stream, &rejection.status());
     }
     handle_message(&mut request, stream);
@@ -184,23 +184,23 @@ fn resume_with_message(scope: &mut ConnectionScope<'_>, stream: Key, message: &B
 
 /// The request for one message of a stream. Each message is authorized again, because permissions may have
 /// changed. Only a keepalive stream authenticates once.
-fn stream_request<'a>(scope: &'a mut ConnectionScope<'_>, stream: Key, message: &'a Bytes) -> Request<'a> {
+fn stream_request<'a>(scope: &'a mut ConnectionScope<'_>, stream: SlabKey, message: &'a Bytes) -> IncomingRequest<'a> {
     let call = scope.context.calls.get(stream).expect("the stream is there");
-    let (State::Watch { meta, .. } | State::KeepAlive { meta, .. }) = &call.state else {
+    let (CallState::Watch { meta, .. } | CallState::KeepAlive { meta, .. }) = &call.state else {
         unreachable!("only streams of requests have messages")
     };
-    let (meta, origin) = (meta.clone(), Origin { begun: scope.context.now, ..call.origin });
+    let (meta, origin) = (meta.clone(), CallOrigin { begun: scope.context.now, ..call.origin });
     match &call.state {
-        State::KeepAlive { user: Some(user), .. } if scope.view.auth.is_enabled() => {
+        CallState::KeepAlive { user: Some(user), .. } if scope.view.auth.is_enabled() => {
             let user = Arc::clone(user);
-            Request::of_user(scope.responder(origin), meta, message, &user)
+            IncomingRequest::of_user(scope.responder(origin), meta, message, &user)
         }
-        _ => Request::new(scope.responder(origin), meta, message),
+        _ => IncomingRequest::new(scope.responder(origin), meta, message),
     }
 }
 
-fn handle_message(request: &mut Request<'_>, stream: Key) {
-    let Handler::Stream(_, handle) = services::handler(request.origin().rpc) else {
+fn handle_message(request: &mut IncomingRequest<'_>, stream: SlabKey) {
+    let RpcHandler::Stream(_, handle) = services::handler(request.origin().rpc) else {
         unreachable!("only streams of requests have messages")
     };
     if let Err(status) = handle(request, stream) {
@@ -217,10 +217,10 @@ pub(super) fn resume_deferred(scope: &mut ConnectionScope<'_>) {
         let Some(mut call) = key.and_then(|key| scope.context.calls.remove(key)) else { continue };
         scope.connection.take_up(&mut call);
         scope.context.scheduler.work.charge(limits::slice::EVENT_UNITS);
-        if let State::Waiting { message, meta } = call.state {
-            run(&mut Request::new(scope.responder(call.origin), meta, &message));
+        if let CallState::Waiting { message, meta } = call.state {
+            run(&mut IncomingRequest::new(scope.responder(call.origin), meta, &message));
         } else {
-            let mut work = Work::fetching(limits::slice::READ_BEGIN_UNITS);
+            let mut work = WorkBudget::fetching(limits::slice::READ_BEGIN_UNITS);
             reads::resume(scope, call, &mut work);
             scope.context.scheduler.work.charge(work.used());
         }
@@ -238,11 +238,11 @@ pub(super) fn begin_with_leader(scope: &mut ConnectionScope<'_>) {
         scope.connection.waiting_for_leader.pop_front();
         let Some(mut call) = scope.context.calls.remove(key) else { continue };
         scope.connection.take_up(&mut call);
-        let State::NoLeader { message, meta } = call.state else {
+        let CallState::NoLeader { message, meta } = call.state else {
             unreachable!("only such calls are in the queue")
         };
         scope.context.scheduler.work.charge(limits::slice::EVENT_UNITS);
-        begin(&mut Request::new(scope.responder(call.origin), meta, &message));
+        begin(&mut IncomingRequest::new(scope.responder(call.origin), meta, &message));
     }
 }
 
@@ -258,10 +258,10 @@ pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
         scope.connection.long_responses.waiting.pop_front();
         let Some(mut call) = scope.context.calls.remove(key) else { continue };
         scope.connection.take_up(&mut call);
-        let State::Waiting { message, meta } = call.state else {
+        let CallState::Waiting { message, meta } = call.state else {
             unreachable!("only such calls are in the queue")
         };
-        run(&mut Request::new(scope.responder(call.origin), meta, &message));
+        run(&mut IncomingRequest::new(scope.responder(call.origin), meta, &message));
     }
 }
 
@@ -276,8 +276,8 @@ pub(super) fn end_late_turn(scope: &mut ConnectionScope<'_>, now: Monotonic) {
 
 /// Handles the sequencer's reply for a call, whose connection may have closed.
 pub(super) fn take_reply(
-    context: &mut Context,
-    mut connection: Option<&mut Connection>,
+    context: &mut ShardContext,
+    mut connection: Option<&mut ClientConnection>,
     view: &View,
     call: &mut Call,
     message: FromSequencer,
@@ -296,7 +296,7 @@ pub(super) fn take_reply(
         return;
     }
     let is_proposal = call.in_flight.payload > 0;
-    let is_lost = matches!(&reply, Reply::Rejected(rejection) if rejection.is_loss());
+    let is_lost = matches!(&reply, SequencerReply::Rejected(rejection) if rejection.is_loss());
     let mut has_client = false;
     if let Some(connection) = connection {
         has_client = !connection.take_given_up(call.origin.stream);
@@ -308,28 +308,28 @@ pub(super) fn take_reply(
 }
 
 /// Resumes a call with the sequencer's reply.
-fn handle_reply(scope: &mut ConnectionScope<'_>, call: &mut Call, reply: Reply) {
-    if let State::Renewal { lease, of, header } = call.state {
+fn handle_reply(scope: &mut ConnectionScope<'_>, call: &mut Call, reply: SequencerReply) {
+    if let CallState::Renewal { lease, of, header } = call.state {
         return lease::respond_to_keepalive(scope, of, lease, header, &reply);
     }
     scope.connection.release(call);
-    if matches!(call.state, State::Members { .. }) {
+    if matches!(call.state, CallState::Members { .. }) {
         scope.connection.calls.remove(&call.origin.stream);
     }
-    if matches!(call.state, State::Contender(_)) {
-        let State::Contender(contender) = std::mem::replace(&mut call.state, State::Requested) else {
+    if matches!(call.state, CallState::Contender(_)) {
+        let CallState::Contender(contender) = std::mem::replace(&mut call.state, CallState::Requested) else {
             return;
         };
         if let Some(call) = steps::handle_reply(scope, call.origin, contender, reply) {
-            reads::resume(scope, call, &mut Work::fetching(limits::slice::READ_BEGIN_UNITS));
+            reads::resume(scope, call, &mut WorkBudget::fetching(limits::slice::READ_BEGIN_UNITS));
         }
         return;
     }
-    if let State::Message { message, of } = &call.state {
+    if let CallState::Message { message, of } = &call.state {
         return resume_with_message(scope, *of, message, &reply);
     }
-    if let (State::ReadIndex { message, meta }, Reply::ReadIndex) = (&mut call.state, &reply) {
-        return run(&mut Request::new(scope.responder(call.origin), std::mem::take(meta), message));
+    if let (CallState::ReadIndex { message, meta }, SequencerReply::ReadIndex) = (&mut call.state, &reply) {
+        return run(&mut IncomingRequest::new(scope.responder(call.origin), std::mem::take(meta), message));
     }
     services::respond(&mut scope.responder(call.origin), &mut call.state, reply);
 }
@@ -344,14 +344,14 @@ pub(super) fn handle_job_done(scope: &mut ConnectionScope<'_>, mut call: Call, r
 }
 
 /// Resumes sending for a call whose stream was full and has space again.
-pub(super) fn handle_space(scope: &mut ConnectionScope<'_>, key: Key) {
+pub(super) fn handle_space(scope: &mut ConnectionScope<'_>, key: SlabKey) {
     match scope.context.calls.get(key).map(|call| &call.state) {
-        Some(State::Watch { .. }) => services::watch::deliver_and_pace(scope, key),
-        Some(State::KeepAlive { .. }) => {
+        Some(CallState::Watch { .. }) => services::watch::deliver_and_pace(scope, key),
+        Some(CallState::KeepAlive { .. }) => {
             lease::pace(scope, key);
         }
-        Some(State::Observer(_)) => election::handle_space(scope, key),
-        Some(State::RangeStream(_) | State::Snapshot(_) | State::Responding(_)) => {
+        Some(CallState::Observer(_)) => election::handle_space(scope, key),
+        Some(CallState::RangeStream(_) | CallState::Snapshot(_) | CallState::Responding(_)) => {
             scope.context.calls.read_in_turn(key);
         }
         _ => {}

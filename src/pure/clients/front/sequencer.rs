@@ -8,9 +8,9 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use etchd_sequencer::node::{Rejection, Reply, SequencerRequest, Ticket, ToSequencer};
+use etchd_sequencer::node::{RequestRejection, SequencerReply, SequencerRequest, Ticket, ToSequencer};
 use etchd_stdx::limits::request::{PROPOSAL_BYTES_OUTSTANDING_MAX, PROPOSALS_OUTSTANDING_MAX};
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 
 /// The request number in tickets that belong to no call. No call has this number.
 const OF_NO_CALL: u64 = u64::MAX;
@@ -66,7 +66,7 @@ pub(super) struct SequencerLink {
     /// Requests that their clients have abandoned, for the next notice.
     given_up: Vec<Ticket>,
     /// Results of [`SequencerLink::begin_read_index`], in request order.
-    read_indexes: VecDeque<Result<(), Rejection>>,
+    read_indexes: VecDeque<Result<(), RequestRejection>>,
 }
 
 impl SequencerLink {
@@ -84,12 +84,12 @@ impl SequencerLink {
     }
 
     /// Sends a request for a call, whose key becomes the ticket.
-    pub(super) fn send_request(&mut self, call: Key, request: SequencerRequest, bytes: InFlightBytes) {
+    pub(super) fn send_request(&mut self, call: SlabKey, request: SequencerRequest, bytes: InFlightBytes) {
         self.in_flight.add(bytes);
         self.requests.push_back(ToSequencer { ticket: self.ticket(call), request });
     }
 
-    fn ticket(&self, call: Key) -> Ticket {
+    fn ticket(&self, call: SlabKey) -> Ticket {
         Ticket { shard: self.shard, request: call.to_u64() }
     }
 
@@ -107,12 +107,12 @@ impl SequencerLink {
     }
 
     /// The next result of [`SequencerLink::begin_read_index`].
-    pub(super) fn poll_read_index(&mut self) -> Option<Result<(), Rejection>> {
+    pub(super) fn poll_read_index(&mut self) -> Option<Result<(), RequestRejection>> {
         self.read_indexes.pop_front()
     }
 
     /// Records that the client has abandoned this call's proposal, keepalive or membership change.
-    pub(super) fn give_up(&mut self, call: Key) {
+    pub(super) fn give_up(&mut self, call: SlabKey) {
         self.given_up.push(self.ticket(call));
     }
 
@@ -137,16 +137,16 @@ impl SequencerLink {
     }
 
     /// The call that waits for the reply with this ticket, or `None` if the ticket belongs to no call.
-    pub(super) fn call_of(ticket: Ticket) -> Option<Key> {
-        (ticket.request != OF_NO_CALL).then(|| Key::from_u64(ticket.request))
+    pub(super) fn call_of(ticket: Ticket) -> Option<SlabKey> {
+        (ticket.request != OF_NO_CALL).then(|| SlabKey::from_u64(ticket.request))
     }
 
     /// Handles a reply that belongs to no call.
-    pub(super) fn handle_reply(&mut self, reply: &Reply) {
+    pub(super) fn handle_reply(&mut self, reply: &SequencerReply) {
         self.in_flight.remove(InFlightBytes::default());
         match reply {
-            Reply::ReadIndex => self.read_indexes.push_back(Ok(())),
-            Reply::Rejected(rejection) => self.read_indexes.push_back(Err(*rejection)),
+            SequencerReply::ReadIndex => self.read_indexes.push_back(Ok(())),
+            SequencerReply::Rejected(rejection) => self.read_indexes.push_back(Err(*rejection)),
             _ => self.is_notifying = false,
         }
     }

@@ -3,11 +3,11 @@
 //! They get a status that makes them try another member. An operator can still examine the member, and save
 //! the writes that only it has.
 
-use super::calls::Calls;
+use super::calls::CallTable;
 use etchd_sequencer::node::View;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 
 /// Checks whether this member may serve an RPC. With authentication, a snapshot needs a login first.
 #[inline]
@@ -20,6 +20,6 @@ pub(super) fn check(rpc: Rpc, view: &View) -> Result<(), Status> {
 
 /// The calls that would otherwise stay open: watches, keepalive streams, lock waiters and observers.
 #[cold]
-pub(super) fn endless_calls(calls: &Calls) -> Vec<Key> {
+pub(super) fn endless_calls(calls: &CallTable) -> Vec<SlabKey> {
     calls.iter().filter(|(_, call)| call.is_endless()).map(|(key, _)| key).collect()
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::calls::State;
+use super::calls::CallState;
 use super::services::watch::REFILL_PARTS;
 use super::*;
 use crate::watch::HubConfig;
@@ -12,7 +12,7 @@ use etchd_protocol::session::{self, MemoryPurpose, Transmit};
 use etchd_protocol::wire::grpc::request;
 use etchd_protocol::wire::h2::frame::kind;
 use etchd_protocol::wire::h2::testkit::{data, frames, headers, hello, raw, window_update};
-use etchd_sequencer::node::{Reply, SequencerRequest};
+use etchd_sequencer::node::{SequencerReply, SequencerRequest};
 use etchd_state::api::codec::encode;
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::api::requests::{PutRequest, RangeRequest, RequestOp, TxnRequest};
@@ -20,11 +20,11 @@ use etchd_state::api::responses::{AlarmMember, LeaseKeepAliveResponse, ResponseH
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::Code;
 use etchd_state::apply::alarms::kind as alarm;
-use etchd_state::apply::{Alarms, Outcome, ReadState, TxnRun};
+use etchd_state::apply::{Alarms, ApplyOutcome, ReadState, TxnRun};
 use etchd_state::lease::LeaseTable;
 use etchd_stdx::slab::Slab;
 use etchd_stdx::types::{LogIndex, Term};
-use etchd_stdx::work::Step;
+use etchd_stdx::work::SliceStep;
 use etchd_store::mvcc::Store;
 
 mod admission;
@@ -43,16 +43,16 @@ mod slow_log;
 mod snapshots;
 mod streams;
 
-fn front() -> Front {
-    Front::new(config())
+fn front() -> ClientFrontend {
+    ClientFrontend::new(config())
 }
 
-fn config() -> Config {
-    Config {
+fn config() -> FrontConfig {
+    FrontConfig {
         listeners: Vec::new(),
         shard: 0,
         shards: 1,
-        session: session::Config::new(resolve),
+        session: session::SessionConfig::new(resolve),
         cluster_id: 1,
         member_id: 2,
         has_gateway: true,
@@ -111,7 +111,7 @@ fn view(store: &mut Store) -> View {
         hashes: Arc::default(),
         db_bytes: 0,
         db_bytes_in_use: 0,
-        settings: etchd_sequencer::node::Settings::STANDARD,
+        settings: etchd_sequencer::node::RuntimeSettings::STANDARD,
         others_wrote_at: None,
         marks: Default::default(),
         lock_rules: etchd_consensus::peers::LockRules::EntersAgain,
@@ -123,7 +123,7 @@ fn view(store: &mut Store) -> View {
 }
 
 /// Runs one turn with its long reads. Returns true if more is left.
-fn turn(front: &mut Front, view: &View, now: Monotonic) -> bool {
+fn turn(front: &mut ClientFrontend, view: &View, now: Monotonic) -> bool {
     let has_more = front.turn(view, now);
     front.read(view);
     has_more || front.is_reading()
@@ -171,13 +171,13 @@ fn a_chunk_in_flight_pins_its_revision() {
     let now = Monotonic(1_000_000_000);
     let (mut front, mut keys) = (front(), Slab::default());
     let connection = keys.insert(());
-    front.handle_accepted(connection, 0, Peer::default(), now);
+    front.handle_accepted(connection, 0, RemotePeer::default(), now);
     front.handle_bytes(connection, &hello(&[]), &view, now);
     let query = request(1, "/etcdserverpb.KV/RangeStream", [b"k", b"l"], revision);
     front.handle_bytes(connection, &query, &view, now);
-    let chunk = |front: &Front| {
+    let chunk = |front: &ClientFrontend| {
         let read = front.context.calls.iter().find_map(|(_, call)| match &call.state {
-            State::RangeStream(read) => Some((read.sent(), read.pinned())),
+            CallState::RangeStream(read) => Some((read.sent(), read.pinned())),
             _ => None,
         });
         read.expect("the stream goes on")
@@ -208,12 +208,12 @@ fn a_chunk_in_flight_pins_its_revision() {
 /// One shard with its clients in virtual time. The sockets accept everything, and the test decides what the
 /// clients do.
 struct World {
-    front: Front,
+    front: ClientFrontend,
     view: View,
     keys: Slab<()>,
     now: Monotonic,
     /// The bytes that each connection was sent, and whether it was closed.
-    sent: std::collections::BTreeMap<Key, (Vec<u8>, bool)>,
+    sent: std::collections::BTreeMap<SlabKey, (Vec<u8>, bool)>,
 }
 
 impl World {
@@ -234,20 +234,20 @@ impl World {
         }
     }
 
-    fn connect(&mut self) -> Key {
+    fn connect(&mut self) -> SlabKey {
         let key = self.keys.insert(());
-        self.front.handle_accepted(key, 0, Peer::default(), self.now);
+        self.front.handle_accepted(key, 0, RemotePeer::default(), self.now);
         self.sent.insert(key, (Vec::new(), false));
         self.send(key, &hello(&[]));
         key
     }
 
-    fn send(&mut self, key: Key, bytes: &[u8]) {
+    fn send(&mut self, key: SlabKey, bytes: &[u8]) {
         self.front.handle_bytes(key, bytes, &self.view, self.now);
         self.settle();
     }
 
-    fn get(&mut self, key: Key, stream: u32, name: &[u8]) {
+    fn get(&mut self, key: SlabKey, stream: u32, name: &[u8]) {
         self.send(key, &request(stream, "/etcdserverpb.KV/Range", [name, b""], 0));
     }
 
@@ -264,19 +264,19 @@ impl World {
             transmit.clear();
             match self.front.poll_outgoing(&mut transmit, &mut usize::MAX.clone()) {
                 None => return,
-                Some(Outgoing::Send(key)) => {
+                Some(ConnectionAction::Send(key)) => {
                     let sent = &mut self.sent.get_mut(&key).expect("it is connected").0;
                     transmit.slices().for_each(|slice| sent.extend_from_slice(slice));
                     self.front.handle_sent(key, &self.view, self.now);
                 }
-                Some(Outgoing::Close(key)) => self.sent.get_mut(&key).expect("it is connected").1 = true,
-                Some(Outgoing::PauseReceive(_) | Outgoing::ResumeReceive(_)) => {}
+                Some(ConnectionAction::Close(key)) => self.sent.get_mut(&key).expect("it is connected").1 = true,
+                Some(ConnectionAction::PauseReceive(_) | ConnectionAction::ResumeReceive(_)) => {}
             }
         }
     }
 
     /// The streams that have ended.
-    fn ended(&self, client: Key) -> Vec<u32> {
+    fn ended(&self, client: SlabKey) -> Vec<u32> {
         let all = frames(&self.sent[&client].0);
         all.iter().filter(|frame| frame.ends()).map(|frame| frame.stream).collect()
     }
@@ -301,14 +301,14 @@ impl World {
     /// Replies to all pending lease renewals.
     fn respond_to_requests(&mut self) {
         while let Some(request) = self.front.poll_request() {
-            let reply = FromSequencer::new(request.ticket, Reply::Renewed(5));
+            let reply = FromSequencer::new(request.ticket, SequencerReply::Renewed(5));
             self.front.handle_reply(reply, &self.view);
             self.settle();
         }
     }
 
     /// The number of bytes by which a stream's window was enlarged since the last call.
-    fn take_windows(&mut self, key: Key, stream: u32) -> usize {
+    fn take_windows(&mut self, key: SlabKey, stream: u32) -> usize {
         let sent = &mut self.sent.get_mut(&key).expect("it is connected").0;
         let all = frames(sent)
             .into_iter()
@@ -322,16 +322,16 @@ impl World {
         sum
     }
 
-    fn resets(&self, key: Key) -> Vec<u32> {
+    fn resets(&self, key: SlabKey) -> Vec<u32> {
         let all = frames(&self.sent[&key].0);
         all.iter().filter(|frame| frame.kind == kind::RST_STREAM).map(|frame| frame.stream).collect()
     }
 
-    fn is_closed(&self, key: Key) -> bool {
+    fn is_closed(&self, key: SlabKey) -> bool {
         self.sent[&key].1
     }
 
-    fn reached(&self, bound: Bound) -> u64 {
+    fn reached(&self, bound: ClientLimit) -> u64 {
         self.front.counters().bounds_reached()[bound as usize]
     }
 }
@@ -376,9 +376,9 @@ fn a_keepalive_is_given_up_with_its_stream() {
 fn a_proposal_has_failed_if_it_is_lost_or_its_client_has_left() {
     let mut world = World::new(usize::MAX);
     let client = world.connect();
-    let applied = || Reply::Applied(Outcome::Put { revision: 2, previous: None });
-    let lost = || Reply::Rejected(Rejection::TimedOut);
-    let full = || Reply::Rejected(Rejection::NoSpace);
+    let applied = || SequencerReply::Applied(ApplyOutcome::Put { revision: 2, previous: None });
+    let lost = || SequencerReply::Rejected(RequestRejection::TimedOut);
+    let full = || SequencerReply::Rejected(RequestRejection::NoSpace);
     let table = [
         (applied(), false, 0),
         (applied(), true, 1),
@@ -418,7 +418,7 @@ fn only_a_sole_voter_rejects_a_put_from_its_own_view_of_the_alarms() {
 #[test]
 fn a_slow_read_only_transaction_may_fail() {
     let mut world = World::new(1 << 20);
-    world.front = Front::new(config());
+    world.front = ClientFrontend::new(config());
     world.view.settings.slow_request = Duration::from_secs(1);
     world.view.local_read_ok = false;
     let client = world.connect();
@@ -430,7 +430,7 @@ fn a_slow_read_only_transaction_may_fail() {
     let waiting = world.front.poll_request().expect("others are to say who leads");
     world.now = world.now + Duration::from_secs(7);
     world.front.set_time(world.now);
-    let reply = FromSequencer::new(waiting.ticket, Reply::Rejected(Rejection::TimedOut));
+    let reply = FromSequencer::new(waiting.ticket, SequencerReply::Rejected(RequestRejection::TimedOut));
     world.front.handle_reply(reply, &world.view);
     world.settle();
     let responses = frames(&world.sent[&client].0).iter().filter(|frame| frame.ends()).count();
@@ -451,13 +451,13 @@ fn connections_that_hold_much_pay_when_memory_is_short() {
     }
     assert!(world.front.gauges().held_bytes > 100_000);
     world.get(greedy, 5, b"small");
-    assert_eq!((world.resets(greedy), world.reached(Bound::Memory)), (vec![5], 1));
+    assert_eq!((world.resets(greedy), world.reached(ClientLimit::Memory)), (vec![5], 1));
     world.get(good, 1, b"small");
     world.wait(limits::shard::STALLED_SECONDS_UNDER_MEMORY_PRESSURE - 1);
     assert!(!world.is_closed(greedy) && !world.is_closed(slow), "they have their time");
     world.wait(2 + 2 * limits::shard::STALL_CHECK_SECONDS);
     assert!(world.is_closed(greedy) && world.is_closed(slow) && !world.is_closed(good));
-    assert_eq!(world.reached(Bound::Stalled), 2);
+    assert_eq!(world.reached(ClientLimit::Stalled), 2);
     assert!(world.front.gauges().held_bytes < 50_000, "its memory is free");
     world.get(good, 3, b"small");
     let responses = frames(&world.sent[&good].0).iter().filter(|frame| frame.ends()).count();
@@ -467,15 +467,15 @@ fn connections_that_hold_much_pay_when_memory_is_short() {
 #[test]
 fn the_bound_of_a_shard_fits_its_container_and_its_longest_request() {
     for (limit_mib, body_mib, held_mib) in [(4_096, 4, 512), (128, 4, 64), (4_096, 800, 800)] {
-        let mut config = Config { memory_limit: limit_mib << 20, ..config() };
+        let mut config = FrontConfig { memory_limit: limit_mib << 20, ..config() };
         config.session.http_body_bytes_max = body_mib << 20;
         assert_eq!(config.held_bytes_max(), held_mib << 20);
     }
     let mut world =
-        World { front: Front::new(Config { memory_limit: 16 << 20, ..config() }), ..World::new(0) };
+        World { front: ClientFrontend::new(FrontConfig { memory_limit: 16 << 20, ..config() }), ..World::new(0) };
     let client = world.connect();
     (0..400).for_each(|put| world.send(client, &half_put(1 + 2 * put)));
-    assert!(world.reached(Bound::Memory) > 0 && world.front.gauges().held_bytes < 9 << 20);
+    assert!(world.reached(ClientLimit::Memory) > 0 && world.front.gauges().held_bytes < 9 << 20);
 }
 
 /// A client that sends something now and then is not disconnected because of its incomplete requests.
@@ -501,7 +501,7 @@ fn values_that_wait_take_no_memory_of_their_own() {
     assert!(world.front.gauges().held_bytes < 100_000, "{} bytes", world.front.gauges().held_bytes);
     let good = world.connect();
     world.get(good, 1, b"small");
-    assert_eq!((world.resets(good), world.resets(slow), world.reached(Bound::Memory)), (vec![], vec![], 0));
+    assert_eq!((world.resets(good), world.resets(slow), world.reached(ClientLimit::Memory)), (vec![], vec![], 0));
 }
 
 #[test]
@@ -546,7 +546,7 @@ fn stalled_clients_stay_when_there_is_memory() {
     world.get(slow, 1, b"large");
     world.wait(1_000);
     assert!(world.front.queues().session.unsent_bytes > 0 && !world.is_closed(slow));
-    assert_eq!((world.reached(Bound::Stalled), world.reached(Bound::Memory)), (0, 0));
+    assert_eq!((world.reached(ClientLimit::Stalled), world.reached(ClientLimit::Memory)), (0, 0));
 }
 
 /// A gRPC message.
@@ -625,14 +625,14 @@ fn a_keepalive_gets_a_response_with_the_revision_from_before_the_renewal() {
 
 /// Drains the output of all connections, like sockets that never block, and appends each stream's DATA to
 /// `received`.
-fn take_sent(front: &mut Front, view: &View, now: Monotonic, received: &mut BTreeMap<u32, Vec<u8>>) {
+fn take_sent(front: &mut ClientFrontend, view: &View, now: Monotonic, received: &mut BTreeMap<u32, Vec<u8>>) {
     let mut transmit = Transmit::new(limits::shard::SEND_BYTES_MAX, limits::shard::SEND_PIECES_MAX);
     while let Some(outgoing) = front.poll_outgoing(&mut transmit, &mut usize::MAX.clone()) {
-        let Outgoing::Send(key) = outgoing else { continue };
+        let ConnectionAction::Send(key) = outgoing else { continue };
         let (copied, parts) = transmit.take();
         let parts = parts.map(|part| match part {
-            session::Part::Copied(range) => copied[range].to_vec(),
-            session::Part::Piece(piece) => piece.as_slice().to_vec(),
+            session::TransmitPart::Copied(range) => copied[range].to_vec(),
+            session::TransmitPart::Piece(piece) => piece.as_slice().to_vec(),
         });
         let bytes = parts.collect::<Vec<_>>().concat();
         for frame in frames(&bytes).into_iter().filter(|frame| frame.kind == 0) {
@@ -651,7 +651,7 @@ fn stalled_watch_streams_hold_their_bound_and_miss_nothing() {
     let now = Monotonic(1_000_000_000);
     let (mut front, mut keys, mut store) = (front(), Slab::default(), Store::new(1));
     let connection = keys.insert(());
-    front.handle_accepted(connection, 0, Peer::default(), now);
+    front.handle_accepted(connection, 0, RemotePeer::default(), now);
     let mut view_now = view(&mut store);
     // The client's stream windows are zero, and its connection window is large.
     let preface = [hello(&[(4, 0)]), window_update(0, 1 << 30)].concat();
@@ -780,14 +780,14 @@ fn watches_beyond_the_bound_are_counted() {
     let (mut front, mut keys, mut store) = (front(), Slab::default(), Store::new(1));
     front.set_watches_elsewhere(limits::watch::WATCHES_MAX - 1);
     let connection = keys.insert(());
-    front.handle_accepted(connection, 0, Peer::default(), now);
+    front.handle_accepted(connection, 0, RemotePeer::default(), now);
     let view = view(&mut store);
     front.handle_bytes(connection, &hello(&[]), &view, now);
     let mut received = BTreeMap::new();
     for (stream, rejected) in [(1, 0), (3, 1), (5, 2)] {
         front.handle_bytes(connection, &watch(stream), &view, now);
         take_sent(&mut front, &view, now, &mut received);
-        assert_eq!(front.counters().bounds_reached()[Bound::Watches as usize], rejected);
+        assert_eq!(front.counters().bounds_reached()[ClientLimit::Watches as usize], rejected);
     }
     let text = |stream| String::from_utf8_lossy(&received[&stream]).into_owned();
     assert!(!text(1).contains("too many"));
@@ -797,9 +797,9 @@ fn watches_beyond_the_bound_are_counted() {
 
 /// A client of a key space of a thousand keys. Its windows are closed until [`Lister::open_windows`].
 struct Lister {
-    front: Front,
+    front: ClientFrontend,
     view: View,
-    connection: Key,
+    connection: SlabKey,
     now: Monotonic,
     received: BTreeMap<u32, Vec<u8>>,
 }
@@ -815,7 +815,7 @@ impl Lister {
         store.end_txn();
         let (view, mut front, now) = (view(&mut store), front(), Monotonic(1_000_000_000));
         let connection = Slab::default().insert(());
-        front.handle_accepted(connection, 0, Peer::default(), now);
+        front.handle_accepted(connection, 0, RemotePeer::default(), now);
         front.handle_bytes(connection, &hello(&[(4, 0)]), &view, now);
         Lister { front, view, connection, now, received: BTreeMap::new() }
     }
@@ -902,7 +902,7 @@ fn gets_that_arrive_together_get_responses_like_single_ones() {
     store.put(b"k010001.long", b"newer", 0);
     store.end_txn();
     let ticket = waiting.front.poll_request().expect("the first get waits").ticket;
-    waiting.front.handle_reply(FromSequencer::new(ticket, Reply::ReadIndex), &view(&mut store));
+    waiting.front.handle_reply(FromSequencer::new(ticket, SequencerReply::ReadIndex), &view(&mut store));
     waiting.turn();
     assert!(waiting.received[&1].windows(5).any(|part| part == b"newer"));
 }
@@ -915,7 +915,7 @@ fn a_long_response_for_nobody_is_dropped() {
     lister.list(1);
     let requested = lister.front.poll_request().expect("the read waits for ReadIndex");
     lister.send(&raw(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
-    lister.front.handle_reply(FromSequencer::new(requested.ticket, Reply::ReadIndex), &lister.view);
+    lister.front.handle_reply(FromSequencer::new(requested.ticket, SequencerReply::ReadIndex), &lister.view);
     while lister.front.is_reading() {
         lister.turn();
     }
@@ -931,8 +931,8 @@ fn lists_that_nobody_takes_wait_and_short_reads_do_not() {
     let kept = lister.held(MemoryPurpose::LongResponses);
     let (max, one) =
         (limits::account::RESPONSES_BYTES_MAX / 2, LISTED * 2 * size_of::<etchd_store::mvcc::RecordRef>());
-    let waiting = |front: &Front| {
-        front.context.calls.iter().filter(|(_, call)| matches!(call.state, State::Waiting { .. })).count()
+    let waiting = |front: &ClientFrontend| {
+        front.context.calls.iter().filter(|(_, call)| matches!(call.state, CallState::Waiting { .. })).count()
     };
     assert!((max / 4..max + one).contains(&kept), "{kept}");
     assert!(waiting(&lister.front) > LISTS as usize / 2, "{}", waiting(&lister.front));
@@ -1007,12 +1007,12 @@ fn the_long_response_of_a_transaction_is_made_in_later_turns() {
     let ticket = lister.front.poll_request().expect("it is proposed").ticket;
     let kv = &lister.view.kv;
     let mut state = ReadState { view: kv, revision: kv.revision(), compact_revision: kv.compact_revision() };
-    let Step::Done(Ok(response)) = TxnRun::new(lists).step(&mut state, &mut Work::new(u32::MAX)) else {
+    let SliceStep::Done(Ok(response)) = TxnRun::new(lists).step(&mut state, &mut WorkBudget::new(u32::MAX)) else {
         panic!("the lists are read");
     };
     lister
         .front
-        .handle_reply(FromSequencer::new(ticket, Reply::Applied(Outcome::Txn(response))), &lister.view);
+        .handle_reply(FromSequencer::new(ticket, SequencerReply::Applied(ApplyOutcome::Txn(response))), &lister.view);
     let mut turns = 0;
     while lister.front.is_reading() {
         lister.turn();
@@ -1068,10 +1068,10 @@ fn input_that_waits_is_taken_before_more_is_received() {
             let mut transmit = Transmit::new(limits::shard::SEND_BYTES_MAX, limits::shard::SEND_PIECES_MAX);
             while let Some(outgoing) = lister.front.poll_outgoing(&mut transmit, &mut usize::MAX.clone()) {
                 match outgoing {
-                    Outgoing::Send(_) => sends += 1,
-                    Outgoing::PauseReceive(_) => is_paused = true,
-                    Outgoing::ResumeReceive(_) => is_paused = false,
-                    Outgoing::Close(_) => unreachable!("it is refused, not cut"),
+                    ConnectionAction::Send(_) => sends += 1,
+                    ConnectionAction::PauseReceive(_) => is_paused = true,
+                    ConnectionAction::ResumeReceive(_) => is_paused = false,
+                    ConnectionAction::Close(_) => unreachable!("it is refused, not cut"),
                 }
                 transmit.take();
             }
@@ -1082,6 +1082,6 @@ fn input_that_waits_is_taken_before_more_is_received() {
         }
         held = held.max(lister.front.gauges().held_bytes);
     }
-    assert!(lister.front.counters().bounds_reached()[Bound::Streams as usize] > 100, "it asks for too much");
+    assert!(lister.front.counters().bounds_reached()[ClientLimit::Streams as usize] > 100, "it asks for too much");
     assert!(held < 8 << 20, "{held}");
 }

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::calls::snapshot_space::{Space, must_abort};
-use crate::watch::{Hub, StreamKey};
+use super::calls::snapshot_space::{FreeSpace, must_abort};
+use crate::watch::{WatchHub, StreamKey};
 use etchd_sequencer::node::View;
 use etchd_stdx::limits::pinned::WATCH_STALL_SECONDS;
 use etchd_stdx::time::Monotonic;
@@ -16,12 +16,12 @@ use etchd_stdx::time::Monotonic;
 /// The state tracked while watchers keep compacted revisions.
 pub(super) struct WatchPins {
     /// The peak free space.
-    most_space: Space,
-    readers: BTreeMap<StreamKey, Reader>,
+    most_space: FreeSpace,
+    readers: BTreeMap<StreamKey, ReaderProgress>,
     pub(super) next_check: Monotonic,
 }
 
-struct Reader {
+struct ReaderProgress {
     /// The number of messages that the hub has sent, and the bytes of them that the client has not read. The
     /// second number shows progress within a large message.
     position: (u64, usize),
@@ -31,18 +31,18 @@ struct Reader {
 
 impl WatchPins {
     pub(super) fn new(view: &View, now: Monotonic) -> WatchPins {
-        WatchPins { most_space: Space::of(view), readers: BTreeMap::new(), next_check: now }
+        WatchPins { most_space: FreeSpace::of(view), readers: BTreeMap::new(), next_check: now }
     }
 
     /// Releases the pins that exceed a limit.
     pub(super) fn check(
         &mut self,
-        hub: &mut Hub,
+        hub: &mut WatchHub,
         view: &View,
         now: Monotonic,
         mut unsent_bytes: impl FnMut(StreamKey) -> usize,
     ) {
-        let space = Space::of(view);
+        let space = FreeSpace::of(view);
         self.most_space.raise_to(space);
         if must_abort(self.most_space, space, Duration::MAX) {
             return hub.release_compacted(&view.kv);
@@ -57,7 +57,7 @@ impl WatchPins {
             let stalled = before.get(&stream).filter(|reader| reader.position == position);
             let stalled_seconds = stalled.map_or(0, |reader| reader.stalled_seconds + 1);
             if stalled_seconds < WATCH_STALL_SECONDS {
-                self.readers.insert(stream, Reader { position, stalled_seconds });
+                self.readers.insert(stream, ReaderProgress { position, stalled_seconds });
             } else {
                 hub.release_pin(stream);
             }

@@ -5,37 +5,37 @@
 
 use hashbrown::HashMap;
 
-use super::calls::Calls;
-use super::connections::registry::Connections;
-use super::fan_out::{FanOut, Lane};
-use super::permitted::Permitted;
+use super::calls::CallTable;
+use super::connections::registry::ConnectionTable;
+use super::fan_out::{FanOut, FanOutLane};
+use super::permitted::WatchPermissions;
 use super::watch_pins::WatchPins;
-use crate::watch::{Hub, HubConfig, Ready, StreamKey};
-use etchd_sequencer::node::{Install, View};
+use crate::watch::{WatchHub, HubConfig, ReadyStream, StreamKey};
+use etchd_sequencer::node::{InstallPhase, View};
 use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 
 /// The watches of a shard.
-pub(super) struct Watches {
-    pub(super) hub: Hub,
-    pub(super) permitted: Permitted,
+pub(super) struct ShardWatches {
+    pub(super) hub: WatchHub,
+    pub(super) permitted: WatchPermissions,
     pub(super) fan_out: FanOut,
     /// Present while watchers keep compacted revisions.
     pins: Option<WatchPins>,
     /// The call of each hub stream, by stream key.
-    calls: HashMap<u64, Key, foldhash::fast::FixedState>,
+    calls: HashMap<u64, SlabKey, foldhash::fast::FixedState>,
     /// Random numbers for the jitter of periodic progress notifications.
     prng: Prng,
 }
 
-impl Watches {
-    pub(super) fn new(hub: HubConfig, seed: u64) -> Watches {
-        Watches {
-            hub: Hub::new(hub),
-            permitted: Permitted::default(),
+impl ShardWatches {
+    pub(super) fn new(hub: HubConfig, seed: u64) -> ShardWatches {
+        ShardWatches {
+            hub: WatchHub::new(hub),
+            permitted: WatchPermissions::default(),
             fan_out: FanOut::default(),
             pins: None,
             calls: HashMap::with_hasher(foldhash::fast::FixedState::with_seed(seed)),
@@ -43,13 +43,13 @@ impl Watches {
         }
     }
 
-    /// Opens a stream. [`Watches::give`] then has to assign it to a call.
+    /// Opens a stream. [`ShardWatches::give`] then has to assign it to a call.
     pub(super) fn open(&mut self, now: Monotonic) -> StreamKey {
         self.hub.open_stream(now, &mut self.prng)
     }
 
     /// Assigns a stream to its call.
-    pub(super) fn give(&mut self, stream: StreamKey, call: Key) {
+    pub(super) fn give(&mut self, stream: StreamKey, call: SlabKey) {
         self.calls.insert(stream.to_u64(), call);
     }
 
@@ -62,10 +62,10 @@ impl Watches {
 
     /// Runs a slice of event delivery, and handles the timers that are due.
     pub(super) fn turn(&mut self, view: &View, now: Monotonic) {
-        if view.install == Install::NoData {
+        if view.install == InstallPhase::NoData {
             return;
         }
-        let mut work = Work::new(limits::slice::WATCH_UNITS);
+        let mut work = WorkBudget::new(limits::slice::WATCH_UNITS);
         self.permitted.check(&mut self.hub, view, now, &mut work);
         if self.permitted.is_checking() || self.fan_out.has_urgent() {
             return;
@@ -81,8 +81,8 @@ impl Watches {
     #[inline]
     pub(super) fn limit_pins(
         &mut self,
-        calls: &Calls,
-        connections: &mut Connections,
+        calls: &CallTable,
+        connections: &mut ConnectionTable,
         view: &View,
         now: Monotonic,
     ) {
@@ -110,13 +110,13 @@ impl Watches {
     }
 
     /// Puts the connections whose streams have new messages into the queues of the fan-out.
-    pub(super) fn queue_ready(&mut self, calls: &Calls, connections: &mut Connections) {
-        while let Some(Ready { stream, may_wait }) = self.hub.poll_ready() {
+    pub(super) fn queue_ready(&mut self, calls: &CallTable, connections: &mut ConnectionTable) {
+        while let Some(ReadyStream { stream, may_wait }) = self.hub.poll_ready() {
             if let Some(&key) = self.calls.get(&stream.to_u64())
                 && let Some(call) = calls.get(key)
                 && let Some(connection) = connections.get_mut(call.origin.connection)
             {
-                self.fan_out.add(connection, key, if may_wait { Lane::Deferrable } else { Lane::Urgent });
+                self.fan_out.add(connection, key, if may_wait { FanOutLane::Deferrable } else { FanOutLane::Urgent });
             }
         }
     }
@@ -124,6 +124,6 @@ impl Watches {
     /// True if the next turn has something to do for watchers.
     pub(super) fn has_work(&self, view: &View) -> bool {
         let reads = self.hub.has_work(&view.kv) || self.permitted.is_checking();
-        reads && view.install != Install::NoData || !self.fan_out.is_empty()
+        reads && view.install != InstallPhase::NoData || !self.fan_out.is_empty()
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Rejected, rejected};
-use etchd_protocol::session::{Code, Meta, Texts};
+use super::{GatewayError, rejected};
+use etchd_protocol::session::{Code, RequestMetadata, MetadataValues};
 use etchd_protocol::wire::grpc::trace_context::TraceContext;
 use etchd_protocol::wire::http::names_proxy;
 use etchd_stdx::percent::decode_text;
@@ -31,9 +31,9 @@ pub(super) fn path_below(path: &str) -> Option<Cow<'_, str>> {
 
 /// The header fields of a request. Their names are in lower case.
 #[derive(Clone, Copy)]
-pub(super) struct Fields<'a>(pub(super) &'a [(String, Bytes)]);
+pub(super) struct RequestFields<'a>(pub(super) &'a [(String, Bytes)]);
 
-impl<'a> Fields<'a> {
+impl<'a> RequestFields<'a> {
     fn all(self, name: &str) -> impl Iterator<Item = &'a [u8]> {
         self.0.iter().filter(move |(found, _)| found == name).map(|(_, value)| &value[..])
     }
@@ -57,7 +57,7 @@ impl<'a> Fields<'a> {
     ///
     /// # Errors
     /// The response to an invalid value.
-    pub(super) fn timeout(self) -> Result<Option<Duration>, Rejected> {
+    pub(super) fn timeout(self) -> Result<Option<Duration>, GatewayError> {
         let Some(value) = self.first("grpc-timeout").filter(|value| !value.is_empty()) else {
             return Ok(None);
         };
@@ -75,7 +75,7 @@ impl<'a> Fields<'a> {
     ///
     /// # Errors
     /// The response to a value that is not base64.
-    pub(super) fn check_binary(self) -> Result<(), Rejected> {
+    pub(super) fn check_binary(self) -> Result<(), GatewayError> {
         let is_binary = |name: &str| name.starts_with(METADATA) && name.ends_with("-bin");
         let mut wrong = self.0.iter().filter(|(name, _)| is_binary(name));
         let wrong = wrong.find_map(|(name, value)| Some((name, invalid_base64_at(value)?)));
@@ -90,7 +90,7 @@ impl<'a> Fields<'a> {
     ///
     /// # Errors
     /// The response to a header that gRPC would not send.
-    pub(super) fn check_metadata(self) -> Result<(), Rejected> {
+    pub(super) fn check_metadata(self) -> Result<(), GatewayError> {
         if self.first(METADATA).is_some() {
             return Err(rejected(Code::Internal, "there is an empty key in the header".to_owned()));
         }
@@ -107,9 +107,9 @@ impl<'a> Fields<'a> {
 
     /// The request's metadata: the headers with the gateway's prefix whose values gRPC can send, and the client's
     /// credentials.
-    pub(super) fn meta(self) -> Meta {
+    pub(super) fn meta(self) -> RequestMetadata {
         let metadata = |name| self.all(name).find(|value| is_printable(value));
-        let texts = Texts {
+        let texts = MetadataValues {
             client_version: metadata("grpc-metadata-client-api-version").map(Arc::from),
             token: metadata("grpc-metadata-token").map(Arc::from),
             authorization: self
@@ -117,12 +117,12 @@ impl<'a> Fields<'a> {
                 .or_else(|| metadata("grpc-metadata-authorization"))
                 .map(Arc::from),
         };
-        Meta {
+        RequestMetadata {
             require_leader: metadata("grpc-metadata-hasleader") == Some(b"true"),
             via_gateway: self.first("accept").is_some(),
             is_json: true,
             is_forwarded: self.0.iter().any(|(name, _)| names_proxy(name.as_bytes())),
-            texts: (texts != Texts::default()).then(|| Arc::new(texts)),
+            texts: (texts != MetadataValues::default()).then(|| Arc::new(texts)),
             trace: metadata("grpc-metadata-traceparent").and_then(|parent| {
                 let state = metadata("grpc-metadata-tracestate").unwrap_or_default();
                 TraceContext::parse(parent, state).map(Box::new)

@@ -19,11 +19,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use head::Fields;
+use head::RequestFields;
 
-use etchd_protocol::session::{Code, HttpRequest, JsonMessage, Meta, Pressure, Status, reject_in_text};
+use etchd_protocol::session::{Code, HttpRequest, JsonMessage, RequestMetadata, MemoryPressure, Status, reject_in_text};
 use etchd_protocol::wire::http1::reason;
-use etchd_state::api::rpcs::{Kind, Rpc};
+use etchd_state::api::rpcs::{StreamingKind, Rpc};
 use etchd_state::api::schema::{API_FILES, Schema, SchemaRpc};
 use etchd_stdx::limits::http2::JSON_REQUESTS_MAX;
 
@@ -31,11 +31,11 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::read(&API_FILES));
 
 /// A request that was parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Begun {
+pub struct ParsedRequest {
     /// The requested RPC.
     pub rpc: Rpc,
     /// The metadata from the request's header fields.
-    pub meta: Meta,
+    pub meta: RequestMetadata,
     /// How long the client waits for the response, if it has a deadline.
     pub timeout: Option<Duration>,
     /// The messages as protobuf. There is one, or any number for an RPC with a request stream.
@@ -46,7 +46,7 @@ pub struct Begun {
 const TIMEOUT_MIN: Duration = Duration::from_micros(1);
 
 /// An HTTP status, and the corresponding gRPC status.
-pub type Rejected = (u16, Status);
+pub type GatewayError = (u16, Status);
 
 /// True for all paths below the gateway's prefixes, whether there is an RPC or not.
 pub fn is_path(path: &str) -> bool {
@@ -57,11 +57,11 @@ pub fn is_path(path: &str) -> bool {
 ///
 /// # Errors
 /// etcd's response to a request that is not executed.
-pub fn begin(request: &HttpRequest, message_bytes_max: usize) -> Result<Begun, Rejected> {
+pub fn begin(request: &HttpRequest, message_bytes_max: usize) -> Result<ParsedRequest, GatewayError> {
     let Some(rpc) = rpc_at(&request.path) else {
         return Err((404, Status::new(Code::NotFound, "Not Found")));
     };
-    let fields = Fields(&request.fields);
+    let fields = RequestFields(&request.fields);
     if fields.method(&request.method) != "POST" {
         return Err((501, Status::new(Code::Unimplemented, "Method Not Allowed")));
     }
@@ -73,7 +73,7 @@ pub fn begin(request: &HttpRequest, message_bytes_max: usize) -> Result<Begun, R
         return Err(rejected(Code::DeadlineExceeded, "context deadline exceeded".to_owned()));
     }
     check_lengths(&messages, message_bytes_max)?;
-    Ok(Begun { rpc, meta: fields.meta(), timeout, messages })
+    Ok(ParsedRequest { rpc, meta: fields.meta(), timeout, messages })
 }
 
 /// The RPC at a path of the gateway.
@@ -82,20 +82,20 @@ fn rpc_at(path: &str) -> Option<Rpc> {
     Rpc::ALL.iter().find(|rpc| rpc.row().gateway_paths.contains(&&path[..])).copied()
 }
 
-fn check_lengths(messages: &[Bytes], bytes_max: usize) -> Result<(), Rejected> {
+fn check_lengths(messages: &[Bytes], bytes_max: usize) -> Result<(), GatewayError> {
     let Some(long) = messages.iter().find(|message| message.len() > bytes_max) else { return Ok(()) };
     let text = format!("grpc: received message larger than max ({} vs. {bytes_max})", long.len());
     Err(rejected(Code::ResourceExhausted, text))
 }
 
-fn rejected(code: Code, text: String) -> Rejected {
+fn rejected(code: Code, text: String) -> GatewayError {
     (http_status(code), Status::new(code, text))
 }
 
 fn messages(rpc: Rpc, body: &[u8]) -> Result<Vec<Bytes>, String> {
     let mut rest = body;
     let mut next = || take_message(rpc, &mut rest);
-    if rpc.row().kind != Kind::Bidi {
+    if rpc.row().kind != StreamingKind::Bidi {
         // Everything after the first value is ignored.
         return Ok(vec![next()?.unwrap_or_default()]);
     }
@@ -128,7 +128,7 @@ fn of(rpc: Rpc) -> Option<&'static SchemaRpc> {
 /// Starts converting a response message of `length` bytes for the RPC with this route number.
 pub fn message(route: u16, length: usize) -> Box<dyn JsonMessage> {
     let rpc = of(Rpc::ALL[usize::from(route)]);
-    Box::new(write::Writer::new(&SCHEMA, rpc.map(|rpc| &rpc.response.0[..]), length))
+    Box::new(write::MessageToJson::new(&SCHEMA, rpc.map(|rpc| &rpc.response.0[..]), length))
 }
 
 /// Converts a status to JSON. Clients written for etcd 3.5 and earlier expect the message in `error`.
@@ -163,7 +163,7 @@ pub fn rejection(path: &str, status: u16) -> (u16, &'static str, String) {
     }
     let (code, text) = match status {
         413 => (Code::ResourceExhausted, "grpc: received message larger than max"),
-        429 => (Code::ResourceExhausted, Pressure::CLIENT_TEXT),
+        429 => (Code::ResourceExhausted, MemoryPressure::CLIENT_TEXT),
         503 => (Code::Unavailable, "etcdserver: too many requests are in flight, try again later"),
         _ => (Code::InvalidArgument, reason(status)),
     };

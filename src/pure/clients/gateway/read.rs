@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
-use super::tokens::{Kind, Token, Tokens, integer};
+use super::tokens::{JsonTokenKind, JsonToken, Tokenizer, integer};
 use etchd_protocol::wire::protobuf::{
     BYTES, put_key, put_message_head, put_varint, sign_extended, varint_len,
 };
@@ -25,38 +25,38 @@ pub(super) fn is_about_enum(error: &str) -> bool {
 /// # Errors
 /// protojson's error message, with the position.
 pub(super) fn message(schema: &Schema, name: &str, json: &[u8]) -> Result<Vec<u8>, String> {
-    let mut reader = Reader { schema, tokens: Tokens::new(json), out: Output::default() };
+    let mut reader = JsonReader { schema, tokens: Tokenizer::new(json), out: ProtobufOutput::default() };
     let first = reader.tokens.next()?;
     if !first.is(b'{') {
         return Err(reader.tokens.unexpected(&first));
     }
     // An explicit stack of the open messages, innermost last. There can be thousands, which would overflow the
     // thread's stack.
-    let mut open = vec![Message::new(name)];
+    let mut open = vec![OpenMessage::new(name)];
     while let Some(message) = open.last_mut() {
         let begun = match message.items {
             Some((number, field)) => reader.item(message, number, field)?,
             None => reader.field(message)?,
         };
         match begun {
-            Step::Inner(number, kind) => {
+            NextInMessage::Inner(number, kind) => {
                 let mark = reader.out.begin_message(number);
-                open.push(Message { mark, ..Message::new(kind) });
+                open.push(OpenMessage { mark, ..OpenMessage::new(kind) });
             }
-            Step::End => {
+            NextInMessage::End => {
                 let message = open.pop().expect("it was the last");
                 if !open.is_empty() {
                     reader.out.end_message(message.mark);
                 }
             }
-            Step::Next => {}
+            NextInMessage::Next => {}
         }
     }
     Ok(reader.out.finish())
 }
 
 /// A message that is being read.
-struct Message<'s> {
+struct OpenMessage<'s> {
     /// The type.
     name: &'s str,
     /// The numbers of the fields that were read.
@@ -65,18 +65,18 @@ struct Message<'s> {
     has_union: bool,
     /// The field whose list of messages is being read.
     items: Option<(u32, &'s SchemaField)>,
-    /// What [`Output::begin_message`] has returned.
+    /// What [`ProtobufOutput::begin_message`] has returned.
     mark: usize,
 }
 
-impl<'s> Message<'s> {
-    fn new(name: &'s str) -> Message<'s> {
-        Message { name, seen: Vec::new(), has_union: false, items: None, mark: 0 }
+impl<'s> OpenMessage<'s> {
+    fn new(name: &'s str) -> OpenMessage<'s> {
+        OpenMessage { name, seen: Vec::new(), has_union: false, items: None, mark: 0 }
     }
 }
 
 /// What follows in a message.
-enum Step<'s> {
+enum NextInMessage<'s> {
     /// A nested message starts, with this field number and type.
     Inner(u32, &'s str),
     /// A field or a list has ended.
@@ -85,23 +85,23 @@ enum Step<'s> {
     End,
 }
 
-struct Reader<'s, 'j> {
+struct JsonReader<'s, 'j> {
     schema: &'s Schema,
-    tokens: Tokens<'j>,
-    out: Output,
+    tokens: Tokenizer<'j>,
+    out: ProtobufOutput,
 }
 
-impl<'s> Reader<'s, '_> {
+impl<'s> JsonReader<'s, '_> {
     /// Reads the next field of a message, or the beginning of a field that contains messages.
-    fn field(&mut self, message: &mut Message<'s>) -> Result<Step<'s>, String> {
+    fn field(&mut self, message: &mut OpenMessage<'s>) -> Result<NextInMessage<'s>, String> {
         let token = self.tokens.next()?;
-        let Kind::Text(name) = &token.kind else { return Ok(Step::End) };
+        let JsonTokenKind::Text(name) = &token.kind else { return Ok(NextInMessage::End) };
         let mut fields = self.schema.messages[message.name].iter();
         let Some((&number, field)) =
             fields.find(|(_, field)| *name == field.name || *name == camel(&field.name))
         else {
             self.tokens.skip_value()?;
-            return Ok(Step::Next);
+            return Ok(NextInMessage::Next);
         };
         if message.seen.contains(&number) {
             return Err(self.tokens.error(token.at, &format!("duplicate field {}", token.shown())));
@@ -110,7 +110,7 @@ impl<'s> Reader<'s, '_> {
         // Null has the same effect as a missing field.
         if self.tokens.peek() == b'n' {
             self.tokens.next()?;
-            return Ok(Step::Next);
+            return Ok(NextInMessage::Next);
         }
         let is_message = self.schema.messages.contains_key(&field.kind);
         if field.repeated {
@@ -120,13 +120,13 @@ impl<'s> Reader<'s, '_> {
             }
             if is_message {
                 message.items = Some((number, field));
-                return Ok(Step::Next);
+                return Ok(NextInMessage::Next);
             }
             while self.tokens.peek() != b']' {
                 self.scalar(number, field)?;
             }
             self.tokens.next()?;
-            return Ok(Step::Next);
+            return Ok(NextInMessage::Next);
         }
         if let Some(union) = &field.union
             && std::mem::replace(&mut message.has_union, true)
@@ -139,28 +139,28 @@ impl<'s> Reader<'s, '_> {
             return self.inner(number, field);
         }
         self.scalar(number, field)?;
-        Ok(Step::Next)
+        Ok(NextInMessage::Next)
     }
 
     /// Reads the beginning of the next message in a list, or the end of the list.
     fn item(
         &mut self,
-        message: &mut Message<'s>,
+        message: &mut OpenMessage<'s>,
         number: u32,
         field: &'s SchemaField,
-    ) -> Result<Step<'s>, String> {
+    ) -> Result<NextInMessage<'s>, String> {
         if self.tokens.peek() != b']' {
             return self.inner(number, field);
         }
         self.tokens.next()?;
         message.items = None;
-        Ok(Step::Next)
+        Ok(NextInMessage::Next)
     }
 
-    fn inner(&mut self, number: u32, field: &'s SchemaField) -> Result<Step<'s>, String> {
+    fn inner(&mut self, number: u32, field: &'s SchemaField) -> Result<NextInMessage<'s>, String> {
         let first = self.tokens.next()?;
         if first.is(b'{') {
-            Ok(Step::Inner(number, &field.kind))
+            Ok(NextInMessage::Inner(number, &field.kind))
         } else {
             Err(self.tokens.unexpected(&first))
         }
@@ -171,14 +171,14 @@ impl<'s> Reader<'s, '_> {
         let token = self.tokens.next()?;
         // Zero is written only where it differs from a missing field.
         let out =
-            Scalar { number, is_explicit: field.repeated || field.union.is_some(), out: &mut self.out.bytes };
+            ScalarWriter { number, is_explicit: field.repeated || field.union.is_some(), out: &mut self.out.bytes };
         let (kind, is_taken) = match (field.kind.as_str(), &token.kind) {
-            ("string", Kind::Text(text)) => {
+            ("string", JsonTokenKind::Text(text)) => {
                 out.put_bytes(text.as_bytes());
                 ("string", Some(()))
             }
-            ("bytes", Kind::Text(text)) => ("bytes", decode(text).map(|bytes| out.put_bytes(&bytes))),
-            ("bool", Kind::Bool(value)) => {
+            ("bytes", JsonTokenKind::Text(text)) => ("bytes", decode(text).map(|bytes| out.put_bytes(&bytes))),
+            ("bool", JsonTokenKind::Bool(value)) => {
                 out.put(u64::from(*value));
                 ("bool", Some(()))
             }
@@ -186,11 +186,11 @@ impl<'s> Reader<'s, '_> {
             ("uint64", _) => ("uint64", fitting(&token).map(|value| out.put(value))),
             ("uint32", _) => ("uint32", fitting::<u32>(&token).map(|value| out.put(value.into()))),
             (kind, found) => match (self.schema.enums.get(kind), found) {
-                (Some(values), Kind::Text(text)) => {
+                (Some(values), JsonTokenKind::Text(text)) => {
                     let found = values.iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
                     ("enum", found.map(|(_, value)| out.put(sign_extended((*value).into()))))
                 }
-                (Some(_), Kind::Number) => {
+                (Some(_), JsonTokenKind::Number) => {
                     let value = integer(token.raw).and_then(|value| i32::try_from(value).ok());
                     ("enum", value.map(|value| out.put(sign_extended(value.into()))))
                 }
@@ -206,14 +206,14 @@ impl<'s> Reader<'s, '_> {
 }
 
 /// Writes a value with the number of its field.
-struct Scalar<'a> {
+struct ScalarWriter<'a> {
     number: u32,
     /// True if the value is written even if it is zero or empty.
     is_explicit: bool,
     out: &'a mut Vec<u8>,
 }
 
-impl Scalar<'_> {
+impl ScalarWriter<'_> {
     fn put(self, value: u64) {
         if value != 0 || self.is_explicit {
             put_key(self.out, self.number, 0);
@@ -232,7 +232,7 @@ impl Scalar<'_> {
 /// A protobuf message being written. The length prefixes of nested messages are known only after their contents,
 /// so they are inserted at the end.
 #[derive(Default)]
-struct Output {
+struct ProtobufOutput {
     /// The message without these lengths.
     bytes: Vec<u8>,
     /// The offset and value of each length prefix, sorted by offset.
@@ -241,8 +241,8 @@ struct Output {
     lengths_len: usize,
 }
 
-impl Output {
-    /// Begins the message in the field with this number. Returns what [`Output::end_message`] needs.
+impl ProtobufOutput {
+    /// Begins the message in the field with this number. Returns what [`ProtobufOutput::end_message`] needs.
     fn begin_message(&mut self, number: u32) -> usize {
         put_key(&mut self.bytes, number, BYTES);
         // Until the message ends, its entry holds the total length written before it.
@@ -290,11 +290,11 @@ fn camel(name: &str) -> Cow<'_, str> {
 }
 
 /// The value of a number, or of a string that begins with one, if it fits the field's type.
-fn fitting<T: TryFrom<i128>>(token: &Token<'_>) -> Option<T> {
+fn fitting<T: TryFrom<i128>>(token: &JsonToken<'_>) -> Option<T> {
     let value = match &token.kind {
-        Kind::Number => integer(token.raw),
-        Kind::Text(text) if text.trim().len() == text.len() => integer(text.as_bytes()),
-        Kind::Text(_) | Kind::Null | Kind::Bool(_) | Kind::Bracket(_) => None,
+        JsonTokenKind::Number => integer(token.raw),
+        JsonTokenKind::Text(text) if text.trim().len() == text.len() => integer(text.as_bytes()),
+        JsonTokenKind::Text(_) | JsonTokenKind::Null | JsonTokenKind::Bool(_) | JsonTokenKind::Bracket(_) => None,
     };
     T::try_from(value?).ok()
 }

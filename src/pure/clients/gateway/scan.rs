@@ -11,26 +11,26 @@ use etchd_stdx::limits::http2::JSON_LEVELS_MAX;
 /// # Errors
 /// The syntax error, in Go's words.
 pub(super) fn first_value(json: &[u8]) -> Result<Option<Range<usize>>, String> {
-    let mut scanner = Scanner { json, at: 0 };
+    let mut scanner = JsonScanner { json, at: 0 };
     let Some(_) = scanner.peek() else { return Ok(None) };
     let begin = scanner.at;
     scanner.value()?;
     Ok(Some(begin..scanner.at))
 }
 
-struct Scanner<'a> {
+struct JsonScanner<'a> {
     json: &'a [u8],
     at: usize,
 }
 
 /// The bracket with which an open list or object ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Open {
+enum ClosingBracket {
     List = b']' as isize,
     Object = b'}' as isize,
 }
 
-impl Scanner<'_> {
+impl JsonScanner<'_> {
     /// The next byte that is not whitespace.
     fn peek(&mut self) -> Option<u8> {
         while let Some(b' ' | b'\t' | b'\r' | b'\n') = self.json.get(self.at) {
@@ -51,7 +51,7 @@ impl Scanner<'_> {
     }
 
     fn value(&mut self) -> Result<(), String> {
-        let mut open: Vec<Open> = Vec::new();
+        let mut open: Vec<ClosingBracket> = Vec::new();
         loop {
             let first = self.seen()?;
             if let b'[' | b'{' = first {
@@ -59,10 +59,10 @@ impl Scanner<'_> {
                 if open.len() == JSON_LEVELS_MAX {
                     return Err(unexpected(first, "exceeded max depth"));
                 }
-                let kind = if first == b'[' { Open::List } else { Open::Object };
+                let kind = if first == b'[' { ClosingBracket::List } else { ClosingBracket::Object };
                 open.push(kind);
                 if self.seen()? != kind as u8 {
-                    if kind == Open::Object {
+                    if kind == ClosingBracket::Object {
                         self.key()?;
                     }
                     continue;
@@ -80,11 +80,11 @@ impl Scanner<'_> {
                     continue;
                 }
                 if next != b',' {
-                    let after = if kind == Open::List { "array element" } else { "object key:value pair" };
+                    let after = if kind == ClosingBracket::List { "array element" } else { "object key:value pair" };
                     return Err(unexpected(next, &format!("after {after}")));
                 }
                 self.at += 1;
-                if kind == Open::Object {
+                if kind == ClosingBracket::Object {
                     self.key()?;
                 }
                 break;

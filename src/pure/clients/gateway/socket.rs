@@ -8,9 +8,9 @@ use base64::Engine as _;
 use base64::alphabet;
 use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 
-use super::head::Fields;
+use super::head::RequestFields;
 use super::rpc_at;
-use etchd_protocol::session::{HttpRequest, HttpVersion, Meta, Texts};
+use etchd_protocol::session::{HttpRequest, HttpVersion, RequestMetadata, MetadataValues};
 use etchd_state::api::rpcs::Rpc;
 
 pub use super::socket_text::SocketText;
@@ -25,7 +25,7 @@ const KEY: GeneralPurpose =
 
 /// How far the configuration trusts the web page that opens a WebSocket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Page {
+pub enum OriginTrust {
     /// `--cors` names its origin, it has the server's own origin, or the client is not a browser.
     Trusted,
     /// `--cors` allows all origins. With that wildcard, browsers expose only responses to requests without the
@@ -37,11 +37,11 @@ pub enum Page {
 
 /// An accepted WebSocket handshake.
 #[derive(Debug)]
-pub struct Opened {
+pub struct AcceptedUpgrade {
     /// The RPC at the path, if there is one.
     pub rpc: Option<Rpc>,
     /// The metadata for it.
-    pub meta: Meta,
+    pub meta: RequestMetadata,
     /// The headers of the response.
     pub fields: Vec<(&'static str, String)>,
 }
@@ -65,7 +65,7 @@ fn lists(request: &HttpRequest, field: &str, wanted: &str) -> bool {
 ///
 /// # Errors
 /// The HTTP status for a request that breaks a rule.
-pub fn open(request: &HttpRequest, page: Page, has_certificate: bool) -> Result<Opened, u16> {
+pub fn open(request: &HttpRequest, page: OriginTrust, has_certificate: bool) -> Result<AcceptedUpgrade, u16> {
     if request.method != "GET" {
         return Err(405);
     }
@@ -76,9 +76,9 @@ pub fn open(request: &HttpRequest, page: Page, has_certificate: bool) -> Result<
     }
     let (rpc, cookie) = (rpc_at(&request.path), cookie(request));
     let is_allowed = match page {
-        Page::Trusted => true,
-        Page::Anonymous => cookie.is_none() && !has_certificate && request.field("authorization").is_none(),
-        Page::Foreign => false,
+        OriginTrust::Trusted => true,
+        OriginTrust::Anonymous => cookie.is_none() && !has_certificate && request.field("authorization").is_none(),
+        OriginTrust::Foreign => false,
     };
     if !is_allowed {
         return Err(403);
@@ -95,13 +95,13 @@ pub fn open(request: &HttpRequest, page: Page, has_certificate: bool) -> Result<
     }
     // A web page can't set headers, so its token is in a cookie or follows a subprotocol name. Other clients may
     // use the same headers as over HTTP.
-    let mut meta = Meta { via_gateway: true, ..Fields(&request.fields).meta() };
+    let mut meta = RequestMetadata { via_gateway: true, ..RequestFields(&request.fields).meta() };
     if let Some(token) = cookie.or_else(|| offered_token(protocol)) {
         let client_version = meta.texts.and_then(|texts| texts.client_version.clone());
         let authorization = Some([b"Bearer ", token].concat().into());
-        meta.texts = Some(Arc::new(Texts { client_version, token: None, authorization }));
+        meta.texts = Some(Arc::new(MetadataValues { client_version, token: None, authorization }));
     }
-    Ok(Opened { rpc, meta, fields })
+    Ok(AcceptedUpgrade { rpc, meta, fields })
 }
 
 /// The value of the cookie `token`.
@@ -127,8 +127,8 @@ mod tests {
 
     use super::*;
 
-    fn open(request: &HttpRequest) -> Result<Opened, u16> {
-        super::open(request, Page::Trusted, false)
+    fn open(request: &HttpRequest) -> Result<AcceptedUpgrade, u16> {
+        super::open(request, OriginTrust::Trusted, false)
     }
 
     fn request(method: &str, fields: &[(&str, &str)]) -> HttpRequest {
@@ -177,12 +177,12 @@ mod tests {
     #[test]
     fn a_page_that_is_not_allowed_gets_no_rpc() {
         for (page, field, has_certificate, is_allowed) in [
-            (Page::Trusted, "cookie", true, true),
-            (Page::Anonymous, "sec-websocket-protocol", false, true),
-            (Page::Anonymous, "cookie", false, false),
-            (Page::Anonymous, "authorization", false, false),
-            (Page::Anonymous, "accept", true, false),
-            (Page::Foreign, "accept", false, false),
+            (OriginTrust::Trusted, "cookie", true, true),
+            (OriginTrust::Anonymous, "sec-websocket-protocol", false, true),
+            (OriginTrust::Anonymous, "cookie", false, false),
+            (OriginTrust::Anonymous, "authorization", false, false),
+            (OriginTrust::Anonymous, "accept", true, false),
+            (OriginTrust::Foreign, "accept", false, false),
         ] {
             let status = |path: &str| {
                 let request = request("GET", &[&GOOD[..], &[(field, "token=t")]].concat());

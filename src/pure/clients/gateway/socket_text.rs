@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use super::read::is_about_enum;
 use super::{check_lengths, take_message};
-use etchd_protocol::session::{Code, TextReader, Unreadable};
-use etchd_state::api::rpcs::{Kind, Rpc};
+use etchd_protocol::session::{Code, TextReader, SocketTextError};
+use etchd_state::api::rpcs::{StreamingKind, Rpc};
 
 /// The text that a client has sent for one RPC.
 #[derive(Debug)]
@@ -67,12 +67,12 @@ impl TextReader for SocketText {
         self.text.push(b'\n');
     }
 
-    fn take(&mut self) -> Result<Option<Bytes>, Unreadable> {
+    fn take(&mut self) -> Result<Option<Bytes>, SocketTextError> {
         if !self.search() {
             let is_blank = self.depth == 0;
             // As over HTTP, an empty text stands for the empty request of an RPC that has only one.
             let is_request =
-                is_blank && self.taken == 0 && !self.text.is_empty() && self.rpc.row().kind != Kind::Bidi;
+                is_blank && self.taken == 0 && !self.text.is_empty() && self.rpc.row().kind != StreamingKind::Bidi;
             if is_blank || self.taken > 0 {
                 self.text = if is_blank { Vec::new() } else { self.text[self.taken..].to_vec() };
                 self.taken = 0;
@@ -83,15 +83,15 @@ impl TextReader for SocketText {
         let mut rest = &self.text[self.taken..];
         let unreadable = |error: String| {
             if is_about_enum(&error) {
-                Unreadable::Rejected(Code::InvalidArgument, error)
+                SocketTextError::Rejected(Code::InvalidArgument, error)
             } else {
-                Unreadable::Invalid(error)
+                SocketTextError::Invalid(error)
             }
         };
         let message = take_message(self.rpc, &mut rest).map_err(unreadable)?.unwrap_or_default();
         self.taken = self.searched.min(self.text.len());
         check_lengths(std::slice::from_ref(&message), self.message_bytes_max)
-            .map_err(|(_, status)| Unreadable::Rejected(Code::ResourceExhausted, status.text.into()))?;
+            .map_err(|(_, status)| SocketTextError::Rejected(Code::ResourceExhausted, status.text.into()))?;
         Ok(Some(message))
     }
 
@@ -110,7 +110,7 @@ mod tests {
 
     /// The requests in these messages, as the lengths of their protobuf, and then the reason why no more are
     /// read.
-    fn read(rpc: Rpc, messages: &[&str]) -> (Vec<usize>, Option<Unreadable>) {
+    fn read(rpc: Rpc, messages: &[&str]) -> (Vec<usize>, Option<SocketTextError>) {
         let (mut reader, mut lengths) = (SocketText::new(rpc, 20), Vec::new());
         for message in messages {
             reader.append(message.as_bytes().to_vec());
@@ -144,14 +144,14 @@ mod tests {
             &[r#"{}{"\"#],
         ] {
             let (lengths, why) = read(Rpc::LeaseKeepAlive, messages);
-            assert!(lengths == [0] && matches!(why, Some(Unreadable::Invalid(_))), "{messages:?}: {why:?}");
+            assert!(lengths == [0] && matches!(why, Some(SocketTextError::Invalid(_))), "{messages:?}: {why:?}");
         }
     }
 
     #[test]
     fn an_unknown_enum_name_fails_the_stream() {
         let (_, why) = read(Rpc::Watch, &[r#"{"create_request":{"filters":["NO_PUT"]}}"#]);
-        assert!(matches!(why, Some(Unreadable::Rejected(Code::InvalidArgument, _))), "{why:?}");
+        assert!(matches!(why, Some(SocketTextError::Rejected(Code::InvalidArgument, _))), "{why:?}");
     }
 
     #[test]
@@ -161,7 +161,7 @@ mod tests {
         let text = "grpc: received message larger than max (23 vs. 20)".to_owned();
         assert_eq!(
             read(Rpc::Range, &[&long]),
-            (vec![], Some(Unreadable::Rejected(Code::ResourceExhausted, text)))
+            (vec![], Some(SocketTextError::Rejected(Code::ResourceExhausted, text)))
         );
     }
 }

@@ -1,5 +1,5 @@
 use super::*;
-use etchd_protocol::session::{HttpVersion, Piece};
+use etchd_protocol::session::{HttpVersion, ResponsePiece};
 use etchd_protocol::wire::protobuf;
 use etchd_state::api::codec::{decode, encode};
 use etchd_state::api::requests::{
@@ -19,7 +19,7 @@ fn request(path: &str, body: &str) -> HttpRequest {
     }
 }
 
-fn read(path: &str, body: &str) -> Result<Vec<Bytes>, Rejected> {
+fn read(path: &str, body: &str) -> Result<Vec<Bytes>, GatewayError> {
     begin(&request(path, body), 1 << 20).map(|begun| begun.messages)
 }
 
@@ -122,9 +122,9 @@ fn values_may_be_nested_as_deeply_as_in_go() {
         [r#"{"success":[{"requestTxn":"#.repeat(levels), "{}".to_owned(), "}]}".repeat(levels)].concat();
     let mut message = &one("/v3/kv/txn", &txn)[..];
     for _ in 0..2 * levels {
-        let mut reader = protobuf::Reader::new(message);
+        let mut reader = protobuf::FieldReader::new(message);
         let field = reader.next().expect("it was just written").expect("there is a message inside");
-        let protobuf::Value::Bytes(inner) = field.value else { panic!("{field:?}") };
+        let protobuf::FieldValue::Bytes(inner) = field.value else { panic!("{field:?}") };
         assert!(reader.is_empty());
         message = inner;
     }
@@ -272,7 +272,7 @@ fn header_fields_are_rejected_as_in_grpc_gateway() {
 
 /// Converts a message to JSON that arrives and is written in one step.
 fn whole(mut message: Box<dyn JsonMessage>, bytes: &[u8]) -> String {
-    message.append(vec![Piece::from(bytes.to_vec())]);
+    message.append(vec![ResponsePiece::from(bytes.to_vec())]);
     let mut out = Vec::new();
     assert!(message.write(usize::MAX, &mut out), "it is over");
     assert_eq!(message.unwritten(), 0);
@@ -311,7 +311,7 @@ fn requests_survive_the_way_there_and_back() {
         ..PutRequest::default()
     };
     let message = encode(&etchd_state::api::requests::PutView::from(&put));
-    let writer = write::Writer::new(&SCHEMA, Some("etcdserverpb.PutRequest"), message.len());
+    let writer = write::MessageToJson::new(&SCHEMA, Some("etcdserverpb.PutRequest"), message.len());
     let json = whole(Box::new(writer), &message);
     assert_eq!(decode::<PutRequest>(&one("/v3/kv/put", &json)), Ok(put), "{json}");
 }
@@ -335,7 +335,7 @@ fn responses_may_be_written_in_any_parts() {
         let most = 1 + prng.below(40) as usize;
         while !writer.write(1 + prng.below(20) as usize, &mut out) {
             let (part, after) = rest.split_at(rest.len().min(prng.below(most as u64 + 1) as usize));
-            writer.append(vec![Piece::from(part.to_vec())]);
+            writer.append(vec![ResponsePiece::from(part.to_vec())]);
             rest = after;
         }
         assert_eq!(String::from_utf8(out).unwrap(), expected);

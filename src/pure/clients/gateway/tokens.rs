@@ -7,10 +7,10 @@ use etchd_protocol::wire::grpc::status::quote;
 
 /// The kind of a token. Commas and colons are not tokens, and a field name is a string.
 #[derive(Debug)]
-pub(super) enum Kind<'a> {
+pub(super) enum JsonTokenKind<'a> {
     Null,
     Bool(bool),
-    /// A number, which `Token::raw` contains.
+    /// A number, which `JsonToken::raw` contains.
     Number,
     Text(Cow<'a, str>),
     /// One of the four brackets.
@@ -18,17 +18,17 @@ pub(super) enum Kind<'a> {
 }
 
 #[derive(Debug)]
-pub(super) struct Token<'a> {
-    pub(super) kind: Kind<'a>,
+pub(super) struct JsonToken<'a> {
+    pub(super) kind: JsonTokenKind<'a>,
     /// The position of the first byte.
     pub(super) at: usize,
     /// The token's source text.
     pub(super) raw: &'a [u8],
 }
 
-impl Token<'_> {
+impl JsonToken<'_> {
     pub(super) fn is(&self, bracket: u8) -> bool {
-        matches!(self.kind, Kind::Bracket(found) if found == bracket)
+        matches!(self.kind, JsonTokenKind::Bracket(found) if found == bracket)
     }
 
     /// The token's source text, for messages. It is always valid UTF-8.
@@ -39,15 +39,15 @@ impl Token<'_> {
 
 /// Reads a value from its beginning to its end.
 #[derive(Debug)]
-pub(super) struct Tokens<'a> {
+pub(super) struct Tokenizer<'a> {
     json: &'a [u8],
     at: usize,
 }
 
-impl<'a> Tokens<'a> {
+impl<'a> Tokenizer<'a> {
     /// `json` has to be exactly one value, whose syntax was checked.
-    pub(super) fn new(json: &'a [u8]) -> Tokens<'a> {
-        Tokens { json, at: 0 }
+    pub(super) fn new(json: &'a [u8]) -> Tokenizer<'a> {
+        Tokenizer { json, at: 0 }
     }
 
     /// The first byte of the next token.
@@ -62,26 +62,26 @@ impl<'a> Tokens<'a> {
     ///
     /// # Errors
     /// protojson's message for a string with invalid contents.
-    pub(super) fn next(&mut self) -> Result<Token<'a>, String> {
+    pub(super) fn next(&mut self) -> Result<JsonToken<'a>, String> {
         let first = self.peek();
         let at = self.at;
         let kind = match first {
-            b'"' => Kind::Text(self.text()?),
+            b'"' => JsonTokenKind::Text(self.text()?),
             b'[' | b']' | b'{' | b'}' => {
                 self.at += 1;
-                Kind::Bracket(first)
+                JsonTokenKind::Bracket(first)
             }
             _ => {
                 let rest = &self.json[at..];
                 self.at += rest.iter().take_while(|byte| is_of_word(**byte)).count();
                 match first {
-                    b'n' => Kind::Null,
-                    b't' | b'f' => Kind::Bool(first == b't'),
-                    _ => Kind::Number,
+                    b'n' => JsonTokenKind::Null,
+                    b't' | b'f' => JsonTokenKind::Bool(first == b't'),
+                    _ => JsonTokenKind::Number,
                 }
             }
         };
-        Ok(Token { kind, at, raw: &self.json[at..self.at] })
+        Ok(JsonToken { kind, at, raw: &self.json[at..self.at] })
     }
 
     /// Skips a whole value, and still validates its strings.
@@ -89,9 +89,9 @@ impl<'a> Tokens<'a> {
         let mut open = 0_usize;
         loop {
             match self.next()?.kind {
-                Kind::Bracket(b'[' | b'{') => open += 1,
-                Kind::Bracket(_) => open -= 1,
-                Kind::Null | Kind::Bool(_) | Kind::Number | Kind::Text(_) => {}
+                JsonTokenKind::Bracket(b'[' | b'{') => open += 1,
+                JsonTokenKind::Bracket(_) => open -= 1,
+                JsonTokenKind::Null | JsonTokenKind::Bool(_) | JsonTokenKind::Number | JsonTokenKind::Text(_) => {}
             }
             if open == 0 {
                 return Ok(());
@@ -163,7 +163,7 @@ impl<'a> Tokens<'a> {
     }
 
     /// protojson's error message for an unexpected token.
-    pub(super) fn unexpected(&self, token: &Token<'_>) -> String {
+    pub(super) fn unexpected(&self, token: &JsonToken<'_>) -> String {
         self.syntax_error(token.at, &format!("unexpected token {}", token.shown()))
     }
 

@@ -10,8 +10,8 @@ use std::io::Write;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use etchd_protocol::session::{JsonMessage, Piece};
-use etchd_protocol::wire::protobuf::{BYTES, Reader, packed_varints};
+use etchd_protocol::session::{JsonMessage, ResponsePiece};
+use etchd_protocol::wire::protobuf::{BYTES, FieldReader, packed_varints};
 use etchd_state::api::schema::{Schema, SchemaField};
 
 /// The longest field header: the tag, and a varint value or length.
@@ -20,18 +20,18 @@ const FIELD_HEAD_BYTES_MAX: usize = 5 + 10;
 /// Converts a message to JSON. etchd encoded the message, so its fields are in order, and the elements of a list
 /// are adjacent.
 #[derive(Clone, Debug)]
-pub(super) struct Writer {
+pub(super) struct MessageToJson {
     schema: &'static Schema,
-    input: Input,
+    input: PieceInput,
     has_begun: bool,
     /// The messages that are being written, the innermost last.
-    open: Vec<Message>,
+    open: Vec<MessageCursor>,
     /// The `bytes` field of the innermost message that is being written.
     value: Option<BytesValue>,
 }
 
 #[derive(Clone, Debug)]
-struct Message {
+struct MessageCursor {
     fields: &'static BTreeMap<u32, SchemaField>,
     /// The number of its bytes that were not read yet, without those of inner messages that are being
     /// written.
@@ -53,21 +53,21 @@ struct BytesValue {
 
 /// The pieces that were not completely read.
 #[derive(Clone, Debug, Default)]
-struct Input {
-    pieces: VecDeque<Piece>,
+struct PieceInput {
+    pieces: VecDeque<ResponsePiece>,
     /// The number of bytes of the first piece that were read.
     read: usize,
     unread: usize,
 }
 
-impl Writer {
+impl MessageToJson {
     /// Prepares to write a message of the type `name` with `length` bytes, which follow through
     /// [`JsonMessage::append`]. Without a type, the message has no fields.
-    pub(super) fn new(schema: &'static Schema, name: Option<&str>, length: usize) -> Writer {
+    pub(super) fn new(schema: &'static Schema, name: Option<&str>, length: usize) -> MessageToJson {
         static NO_FIELDS: BTreeMap<u32, SchemaField> = BTreeMap::new();
         let (fields, left) = name.map_or((&NO_FIELDS, 0), |name| (&schema.messages[name], length));
-        let open = vec![Message::new(fields, left)];
-        Writer { schema, input: Input::default(), has_begun: false, open, value: None }
+        let open = vec![MessageCursor::new(fields, left)];
+        MessageToJson { schema, input: PieceInput::default(), has_begun: false, open, value: None }
     }
 
     /// Writes the next field, or about `space` bytes of a long one. Returns false if nothing can be written until
@@ -91,7 +91,7 @@ impl Writer {
             return false;
         }
         let mut buffer = [0; FIELD_HEAD_BYTES_MAX];
-        let mut head = Reader::new(self.input.peek(&mut buffer[..head_max]));
+        let mut head = FieldReader::new(self.input.peek(&mut buffer[..head_max]));
         let mut varint = || head.varint().expect("our own messages can be read");
         let (key, number) = (varint(), varint());
         let head_len = head_max - head.left();
@@ -116,7 +116,7 @@ impl Writer {
         message.begin_field((key >> 3) as u32, field, out);
         if let Some(fields) = inner {
             out.push(b'{');
-            self.open.push(Message::new(fields, length));
+            self.open.push(MessageCursor::new(fields, length));
         } else if is_whole {
             let mut bytes = vec![0; length];
             self.input.peek(&mut bytes);
@@ -130,8 +130,8 @@ impl Writer {
     }
 }
 
-impl JsonMessage for Writer {
-    fn append(&mut self, pieces: Vec<Piece>) {
+impl JsonMessage for MessageToJson {
+    fn append(&mut self, pieces: Vec<ResponsePiece>) {
         let pieces = pieces.into_iter().filter(|piece| !piece.is_empty());
         self.input.pieces.extend(pieces.inspect(|piece| self.input.unread += piece.len()));
     }
@@ -150,14 +150,14 @@ impl JsonMessage for Writer {
     }
 
     fn held_bytes(&self) -> usize {
-        let own = |piece: &Piece| match piece {
-            Piece::Bytes(bytes) => bytes.len(),
-            Piece::Shared(..) => 0,
+        let own = |piece: &ResponsePiece| match piece {
+            ResponsePiece::Bytes(bytes) => bytes.len(),
+            ResponsePiece::Shared(..) => 0,
         };
-        self.input.pieces.iter().map(|piece| size_of::<Piece>() + own(piece)).sum()
+        self.input.pieces.iter().map(|piece| size_of::<ResponsePiece>() + own(piece)).sum()
     }
 
-    fn pieces(&mut self) -> &mut [Piece] {
+    fn pieces(&mut self) -> &mut [ResponsePiece] {
         self.input.pieces.make_contiguous()
     }
 
@@ -166,9 +166,9 @@ impl JsonMessage for Writer {
     }
 }
 
-impl Message {
-    fn new(fields: &'static BTreeMap<u32, SchemaField>, left: usize) -> Message {
-        Message { fields, left, last: None, is_list: false }
+impl MessageCursor {
+    fn new(fields: &'static BTreeMap<u32, SchemaField>, left: usize) -> MessageCursor {
+        MessageCursor { fields, left, last: None, is_list: false }
     }
 
     /// Appends everything that comes before the value of a field.
@@ -196,7 +196,7 @@ impl Message {
 impl BytesValue {
     /// Appends about `space` bytes of base64, and the closing quote at the end. Returns false if there is no
     /// input.
-    fn write(&mut self, input: &mut Input, space: usize, out: &mut Vec<u8>) -> bool {
+    fn write(&mut self, input: &mut PieceInput, space: usize, out: &mut Vec<u8>) -> bool {
         let mut bytes = input.first();
         bytes = &bytes[..bytes.len().min(self.left).min(space.div_ceil(4) * 3)];
         if bytes.is_empty() && self.left > 0 {
@@ -233,7 +233,7 @@ impl BytesValue {
     }
 }
 
-impl Input {
+impl PieceInput {
     /// The unread bytes of the first piece.
     fn first(&self) -> &[u8] {
         self.pieces.front().map_or(&[], |piece| &piece.as_slice()[self.read..])

@@ -5,9 +5,9 @@
 //! Not here: who may read what, and how long a watch is held (`front/permitted`).
 
 use super::StreamKey;
-use super::hub::Hub;
-use super::registry::{Flags, WatcherState};
-use super::stream::Queued;
+use super::hub::WatchHub;
+use super::registry::{WatcherFlags, WatcherState};
+use super::stream::QueuedMessage;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::KvView;
 
@@ -20,7 +20,7 @@ pub struct HeldWatch {
     pub next_revision: Revision,
 }
 
-impl Hub {
+impl WatchHub {
     /// The ids of a stream's watches.
     pub fn watch_ids(&self, key: StreamKey) -> impl Iterator<Item = i64> {
         let numbers = self.registry.streams.get(key.0).into_iter().flat_map(|stream| &stream.ids);
@@ -74,7 +74,7 @@ impl Hub {
         };
         let next_revision = self.registry.watchers[number].next_revision;
         let revision = view.revision().min(next_revision - 1);
-        self.registry.cancel(number, |is_last| Queued::Denied {
+        self.registry.cancel(number, |is_last| QueuedMessage::Denied {
             watch_id: id,
             revision,
             next_revision,
@@ -86,7 +86,7 @@ impl Hub {
     pub fn may_be_proxy(&self, key: StreamKey) -> bool {
         let numbers = self.registry.streams.get(key.0).into_iter().flat_map(|stream| &stream.ids);
         let mut options = numbers.map(|number| self.registry.watchers[*number].flags);
-        options.all(|flags| flags.has(Flags::PREV_KV) && flags.has(Flags::NOTIFY))
+        options.all(|flags| flags.has(WatcherFlags::PREV_KV) && flags.has(WatcherFlags::NOTIFY))
     }
 
     /// Ends a stream if all its watches are held, and cancels none, so that its client resumes them on a new
@@ -101,9 +101,9 @@ impl Hub {
         let progress = watchers.filter_map(|watcher| {
             let revision = watcher.next_revision - 1;
             (watcher.last_event < revision && revision <= view.revision())
-                .then_some(Queued::Progress { watch_id: watcher.id, revision })
+                .then_some(QueuedMessage::Progress { watch_id: watcher.id, revision })
         });
-        for message in progress.chain([Queued::End]).collect::<Vec<_>>() {
+        for message in progress.chain([QueuedMessage::End]).collect::<Vec<_>>() {
             self.registry.push(key, message);
         }
         true

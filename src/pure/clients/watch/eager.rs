@@ -13,10 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::StreamKey;
-use super::registry::Registry;
+use super::registry::WatcherRegistry;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 
 /// How long after a progress request its stream gets further notifications.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -97,10 +97,10 @@ impl EagerProgress {
     /// Queues the notifications that are due. Synced watchers have all events up to `delivered`.
     pub(crate) fn handle_timeout(
         &mut self,
-        registry: &mut Registry,
+        registry: &mut WatcherRegistry,
         delivered: Revision,
         now: Monotonic,
-        work: &mut Work,
+        work: &mut WorkBudget,
     ) {
         while let Some(&(due, key)) = self.timers.first()
             && due <= now
@@ -136,7 +136,7 @@ impl EagerProgress {
 }
 
 /// Notifies a stream's watchers that want progress notifications and have no event at revision `delivered`.
-fn notify(registry: &mut Registry, key: StreamKey, delivered: Revision) {
+fn notify(registry: &mut WatcherRegistry, key: StreamKey, delivered: Revision) {
     let Some(stream) = registry.streams.get(key.0) else { return };
     let has_few = stream.notified_count <= WATCHERS_MAX && stream.notified.len() <= LISTED_MAX;
     if !has_few || stream.is_stalled || stream.progress.is_some() {

@@ -8,20 +8,20 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::StreamKey;
-use super::registry::Registry;
-use super::stream::Queued;
+use super::registry::WatcherRegistry;
+use super::stream::QueuedMessage;
 use etchd_stdx::limits::watch::CANCEL_GRACE_SECONDS;
 use etchd_stdx::time::Monotonic;
 
 /// The streams whose last watch was cancelled recently. Some may be closed.
 #[derive(Default)]
-pub(super) struct Ending {
+pub(super) struct EndingStreams {
     /// Streams that have no deadline yet, because `poll_message` is not given the time.
     added: Vec<StreamKey>,
     deadlines: VecDeque<(Monotonic, StreamKey)>,
 }
 
-impl Ending {
+impl EndingStreams {
     /// Records that the cancellation was sent.
     pub(super) fn add(&mut self, key: StreamKey) {
         self.added.push(key);
@@ -31,7 +31,7 @@ impl Ending {
         if self.added.is_empty() { self.deadlines.front().map(|(at, _)| *at) } else { Some(Monotonic(0)) }
     }
 
-    pub(super) fn handle_timeout(&mut self, registry: &mut Registry, now: Monotonic) {
+    pub(super) fn handle_timeout(&mut self, registry: &mut WatcherRegistry, now: Monotonic) {
         let deadline = now + Duration::from_secs(CANCEL_GRACE_SECONDS);
         self.deadlines.extend(self.added.drain(..).map(|key| (deadline, key)));
         while let Some(&(_, key)) = self.deadlines.front().filter(|(at, _)| *at <= now) {
@@ -41,7 +41,7 @@ impl Ending {
                 .get(key.0)
                 .is_some_and(|stream| stream.ids.is_empty() && !stream.lost.is_empty())
             {
-                registry.push(key, Queued::End);
+                registry.push(key, QueuedMessage::End);
             }
         }
     }

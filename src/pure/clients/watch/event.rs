@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::message::{Batch, Piece, field_bytes, put_event_head, put_prev_head};
+use super::message::{EventBatch, MessagePiece, field_bytes, put_event_head, put_prev_head};
 use etchd_stdx::limits::http2::COPIED_SHARED_PIECE_BYTES_MAX;
 use etchd_stdx::limits::watch::COPIED_BYTES_MAX;
 use etchd_stdx::types::Revision;
@@ -21,51 +21,51 @@ use etchd_store::mvcc::RecordRef;
 const RECORD_SHARED_BYTES_MIN: usize = 4 * 1024;
 
 /// The number of a list of events. [`EMPTY`] has no events.
-pub(super) type List = u32;
+pub(super) type EventListId = u32;
 
 /// The list without events.
-pub(super) const EMPTY: List = 0;
+pub(super) const EMPTY: EventListId = 0;
 
 /// The events and lists of one slice.
-pub(super) struct Events {
+pub(super) struct SliceEvents {
     /// The encoded bytes of all events, without large records.
     text: Vec<u8>,
-    parts: Vec<Part>,
-    events: Vec<Event>,
+    parts: Vec<EventPart>,
+    events: Vec<EncodedEvent>,
     /// All lists. The first one is the empty list.
-    lists: Vec<Node>,
+    lists: Vec<ListNode>,
     /// The batches of lists that had to be cut into fragments.
-    fragments: Vec<(List, Vec<Arc<Batch>>)>,
+    fragments: Vec<(EventListId, Vec<Arc<EventBatch>>)>,
     /// Reused memory for the events of a list in order.
     order: Vec<u32>,
 }
 
-enum Part {
+enum EventPart {
     Text(Range<usize>),
     Record(RecordRef),
 }
 
-struct Event {
+struct EncodedEvent {
     revision: Revision,
     parts: Range<usize>,
     bytes: usize,
     /// The list that was last extended with this event, and the resulting list.
-    extended: (List, List),
+    extended: (EventListId, EventListId),
 }
 
-struct Node {
-    base: List,
+struct ListNode {
+    base: EventListId,
     event: u32,
     events: u32,
     revisions: u32,
     bytes: usize,
-    batch: Option<Arc<Batch>>,
+    batch: Option<Arc<EventBatch>>,
 }
 
-impl Default for Events {
-    fn default() -> Events {
-        let empty = Node { base: EMPTY, event: u32::MAX, events: 0, revisions: 0, bytes: 0, batch: None };
-        Events {
+impl Default for SliceEvents {
+    fn default() -> SliceEvents {
+        let empty = ListNode { base: EMPTY, event: u32::MAX, events: 0, revisions: 0, bytes: 0, batch: None };
+        SliceEvents {
             text: Vec::new(),
             parts: Vec::new(),
             events: Vec::new(),
@@ -76,7 +76,7 @@ impl Default for Events {
     }
 }
 
-impl Events {
+impl SliceEvents {
     /// Encodes an event and returns its number.
     pub(crate) fn encode(&mut self, record: &RecordRef, previous: Option<&RecordRef>) -> u32 {
         let first_part = self.parts.len();
@@ -91,12 +91,12 @@ impl Events {
             self.put_record(previous, &mut start);
         }
         if start < self.text.len() {
-            self.parts.push(Part::Text(start..self.text.len()));
+            self.parts.push(EventPart::Text(start..self.text.len()));
         }
         let parts = first_part..self.parts.len();
-        debug_assert_eq!(bytes, self.parts[parts.clone()].iter().map(Part::len).sum::<usize>());
+        debug_assert_eq!(bytes, self.parts[parts.clone()].iter().map(EventPart::len).sum::<usize>());
         bytes = bytes.max(1);
-        self.events.push(Event { revision: record.main(), parts, bytes, extended: (u32::MAX, EMPTY) });
+        self.events.push(EncodedEvent { revision: record.main(), parts, bytes, extended: (u32::MAX, EMPTY) });
         self.events.len() as u32 - 1
     }
 
@@ -109,23 +109,23 @@ impl Events {
             self.text.extend_from_slice(record.kv_bytes());
             return;
         }
-        self.parts.push(Part::Text(*start..self.text.len()));
-        self.parts.push(Part::Record(record.clone()));
+        self.parts.push(EventPart::Text(*start..self.text.len()));
+        self.parts.push(EventPart::Record(record.clone()));
         *start = self.text.len();
     }
 
     /// Returns the list `base` with `event` appended.
-    pub(crate) fn extend(&mut self, base: List, event: u32) -> List {
+    pub(crate) fn extend(&mut self, base: EventListId, event: u32) -> EventListId {
         let of_event = &mut self.events[event as usize];
         if of_event.extended.0 == base {
             return of_event.extended.1;
         }
-        let list = self.lists.len() as List;
+        let list = self.lists.len() as EventListId;
         of_event.extended = (base, list);
         let (revision, bytes) = (of_event.revision, of_event.bytes);
         let before = &self.lists[base as usize];
         let same_revision = base != EMPTY && self.events[before.event as usize].revision == revision;
-        let node = Node {
+        let node = ListNode {
             base,
             event,
             events: before.events + 1,
@@ -138,17 +138,17 @@ impl Events {
     }
 
     /// The length of a list's encoded events in bytes.
-    pub(crate) fn bytes(&self, list: List) -> usize {
+    pub(crate) fn bytes(&self, list: EventListId) -> usize {
         self.lists[list as usize].bytes
     }
 
     /// The number of different revisions in a list.
-    pub(crate) fn revisions(&self, list: List) -> usize {
+    pub(crate) fn revisions(&self, list: EventListId) -> usize {
         self.lists[list as usize].revisions as usize
     }
 
     /// The number of events in a list.
-    pub(crate) fn count(&self, list: List) -> usize {
+    pub(crate) fn count(&self, list: EventListId) -> usize {
         self.lists[list as usize].events as usize
     }
 
@@ -160,7 +160,7 @@ impl Events {
     }
 
     /// The list as one batch.
-    pub(crate) fn batch(&mut self, list: List) -> Arc<Batch> {
+    pub(crate) fn batch(&mut self, list: EventListId) -> Arc<EventBatch> {
         if let Some(batch) = &self.lists[list as usize].batch {
             return batch.clone();
         }
@@ -172,7 +172,7 @@ impl Events {
     }
 
     /// The list as several batches below `bytes_max`, cut between events. A single event may be larger.
-    pub(crate) fn fragments(&mut self, list: List, bytes_max: usize) -> &[Arc<Batch>] {
+    pub(crate) fn fragments(&mut self, list: EventListId, bytes_max: usize) -> &[Arc<EventBatch>] {
         if let Some(at) = self.fragments.iter().position(|(of, _)| *of == list) {
             return &self.fragments[at].1;
         }
@@ -207,7 +207,7 @@ impl Events {
         self.order.shrink_to(EVENTS_KEPT);
     }
 
-    fn take_order(&mut self, list: List) -> Vec<u32> {
+    fn take_order(&mut self, list: EventListId) -> Vec<u32> {
         let mut order = std::mem::take(&mut self.order);
         order.clear();
         let mut at = list;
@@ -220,33 +220,33 @@ impl Events {
         order
     }
 
-    fn build(&self, order: &[u32]) -> Batch {
+    fn build(&self, order: &[u32]) -> EventBatch {
         let parts = order.iter().flat_map(|&event| &self.parts[self.events[event as usize].parts.clone()]);
         let (mut pieces, mut text, mut bytes) = (Vec::with_capacity(1), Vec::new(), 0);
         let mut has_unread = false;
         for part in parts {
             bytes += part.len();
             match part {
-                Part::Text(range) => text.extend_from_slice(&self.text[range.clone()]),
-                Part::Record(record) => {
-                    pieces.push(Piece::Bytes(Bytes::from(std::mem::take(&mut text))));
-                    pieces.push(Piece::Record(record.clone()));
+                EventPart::Text(range) => text.extend_from_slice(&self.text[range.clone()]),
+                EventPart::Record(record) => {
+                    pieces.push(MessagePiece::Bytes(Bytes::from(std::mem::take(&mut text))));
+                    pieces.push(MessagePiece::Record(record.clone()));
                     has_unread |= record.is_unread();
                 }
             }
         }
         if !text.is_empty() {
-            pieces.push(Piece::Bytes(Bytes::from(text)));
+            pieces.push(MessagePiece::Bytes(Bytes::from(text)));
         }
-        Batch { events: order.len() as u32, bytes, has_unread, pieces: pieces.into() }
+        EventBatch { events: order.len() as u32, bytes, has_unread, pieces: pieces.into() }
     }
 }
 
-impl Part {
+impl EventPart {
     fn len(&self) -> usize {
         match self {
-            Part::Text(range) => range.len(),
-            Part::Record(record) => record.kv_len(),
+            EventPart::Text(range) => range.len(),
+            EventPart::Record(record) => record.kv_len(),
         }
     }
 }

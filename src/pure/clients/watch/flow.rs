@@ -13,16 +13,16 @@
 
 use std::collections::VecDeque;
 
-use super::event::{EMPTY, Events, List};
-use super::index::Class;
-use super::pause::Pause;
-use super::registry::{Flags, NONE, Registry, Watcher, WatcherState};
-use super::stream::Queued;
+use super::event::{EMPTY, SliceEvents, EventListId};
+use super::index::WatcherClass;
+use super::pause::SweepPause;
+use super::registry::{WatcherFlags, NONE, WatcherRegistry, Watcher, WatcherState};
+use super::stream::QueuedMessage;
 use super::{StreamKey, WatchBug};
-use etchd_stdx::fetch::Wait;
+use etchd_stdx::fetch::FetchWait;
 use etchd_stdx::limits::watch::{CATCH_UP_REVISIONS_MAX, MESSAGE_OVERHEAD_BYTES};
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{KvView, LogCursor, RecordRef};
 
 /// A flow. For each revision it passes through these phases:
@@ -32,8 +32,8 @@ use etchd_store::mvcc::{KvView, LogCursor, RecordRef};
 ///    ^                                                                              |
 ///    +------------------------------------------------------------------------------+
 /// ```
-pub(super) struct Flow {
-    class: Class,
+pub(super) struct WatchFlow {
+    class: WatcherClass,
     place: WatcherState,
     /// The first revision that is not delivered yet.
     next: Revision,
@@ -43,13 +43,13 @@ pub(super) struct Flow {
     /// Records that were read ahead.
     ahead: VecDeque<RecordRef>,
     /// The flow gets no slice while records are fetched for it.
-    pub wait: Wait,
-    phase: Phase,
+    pub wait: FetchWait,
+    phase: FlowPhase,
     /// True if the events of the current revision have their previous versions. They are missing only at the
     /// first revision of the history.
     shows_previous: bool,
-    events: Events,
-    entries: Vec<Entry>,
+    events: SliceEvents,
+    entries: Vec<WatcherEvents>,
     /// The entries that have events of the current revision.
     touched: Vec<u32>,
     matched: Vec<u32>,
@@ -58,7 +58,7 @@ pub(super) struct Flow {
     /// The records that a sweep has delivered since it was last empty.
     turn_records: usize,
     /// The sweep starts no pass until this is over.
-    pub pause: Pause,
+    pub pause: SweepPause,
     /// The compact revision of the last snapshot. No pin has kept the history below it.
     floor: Revision,
     /// The next watcher to check while the head is stopped before a gap of compacted revisions.
@@ -66,63 +66,63 @@ pub(super) struct Flow {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum FlowPhase {
     Reading,
     Matching { record: usize },
     Committing { at: usize },
 }
 
 /// The events that a watcher gets in this slice.
-struct Entry {
+struct WatcherEvents {
     /// The watcher, or [`NONE`] if it has left.
     watcher: u32,
     is_touched: bool,
     /// All its events, including those of the current revision.
-    list: List,
+    list: EventListId,
     /// Its events of complete revisions. Space for them is reserved in its stream.
-    committed: List,
+    committed: EventListId,
 }
 
-impl Flow {
+impl WatchFlow {
     /// The flow at the newest revision. It starts after `delivered`.
-    pub(crate) fn head(delivered: Revision) -> Flow {
-        Flow::new(Class::Synced, WatcherState::Synced, delivered + 1)
+    pub(crate) fn head(delivered: Revision) -> WatchFlow {
+        WatchFlow::new(WatcherClass::Synced, WatcherState::Synced, delivered + 1)
     }
 
     /// The sweep for watchers that are close to the newest revision.
-    pub(crate) fn near() -> Flow {
-        Flow::new(Class::Near, WatcherState::Near, 0)
+    pub(crate) fn near() -> WatchFlow {
+        WatchFlow::new(WatcherClass::Near, WatcherState::Near, 0)
     }
 
     /// The sweep for all other watchers that are behind.
-    pub(crate) fn far() -> Flow {
-        Flow::new(Class::Far, WatcherState::Far, 0)
+    pub(crate) fn far() -> WatchFlow {
+        WatchFlow::new(WatcherClass::Far, WatcherState::Far, 0)
     }
 
     /// The sweep that serves, in turns, watchers whose streams have space again. The other sweeps have moved on by
     /// then, and return only after a pass over the whole history.
-    pub(crate) fn resumed() -> Flow {
-        Flow::new(Class::Resumed, WatcherState::Resumed, 0)
+    pub(crate) fn resumed() -> WatchFlow {
+        WatchFlow::new(WatcherClass::Resumed, WatcherState::Resumed, 0)
     }
 
-    fn new(class: Class, place: WatcherState, next: Revision) -> Flow {
-        Flow {
+    fn new(class: WatcherClass, place: WatcherState, next: Revision) -> WatchFlow {
+        WatchFlow {
             class,
             place,
             next,
             cursor: LogCursor::at(next),
             records: Vec::new(),
             ahead: VecDeque::new(),
-            wait: Wait::default(),
-            phase: Phase::Reading,
+            wait: FetchWait::default(),
+            phase: FlowPhase::Reading,
             shows_previous: false,
-            events: Events::default(),
+            events: SliceEvents::default(),
             entries: Vec::new(),
             touched: Vec::new(),
             matched: Vec::new(),
             members: Vec::new(),
             turn_records: 0,
-            pause: Pause::Over,
+            pause: SweepPause::Over,
             floor: -1,
             checked: 0,
         }
@@ -140,12 +140,12 @@ impl Flow {
 
     /// True in the middle of a revision, when some watchers may have its events and others may not.
     pub(crate) fn is_inside(&self) -> bool {
-        self.phase != Phase::Reading
+        self.phase != FlowPhase::Reading
     }
 
     /// The approximate extra memory needed by the events found so far for the current revision.
     pub(crate) fn bytes_to_finish(&self) -> usize {
-        if matches!(self.phase, Phase::Matching { .. }) { self.events.bytes_to_send() } else { 0 }
+        if matches!(self.phase, FlowPhase::Matching { .. }) { self.events.bytes_to_send() } else { 0 }
     }
 
     /// The watchers that get at least `bytes_min` bytes of these events.
@@ -189,7 +189,7 @@ impl Flow {
     /// Checks one watcher of the head, whose next revisions a snapshot lacks. After the last one, the head
     /// continues with the first revision that exists.
     #[cold]
-    fn cross_gap(&mut self, registry: &mut Registry) {
+    fn cross_gap(&mut self, registry: &mut WatcherRegistry) {
         let (number, first) = (self.checked, self.floor);
         if number >= registry.watchers.len() {
             return self.seek(first);
@@ -204,7 +204,7 @@ impl Flow {
             // Patroni 4.0.6 ignores the cancellation, and recovers only if the stream ends.
             watcher.is_behind_early = true;
             let watch_id = watcher.id;
-            registry.cancel(number, |is_last| Queued::Compacted {
+            registry.cancel(number, |is_last| QueuedMessage::Compacted {
                 watch_id,
                 compact_revision: first,
                 is_last,
@@ -213,10 +213,10 @@ impl Flow {
     }
 
     /// Delivers revisions as the head, up to that of the view.
-    pub(crate) fn run_head(&mut self, registry: &mut Registry, view: &KvView, work: &mut Work) -> Step<()> {
+    pub(crate) fn run_head(&mut self, registry: &mut WatcherRegistry, view: &KvView, work: &mut WorkBudget) -> SliceStep<()> {
         while self.next <= view.revision() {
             if work.is_spent() {
-                return Step::More;
+                return SliceStep::More;
             }
             if !self.is_inside() && registry.synced_count == 0 {
                 self.seek(view.revision() + 1);
@@ -231,38 +231,38 @@ impl Flow {
                 continue;
             }
             match self.step(registry, view, view.revision(), work) {
-                Step::Done(()) => self.end_slice(registry),
+                SliceStep::Done(()) => self.end_slice(registry),
                 stopped => return stopped,
             }
         }
-        Step::Done(())
+        SliceStep::Done(())
     }
 
     /// Delivers revisions as a sweep, at most up to the head. Once the sweep has caught up, its watchers join the
     /// head, unless that is in the middle of a revision.
     pub(crate) fn run_sweep(
         &mut self,
-        registry: &mut Registry,
+        registry: &mut WatcherRegistry,
         view: &KvView,
-        head: &Flow,
-        work: &mut Work,
-    ) -> Step<()> {
+        head: &WatchFlow,
+        work: &mut WorkBudget,
+    ) -> SliceStep<()> {
         loop {
             if work.is_spent() {
-                return Step::More;
+                return SliceStep::More;
             }
             if !self.is_inside() {
                 if self.members.is_empty() {
                     let records = std::mem::take(&mut self.turn_records);
                     if self.place != WatcherState::Resumed && records > 0 {
-                        self.pause = Pause::after(records, registry.config.pause_per_record);
+                        self.pause = SweepPause::after(records, registry.config.pause_per_record);
                     }
                     let Some(first) = self.start(registry, head) else {
                         if !self.is_idle() {
                             // These records would keep their segments alive while the sweep is idle.
                             self.seek(self.next);
                         }
-                        return Step::Done(());
+                        return SliceStep::Done(());
                     };
                     if first != self.next {
                         self.end_slice(registry);
@@ -277,10 +277,10 @@ impl Flow {
                 }
                 if self.next > head.delivered() {
                     if head.is_inside() {
-                        return Step::More;
+                        return SliceStep::More;
                     }
                     if !self.take_in(registry, self.next, work) {
-                        return Step::More;
+                        return SliceStep::More;
                     }
                     self.end_slice(registry);
                     self.leave_one(registry, head.next);
@@ -298,26 +298,26 @@ impl Flow {
                 }
             }
             match self.step(registry, view, head.delivered(), work) {
-                Step::Done(()) => {}
+                SliceStep::Done(()) => {}
                 stopped => return stopped,
             }
         }
     }
 
     /// The revision at which an empty sweep starts, if a watcher waits for it.
-    pub(crate) fn start(&self, registry: &Registry, head: &Flow) -> Option<Revision> {
+    pub(crate) fn start(&self, registry: &WatcherRegistry, head: &WatchFlow) -> Option<Revision> {
         let near = (head.delivered() - registry.config.near_revisions, 0);
         let mut waiting = match self.place {
             WatcherState::Resumed => return registry.next_resumed(),
             WatcherState::Near => registry.waiting.range(near..),
             _ => registry.waiting.range(..near),
         };
-        waiting.next().filter(|_| self.pause == Pause::Over).map(|&(first, _)| first)
+        waiting.next().filter(|_| self.pause == SweepPause::Over).map(|&(first, _)| first)
     }
 
     /// True if this sweep's watchers must yield to others. A turn grows with their number, because each of them
     /// has to leave and rejoin.
-    fn is_turn_over(&self, registry: &Registry) -> bool {
+    fn is_turn_over(&self, registry: &WatcherRegistry) -> bool {
         self.place == WatcherState::Resumed
             && self.turn_records >= registry.config.turn_records + self.members.len()
             && registry.next_resumed().is_some()
@@ -325,7 +325,7 @@ impl Flow {
 
     /// Skips the next revision at the head if it has a single record, whose key has no watcher. True if it
     /// did. Most revisions are like this when there are many watchers and each has keys of its own.
-    fn skip_unwatched(&mut self, registry: &Registry, view: &KvView, work: &mut Work) -> bool {
+    fn skip_unwatched(&mut self, registry: &WatcherRegistry, view: &KvView, work: &mut WorkBudget) -> bool {
         if self.is_inside() || !self.records.is_empty() {
             return false;
         }
@@ -348,55 +348,55 @@ impl Flow {
     }
 
     /// Delivers the next existing revision, if it is at most `last`.
-    fn step(&mut self, registry: &mut Registry, view: &KvView, last: Revision, work: &mut Work) -> Step<()> {
+    fn step(&mut self, registry: &mut WatcherRegistry, view: &KvView, last: Revision, work: &mut WorkBudget) -> SliceStep<()> {
         loop {
             match self.phase {
-                Phase::Reading => match self.read(registry, view, last, work) {
-                    Step::Done(Some(revision)) => {
+                FlowPhase::Reading => match self.read(registry, view, last, work) {
+                    SliceStep::Done(Some(revision)) => {
                         if self.place != WatcherState::Synced && !self.take_in(registry, revision, work) {
-                            return Step::More;
+                            return SliceStep::More;
                         }
                         self.next = revision;
                         let is_pinned = self.place == WatcherState::Synced && revision > self.floor;
                         self.shows_previous = is_pinned || revision > registry.history_start;
-                        self.phase = Phase::Matching { record: 0 };
+                        self.phase = FlowPhase::Matching { record: 0 };
                     }
-                    Step::Done(None) => {
+                    SliceStep::Done(None) => {
                         // There is nothing left up to `last`, because revision 1 has no record and compacted
                         // history has gaps. Watchers that start there continue after it.
                         if self.place != WatcherState::Synced && !self.take_in(registry, last, work) {
-                            return Step::More;
+                            return SliceStep::More;
                         }
                         self.next = last + 1;
-                        return Step::Done(());
+                        return SliceStep::Done(());
                     }
-                    Step::More => return Step::More,
+                    SliceStep::More => return SliceStep::More,
                 },
-                Phase::Matching { record } if record == self.records.len() => {
-                    self.phase = Phase::Committing { at: 0 };
+                FlowPhase::Matching { record } if record == self.records.len() => {
+                    self.phase = FlowPhase::Committing { at: 0 };
                 }
-                Phase::Matching { record } => {
+                FlowPhase::Matching { record } => {
                     if work.is_spent() {
-                        return Step::More;
+                        return SliceStep::More;
                     }
                     self.match_record(registry, view, record, work);
-                    self.phase = Phase::Matching { record: record + 1 };
+                    self.phase = FlowPhase::Matching { record: record + 1 };
                 }
-                Phase::Committing { at } if at == self.touched.len() => {
+                FlowPhase::Committing { at } if at == self.touched.len() => {
                     self.turn_records += self.records.len();
                     self.touched.clear();
                     self.records.clear();
                     self.next += 1;
-                    self.phase = Phase::Reading;
-                    return Step::Done(());
+                    self.phase = FlowPhase::Reading;
+                    return SliceStep::Done(());
                 }
-                Phase::Committing { at } => {
+                FlowPhase::Committing { at } => {
                     if work.is_spent() {
-                        return Step::More;
+                        return SliceStep::More;
                     }
                     work.charge(u32::from(at % 4 == 0));
                     self.commit(registry, self.touched[at]);
-                    self.phase = Phase::Committing { at: at + 1 };
+                    self.phase = FlowPhase::Committing { at: at + 1 };
                 }
             }
         }
@@ -405,28 +405,28 @@ impl Flow {
     /// Collects the records of the next revision. `None` if there is no revision up to `last`.
     fn read(
         &mut self,
-        registry: &Registry,
+        registry: &WatcherRegistry,
         view: &KvView,
         last: Revision,
-        work: &mut Work,
-    ) -> Step<Option<Revision>> {
+        work: &mut WorkBudget,
+    ) -> SliceStep<Option<Revision>> {
         loop {
             let must_pause = self.ahead.is_empty()
                 && (work.is_spent() || !self.read_ahead(registry, view, work) && self.ahead.is_empty());
             if must_pause {
-                return Step::More;
+                return SliceStep::More;
             }
             let record = self.ahead.pop_front();
             let revision = self.records.first().map(RecordRef::main);
             match record {
-                None => return Step::Done(revision),
+                None => return SliceStep::Done(revision),
                 Some(record) if revision.unwrap_or(record.main()) != record.main() => {
                     self.ahead.push_front(record);
-                    return Step::Done(revision);
+                    return SliceStep::Done(revision);
                 }
                 Some(record) if record.main() > last => {
                     self.ahead.push_front(record);
-                    return Step::Done(None);
+                    return SliceStep::Done(None);
                 }
                 Some(record) if self.is_dropped(registry, view, &record) => work.charge(1),
                 Some(record) => {
@@ -440,25 +440,25 @@ impl Flow {
 
     /// Injected bug M9: watchers that catch up do not get the deletes of the compact revision.
     #[cfg(any(test, feature = "testing"))]
-    fn is_dropped(&self, registry: &Registry, view: &KvView, record: &RecordRef) -> bool {
+    fn is_dropped(&self, registry: &WatcherRegistry, view: &KvView, record: &RecordRef) -> bool {
         let at_compaction = record.is_tombstone() && record.main() == view.compact_revision();
         at_compaction && self.place != WatcherState::Synced && registry.has_bug(WatchBug::Drop)
     }
 
     #[cfg(not(any(test, feature = "testing")))]
-    fn is_dropped(&self, _: &Registry, _: &KvView, _: &RecordRef) -> bool {
+    fn is_dropped(&self, _: &WatcherRegistry, _: &KvView, _: &RecordRef) -> bool {
         false
     }
 
     /// Reads some records ahead, or none at the end of the log or of the slice. True if the last record has
     /// been read.
-    fn read_ahead(&mut self, registry: &Registry, view: &KvView, work: &mut Work) -> bool {
+    fn read_ahead(&mut self, registry: &WatcherRegistry, view: &KvView, work: &mut WorkBudget) -> bool {
         let mut is_end = false;
         while self.ahead.len() < READ_AHEAD_RECORDS {
             match view.step_record(&mut self.cursor, work) {
-                Step::Done(Some(record)) => self.ahead.push_back(record),
-                Step::More => break,
-                Step::Done(None) => {
+                SliceStep::Done(Some(record)) => self.ahead.push_back(record),
+                SliceStep::More => break,
+                SliceStep::Done(None) => {
                     is_end = true;
                     break;
                 }
@@ -474,19 +474,19 @@ impl Flow {
     }
 
     /// Adds a record to the lists of its watchers.
-    fn match_record(&mut self, registry: &mut Registry, view: &KvView, at: usize, work: &mut Work) {
+    fn match_record(&mut self, registry: &mut WatcherRegistry, view: &KvView, at: usize, work: &mut WorkBudget) {
         let record = &self.records[at];
         let revision = record.main();
         self.matched.clear();
         registry.index.collect(record.key(), self.class, &mut self.matched);
         work.charge(u32::from(at % 4 == 3) + self.matched.len() as u32 / 8);
-        let unwanted = if record.is_tombstone() { Flags::NO_DELETE } else { Flags::NO_PUT };
+        let unwanted = if record.is_tombstone() { WatcherFlags::NO_DELETE } else { WatcherFlags::NO_PUT };
         let watchers = &mut registry.watchers;
         let mut wants_prev = false;
         self.matched.retain(|&number| {
             let watcher = &watchers[number];
             let wanted = watcher.next_revision <= revision && !watcher.flags.has(unwanted);
-            wants_prev |= wanted && watcher.flags.has(Flags::PREV_KV);
+            wants_prev |= wanted && watcher.flags.has(WatcherFlags::PREV_KV);
             wanted
         });
         if self.matched.is_empty() {
@@ -510,14 +510,14 @@ impl Flow {
         for &number in &self.matched {
             let watcher = &mut watchers[number];
             let event = match &previous {
-                Some(previous) if watcher.flags.has(Flags::PREV_KV) => {
+                Some(previous) if watcher.flags.has(WatcherFlags::PREV_KV) => {
                     *with_prev.get_or_insert_with(|| self.events.encode(record, Some(previous)))
                 }
                 _ => *plain.get_or_insert_with(|| self.events.encode(record, None)),
             };
             if watcher.entry == NONE {
                 watcher.entry = self.entries.len() as u32;
-                let entry = Entry { watcher: number, is_touched: false, list: EMPTY, committed: EMPTY };
+                let entry = WatcherEvents { watcher: number, is_touched: false, list: EMPTY, committed: EMPTY };
                 self.entries.push(entry);
             }
             let entry = &mut self.entries[watcher.entry as usize];
@@ -530,7 +530,7 @@ impl Flow {
     }
 
     /// Completes the current revision for one watcher. Either the watcher gets its events, or it falls behind.
-    fn commit(&mut self, registry: &mut Registry, at: u32) {
+    fn commit(&mut self, registry: &mut WatcherRegistry, at: u32) {
         let entry = &mut self.entries[at as usize];
         entry.is_touched = false;
         let (number, list, committed) = (entry.watcher, entry.list, entry.committed);
@@ -545,7 +545,7 @@ impl Flow {
         let more = self.events.bytes(list) - self.events.bytes(committed)
             + if committed == EMPTY { MESSAGE_OVERHEAD_BYTES } else { 0 };
         if stream.admits(more, bytes_max) {
-            watcher.flags.set(Flags::SENT, true);
+            watcher.flags.set(WatcherFlags::SENT, true);
             watcher.last_event = self.next;
             if self.place == WatcherState::Synced {
                 self.queue(registry, number, list, self.next);
@@ -570,7 +570,7 @@ impl Flow {
     }
 
     /// Queues the events that a sweep has gathered for a watcher.
-    fn flush(&mut self, registry: &mut Registry, at: u32) {
+    fn flush(&mut self, registry: &mut WatcherRegistry, at: u32) {
         let entry = &mut self.entries[at as usize];
         let (number, list) = (entry.watcher, entry.committed);
         entry.list = EMPTY;
@@ -592,14 +592,14 @@ impl Flow {
 
     /// Queues what was gathered for a watcher that is about to be held. Returns the revision up to which
     /// it then has all events.
-    pub(crate) fn finish(&mut self, registry: &mut Registry, number: u32) -> Revision {
+    pub(crate) fn finish(&mut self, registry: &mut WatcherRegistry, number: u32) -> Revision {
         if registry.watchers[number].entry != NONE {
             self.flush(registry, registry.watchers[number].entry);
         }
         self.reached(&registry.watchers[number])
     }
 
-    fn unreserve(&self, registry: &mut Registry, key: StreamKey, list: List) {
+    fn unreserve(&self, registry: &mut WatcherRegistry, key: StreamKey, list: EventListId) {
         if let Some(stream) = registry.streams.get_mut(key.0) {
             let bytes = self.events.bytes(list) + MESSAGE_OVERHEAD_BYTES;
             stream.unreserve(bytes);
@@ -609,11 +609,11 @@ impl Flow {
 
     /// Queues a list of events for a watcher, as one message, or as fragments if the client allows them.
     /// `revision` is that of the header.
-    fn queue(&mut self, registry: &mut Registry, number: u32, list: List, revision: Revision) {
+    fn queue(&mut self, registry: &mut WatcherRegistry, number: u32, list: EventListId, revision: Revision) {
         let watcher = &registry.watchers[number];
         let (key, watch_id) = (watcher.stream, watcher.id);
         let bytes_max = registry.config.fragment_bytes.saturating_sub(HEAD_BYTES);
-        let is_cut = watcher.flags.has(Flags::FRAGMENT)
+        let is_cut = watcher.flags.has(WatcherFlags::FRAGMENT)
             && self.events.bytes(list) >= bytes_max
             && self.events.count(list) >= 2;
         let is_split = registry.has_bug(WatchBug::Split) && self.events.count(list) >= 2;
@@ -621,7 +621,7 @@ impl Flow {
             let batch = self.events.batch(list);
             registry.push_among(
                 key,
-                Queued::Events { watch_id, revision, batch, fragment: false },
+                QueuedMessage::Events { watch_id, revision, batch, fragment: false },
                 self.entries.len(),
             );
             return;
@@ -630,13 +630,13 @@ impl Flow {
         let batches = self.events.fragments(list, bytes_max);
         for (at, batch) in batches.iter().enumerate() {
             let fragment = at + 1 < batches.len() && !is_split;
-            registry.push(key, Queued::Events { watch_id, revision, batch: batch.clone(), fragment });
+            registry.push(key, QueuedMessage::Events { watch_id, revision, batch: batch.clone(), fragment });
         }
     }
 
     /// Queues everything that was gathered, and removes the events of the slice. In the middle of a revision,
     /// everything stays for the next slice.
-    pub(crate) fn end_slice(&mut self, registry: &mut Registry) {
+    pub(crate) fn end_slice(&mut self, registry: &mut WatcherRegistry) {
         if self.is_inside() {
             return;
         }
@@ -657,7 +657,7 @@ impl Flow {
     }
 
     /// Removes a watcher from this flow, together with the events that were gathered for it.
-    pub(crate) fn leave(&mut self, registry: &mut Registry, number: u32) {
+    pub(crate) fn leave(&mut self, registry: &mut WatcherRegistry, number: u32) {
         let watcher = &mut registry.watchers[number];
         let (key, entry, member) = (watcher.stream, watcher.entry, watcher.member);
         watcher.entry = NONE;
@@ -680,7 +680,7 @@ impl Flow {
 
     /// Adds the waiting watchers that start between the current revision and `last`. False if some are left for
     /// the next slice.
-    fn take_in(&mut self, registry: &mut Registry, last: Revision, work: &mut Work) -> bool {
+    fn take_in(&mut self, registry: &mut WatcherRegistry, last: Revision, work: &mut WorkBudget) -> bool {
         while let Some(&(_, number)) = registry.waiting.range((self.next, 0)..=(last, NONE)).next() {
             if work.is_spent() {
                 return false;
@@ -693,7 +693,7 @@ impl Flow {
     }
 
     /// Cancels one watcher at the sweep's position, whose events are gone. If there is none, the sweep ends.
-    fn cancel_one(&mut self, registry: &mut Registry, compact_revision: Revision) {
+    fn cancel_one(&mut self, registry: &mut WatcherRegistry, compact_revision: Revision) {
         let number = match self.members.last() {
             Some(&member) => {
                 self.leave(registry, member);
@@ -705,11 +705,11 @@ impl Flow {
             },
         };
         let watch_id = registry.watchers[number].id;
-        registry.cancel(number, |is_last| Queued::Compacted { watch_id, compact_revision, is_last });
+        registry.cancel(number, |is_last| QueuedMessage::Compacted { watch_id, compact_revision, is_last });
     }
 
     /// Moves one watcher from the sweep to the head, which the sweep has reached.
-    fn leave_one(&mut self, registry: &mut Registry, next: Revision) {
+    fn leave_one(&mut self, registry: &mut WatcherRegistry, next: Revision) {
         if let Some(&number) = self.members.last() {
             self.leave(registry, number);
             registry.join(number, next);

@@ -3,35 +3,35 @@
 //! A watcher that is behind reads its events from the store at its client's speed, where etcd would have
 //! buffered them. It therefore pins its next revision, and is cancelled only once that may have been cleaned.
 //!
-//! Always true: the cleaner has removed nothing that a read at `Registry::history_start` needs. To keep this
-//! so, [`Hub::advance_history`] runs before anything that lowers the pin.
+//! Always true: the cleaner has removed nothing that a read at `WatcherRegistry::history_start` needs. To keep this
+//! so, [`WatchHub::advance_history`] runs before anything that lowers the pin.
 //! Not here: when a pin costs too much (`front/watch_pins`).
 
 use super::StreamKey;
-use super::flow::Flow;
-use super::hub::Hub;
+use super::flow::WatchFlow;
+use super::hub::WatchHub;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::KvView;
 
-impl Hub {
+impl WatchHub {
     /// The lowest revision that the cleaner must keep readable for watchers. It holds the previous versions for
     /// the next events.
     #[inline]
     pub fn pinned(&self) -> Option<Revision> {
         let registry = &self.registry;
         let head = (registry.synced_count > 0).then(|| self.head.delivered());
-        if registry.behind_count == 0 && !self.sweeps().into_iter().any(Flow::is_inside) {
+        if registry.behind_count == 0 && !self.sweeps().into_iter().any(WatchFlow::is_inside) {
             return head;
         }
         let sweeps = || self.sweeps().into_iter();
-        let behind = (sweeps().filter(|sweep| sweep.has_members()).map(Flow::delivered))
+        let behind = (sweeps().filter(|sweep| sweep.has_members()).map(WatchFlow::delivered))
             .chain(registry.waiting.first().map(|(next, _)| next - 1))
             .chain(registry.pins.first().map(|(pinned, _)| *pinned))
             .min()
             .filter(|_| !registry.has_bug(super::WatchBug::Unpinned))
             .map(|pinned| pinned.max(registry.history_start));
         // A sweep finishes the revision that it has started, even if its pin is released meanwhile.
-        sweeps().filter(|sweep| sweep.is_inside()).map(Flow::delivered).chain(behind).chain(head).min()
+        sweeps().filter(|sweep| sweep.is_inside()).map(WatchFlow::delivered).chain(behind).chain(head).min()
     }
 
     /// Advances `history_start` to the revision that the cleaner may have reached.

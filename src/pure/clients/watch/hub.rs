@@ -14,30 +14,30 @@ use std::time::Duration;
 use hashbrown::hash_table;
 
 use super::eager::EagerProgress;
-use super::ending::Ending;
-use super::flow::Flow;
-use super::index::Interval;
-use super::message::{Batch, WatchMessage};
-use super::registry::{Flags, NONE, Registry, Watcher, WatcherState};
-use super::stream::{Queued, Stream};
-use super::unread::Unread;
+use super::ending::EndingStreams;
+use super::flow::WatchFlow;
+use super::index::KeyInterval;
+use super::message::{EventBatch, WatchMessage};
+use super::registry::{WatcherFlags, NONE, WatcherRegistry, Watcher, WatcherState};
+use super::stream::{QueuedMessage, WatchStream};
+use super::unread::UnreadStreams;
 use super::{HubConfig, StreamKey, WatchCreate};
 use etchd_state::api::status::watch_reason;
-use etchd_stdx::fetch::{Fetch, Wait};
+use etchd_stdx::fetch::{Fetch, FetchWait};
 use etchd_stdx::limits::watch::QUANTUM_UNITS;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::KvView;
 
 /// The watch streams of one shard.
-pub struct Hub {
-    pub(super) registry: Registry,
-    pub(super) head: Flow,
-    near: Flow,
-    far: Flow,
-    resumed: Flow,
-    unread: Unread,
+pub struct WatchHub {
+    pub(super) registry: WatcherRegistry,
+    pub(super) head: WatchFlow,
+    near: WatchFlow,
+    far: WatchFlow,
+    resumed: WatchFlow,
+    unread: UnreadStreams,
     /// At most one for each flow, and one for the unread events.
     fetches: Vec<Fetch>,
     /// Watchers of closed streams that are still to be removed.
@@ -45,12 +45,12 @@ pub struct Hub {
     /// The time of each stream's next tick.
     ticks: BTreeSet<(Monotonic, StreamKey)>,
     eager: EagerProgress,
-    ending: Ending,
+    ending: EndingStreams,
 }
 
 /// A stream that has messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ready {
+pub struct ReadyStream {
     /// The stream.
     pub stream: StreamKey,
     /// True if it has only a few events, which many other streams have too. It is reported again when that
@@ -63,7 +63,7 @@ const CLOSED_PER_CREATE: u32 = 2;
 
 /// Counts for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct WatchCounts {
     /// The number of open streams.
     pub streams: usize,
     /// All watchers, including those that are behind.
@@ -80,9 +80,9 @@ pub struct Counts {
     pub queued_bytes: usize,
 }
 
-impl Counts {
+impl WatchCounts {
     /// Adds the counts of another shard.
-    pub fn add(&mut self, other: &Counts) {
+    pub fn add(&mut self, other: &WatchCounts) {
         self.streams += other.streams;
         self.watchers += other.watchers;
         self.slow_watchers += other.slow_watchers;
@@ -93,21 +93,21 @@ impl Counts {
     }
 }
 
-impl Hub {
+impl WatchHub {
     /// Creates a hub without streams.
-    pub fn new(config: HubConfig) -> Hub {
-        Hub {
-            registry: Registry::new(config),
-            head: Flow::head(0),
-            near: Flow::near(),
-            far: Flow::far(),
-            resumed: Flow::resumed(),
-            unread: Unread::default(),
+    pub fn new(config: HubConfig) -> WatchHub {
+        WatchHub {
+            registry: WatcherRegistry::new(config),
+            head: WatchFlow::head(0),
+            near: WatchFlow::near(),
+            far: WatchFlow::far(),
+            resumed: WatchFlow::resumed(),
+            unread: UnreadStreams::default(),
             fetches: Vec::new(),
             closing: VecDeque::new(),
             ticks: BTreeSet::new(),
             eager: EagerProgress::default(),
-            ending: Ending::default(),
+            ending: EndingStreams::default(),
         }
     }
 
@@ -116,7 +116,7 @@ impl Hub {
         let interval = self.registry.config.progress_interval;
         let jitter_max = u64::try_from(interval.as_nanos() / 10).unwrap_or(u64::MAX);
         let period = interval + Duration::from_nanos(prng.below(jitter_max.max(1)));
-        let stream = Stream::new(now + period, period);
+        let stream = WatchStream::new(now + period, period);
         let key = StreamKey(self.registry.streams.insert(stream));
         self.ticks.insert((now + period, key));
         key
@@ -148,15 +148,15 @@ impl Hub {
         view: &KvView,
     ) -> Option<i64> {
         // This drains the watchers of closed streams even if many streams are created between two slices.
-        self.take_out(&mut Work::new(CLOSED_PER_CREATE));
+        self.take_out(&mut WorkBudget::new(CLOSED_PER_CREATE));
         let stream = self.registry.streams.get(key.0)?;
         let start_key: &[u8] = if request.key.is_empty() { b"\0" } else { &request.key };
         let interval = match &request.range_end[..] {
-            b"" => Interval::Point(start_key),
-            b"\0" => Interval::From(start_key),
-            end => Interval::Between(start_key, end),
+            b"" => KeyInterval::Point(start_key),
+            b"\0" => KeyInterval::From(start_key),
+            end => KeyInterval::Between(start_key, end),
         };
-        let is_empty = matches!(interval, Interval::Between(start, end) if start >= end);
+        let is_empty = matches!(interval, KeyInterval::Between(start, end) if start >= end);
         let is_taken = request.watch_id != 0
             && (stream.lost.contains(&request.watch_id)
                 || self.registry.find(stream, request.watch_id).is_some());
@@ -180,30 +180,30 @@ impl Hub {
         };
         let revision = view.revision();
         if let Some(reason) = rejection {
-            self.registry.push(key, Queued::Rejected { revision, reason: reason.into_boxed_str() });
+            self.registry.push(key, QueuedMessage::Rejected { revision, reason: reason.into_boxed_str() });
             return None;
         }
         let id = if request.watch_id == 0 { self.choose_id(key) } else { request.watch_id };
-        self.registry.push(key, Queued::Created { watch_id: id, revision });
+        self.registry.push(key, QueuedMessage::Created { watch_id: id, revision });
         let start = request.start_revision;
         if start != 0 && start < view.compact_revision() {
             let compact_revision = view.compact_revision();
-            self.registry.push(key, Queued::Compacted { watch_id: id, compact_revision, is_last: false });
+            self.registry.push(key, QueuedMessage::Compacted { watch_id: id, compact_revision, is_last: false });
             if let Some(stream) = self.registry.streams.get_mut(key.0) {
                 stream.lost.insert(id);
             }
             return None;
         }
         self.prepare_for_watcher(view);
-        let mut flags = Flags::default();
-        flags.set(Flags::NO_PUT, request.no_put);
-        flags.set(Flags::NO_DELETE, request.no_delete);
-        flags.set(Flags::PREV_KV, request.prev_kv);
-        flags.set(Flags::NOTIFY, request.progress_notify);
-        flags.set(Flags::FRAGMENT, request.fragment);
+        let mut flags = WatcherFlags::default();
+        flags.set(WatcherFlags::NO_PUT, request.no_put);
+        flags.set(WatcherFlags::NO_DELETE, request.no_delete);
+        flags.set(WatcherFlags::PREV_KV, request.prev_kv);
+        flags.set(WatcherFlags::NOTIFY, request.progress_notify);
+        flags.set(WatcherFlags::FRAGMENT, request.fragment);
         let next_revision = if start == 0 { revision + 1 } else { start };
         let is_behind = next_revision < self.head.next_for_joiners();
-        flags.set(Flags::FUTURE, start != 0 && !is_behind);
+        flags.set(WatcherFlags::FUTURE, start != 0 && !is_behind);
         let place = if is_behind { WatcherState::Waiting } else { WatcherState::Synced };
         let watcher = Watcher {
             stream: key,
@@ -239,7 +239,7 @@ impl Hub {
             self.release_lost(key, id, view);
             return;
         };
-        self.registry.push(key, Queued::Canceled { watch_id: id, revision: view.revision() });
+        self.registry.push(key, QueuedMessage::Canceled { watch_id: id, revision: view.revision() });
         self.remove(number);
     }
 
@@ -248,7 +248,7 @@ impl Hub {
     fn release_lost(&mut self, key: StreamKey, id: i64, view: &KvView) {
         let Some(stream) = self.registry.streams.get_mut(key.0) else { return };
         if stream.lost.remove(&id) {
-            self.registry.push(key, Queued::Canceled { watch_id: id, revision: view.revision() });
+            self.registry.push(key, QueuedMessage::Canceled { watch_id: id, revision: view.revision() });
         }
     }
 
@@ -261,7 +261,7 @@ impl Hub {
             && let Some(stream) = self.registry.streams.get_mut(key.0)
             && !stream.ids.is_empty()
         {
-            let message = Queued::Progress { watch_id: -1, revision: view.revision() };
+            let message = QueuedMessage::Progress { watch_id: -1, revision: view.revision() };
             self.registry.queued_bytes += message.cost();
             if stream.push_first(message) {
                 self.registry.ready.push_back(key);
@@ -309,7 +309,7 @@ impl Hub {
 
     /// Delivers events for one slice of work: removes watchers of closed streams, moves the head towards the
     /// view's revision, lets watchers that are behind catch up, and responds to progress requests.
-    pub fn pump(&mut self, view: &KvView, work: &mut Work) -> Step<()> {
+    pub fn pump(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<()> {
         self.advance_history(view);
         let result = loop {
             let used_before = work.used();
@@ -321,12 +321,12 @@ impl Hub {
                     work,
                     |hub, work| hub.head.run_head(&mut hub.registry, view, work),
                 ),
-                match self.registry.behind_count == 0 && self.sweeps().into_iter().all(Flow::is_idle) {
-                    true => Step::Done(()),
+                match self.registry.behind_count == 0 && self.sweeps().into_iter().all(WatchFlow::is_idle) {
+                    true => SliceStep::Done(()),
                     false => self.run_sweeps(view, work),
                 },
                 match self.unread.is_empty() {
-                    true => Step::Done(()),
+                    true => SliceStep::Done(()),
                     false => self.run_flow(
                         |hub| &mut hub.unread.wait,
                         work,
@@ -334,11 +334,11 @@ impl Hub {
                     ),
                 },
             ];
-            if steps.iter().all(|step| *step == Step::Done(())) && self.registry.released.is_empty() {
-                break Step::Done(());
+            if steps.iter().all(|step| *step == SliceStep::Done(())) && self.registry.released.is_empty() {
+                break SliceStep::Done(());
             }
             if was_spent || work.is_spent() || work.used() == used_before {
-                break Step::More;
+                break SliceStep::More;
             }
         };
         for sweep in [&mut self.near, &mut self.far, &mut self.resumed] {
@@ -357,7 +357,7 @@ impl Hub {
 
     /// The approximate extra memory needed by the events found so far for unfinished revisions.
     pub fn bytes_to_finish(&self) -> usize {
-        [&self.head, &self.near, &self.far, &self.resumed].into_iter().map(Flow::bytes_to_finish).sum()
+        [&self.head, &self.near, &self.far, &self.resumed].into_iter().map(WatchFlow::bytes_to_finish).sum()
     }
 
     /// The streams with a watcher that gets at least `bytes_min` bytes of these events.
@@ -385,12 +385,12 @@ impl Hub {
 
     /// The next stream whose queue has become non-empty. The caller takes its messages until none are left. If it
     /// runs out of space first, it must poll the stream again on its own.
-    pub fn poll_ready(&mut self) -> Option<Ready> {
+    pub fn poll_ready(&mut self) -> Option<ReadyStream> {
         while let Some(key) = self.registry.ready.pop_front() {
             let Some(stream) = self.registry.streams.get_mut(key.0) else { continue };
             stream.is_ready = false;
             if !stream.is_drained() {
-                return Some(Ready { stream: key, may_wait: stream.may_wait });
+                return Some(ReadyStream { stream: key, may_wait: stream.may_wait });
             }
         }
         None
@@ -416,7 +416,7 @@ impl Hub {
         self.registry.events_sent += message.events();
         self.registry.relieve(key);
         self.registry.mark_progress_due(key);
-        if let Queued::Compacted { is_last: true, .. } | Queued::Denied { is_last: true, .. } = message {
+        if let QueuedMessage::Compacted { is_last: true, .. } | QueuedMessage::Denied { is_last: true, .. } = message {
             self.ending.add(key);
         }
         Some(message.into_message())
@@ -460,7 +460,7 @@ impl Hub {
     /// Queues the progress notifications that are due. A watch gets a periodic one if it wants them, is
     /// synced, does not start in the future, and got no event since the last tick. Call this after `pump`.
     /// Notifications that the slice does not reach stay due.
-    pub fn handle_timeout(&mut self, now: Monotonic, work: &mut Work) {
+    pub fn handle_timeout(&mut self, now: Monotonic, work: &mut WorkBudget) {
         self.ending.handle_timeout(&mut self.registry, now);
         self.near.pause.handle_timeout(now);
         self.far.pause.handle_timeout(now);
@@ -492,8 +492,8 @@ impl Hub {
     }
 
     /// Returns the counts for the metrics.
-    pub fn counts(&self) -> Counts {
-        Counts {
+    pub fn counts(&self) -> WatchCounts {
+        WatchCounts {
             streams: self.registry.streams.len(),
             watchers: self.registry.count(),
             slow_watchers: self.registry.behind_count,
@@ -506,12 +506,12 @@ impl Hub {
 
     /// The number of bytes that a stream holds.
     pub fn queued_bytes(&self, key: StreamKey) -> usize {
-        self.registry.streams.get(key.0).map_or(0, Stream::queued_bytes)
+        self.registry.streams.get(key.0).map_or(0, WatchStream::queued_bytes)
     }
 
     /// The queued events of a stream. A record in them may be replaced by a copy of itself.
-    pub(crate) fn batches_mut(&mut self, key: StreamKey) -> impl Iterator<Item = &mut Arc<Batch>> {
-        self.registry.streams.get_mut(key.0).into_iter().flat_map(Stream::batches_mut)
+    pub(crate) fn batches_mut(&mut self, key: StreamKey) -> impl Iterator<Item = &mut Arc<EventBatch>> {
+        self.registry.streams.get_mut(key.0).into_iter().flat_map(WatchStream::batches_mut)
     }
 
     /// Sets the limit on event bytes queued on all streams together. Nothing already queued is dropped.
@@ -557,12 +557,12 @@ impl Hub {
         id
     }
 
-    pub(super) fn sweeps(&self) -> [&Flow; 3] {
+    pub(super) fn sweeps(&self) -> [&WatchFlow; 3] {
         [&self.near, &self.far, &self.resumed]
     }
 
     /// The flow that serves a watcher at the moment, with the registry that it works on.
-    pub(super) fn flow_of(&mut self, number: u32) -> (Option<&mut Flow>, &mut Registry) {
+    pub(super) fn flow_of(&mut self, number: u32) -> (Option<&mut WatchFlow>, &mut WatcherRegistry) {
         let flow = match self.registry.watchers[number].place {
             WatcherState::Synced => Some(&mut self.head),
             WatcherState::Near => Some(&mut self.near),
@@ -582,8 +582,8 @@ impl Hub {
     }
 
     /// Runs one part for a limited amount of work, which counts against the slice.
-    fn quantum(&mut self, work: &mut Work, part: impl FnOnce(&mut Hub, &mut Work) -> Step<()>) -> Step<()> {
-        let mut own = Work::fetching(QUANTUM_UNITS);
+    fn quantum(&mut self, work: &mut WorkBudget, part: impl FnOnce(&mut WatchHub, &mut WorkBudget) -> SliceStep<()>) -> SliceStep<()> {
+        let mut own = WorkBudget::fetching(QUANTUM_UNITS);
         let step = part(self, &mut own);
         work.charge(own.used());
         step
@@ -593,12 +593,12 @@ impl Hub {
     #[inline]
     fn run_flow(
         &mut self,
-        wait: fn(&mut Hub) -> &mut Wait,
-        work: &mut Work,
-        run: impl FnOnce(&mut Hub, &mut Work) -> Step<()>,
-    ) -> Step<()> {
+        wait: fn(&mut WatchHub) -> &mut FetchWait,
+        work: &mut WorkBudget,
+        run: impl FnOnce(&mut WatchHub, &mut WorkBudget) -> SliceStep<()>,
+    ) -> SliceStep<()> {
         if !wait(self).is_over() {
-            return Step::More;
+            return SliceStep::More;
         }
         self.quantum(work, |hub, work| {
             let step = run(hub, work);
@@ -616,7 +616,7 @@ impl Hub {
     }
 
     /// Removes watchers of closed streams, each for one unit of work.
-    fn take_out(&mut self, work: &mut Work) {
+    fn take_out(&mut self, work: &mut WorkBudget) {
         while let Some(numbers) = self.closing.front_mut() {
             let Some(number) = numbers.next() else {
                 self.closing.pop_front();
@@ -631,31 +631,31 @@ impl Hub {
     }
 
     /// Removes watchers of closed streams, and resumes blocked watchers whose streams have space.
-    fn run_chores(&mut self, work: &mut Work) -> Step<()> {
+    fn run_chores(&mut self, work: &mut WorkBudget) -> SliceStep<()> {
         self.take_out(work);
         if !self.closing.is_empty() {
-            return Step::More;
+            return SliceStep::More;
         }
         while let Some(&key) = self.registry.released.front() {
             if work.is_spent() {
-                return Step::More;
+                return SliceStep::More;
             }
             work.charge(1);
             if !self.registry.release_one(key) {
                 self.registry.released.pop_front();
             }
         }
-        Step::Done(())
+        SliceStep::Done(())
     }
 
     /// Gives each sweep its quantum, unless records are fetched for it.
-    fn run_sweeps(&mut self, view: &KvView, work: &mut Work) -> Step<()> {
-        let Hub { registry, head, near, far, resumed, fetches, .. } = self;
-        let mut result = Step::Done(());
+    fn run_sweeps(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<()> {
+        let WatchHub { registry, head, near, far, resumed, fetches, .. } = self;
+        let mut result = SliceStep::Done(());
         for sweep in [near, far, resumed] {
-            let mut own = Work::fetching(QUANTUM_UNITS);
-            if !sweep.wait.is_over() || sweep.run_sweep(registry, view, head, &mut own) == Step::More {
-                result = Step::More;
+            let mut own = WorkBudget::fetching(QUANTUM_UNITS);
+            if !sweep.wait.is_over() || sweep.run_sweep(registry, view, head, &mut own) == SliceStep::More {
+                result = SliceStep::More;
             }
             if let Some(fetch) = own.take_fetch() {
                 sweep.wait = fetch.wait();
@@ -667,7 +667,7 @@ impl Hub {
     }
 
     /// Handles one tick of a stream. False if the slice did not reach all of its watches.
-    fn tick(&mut self, key: StreamKey, work: &mut Work) -> bool {
+    fn tick(&mut self, key: StreamKey, work: &mut WorkBudget) -> bool {
         let delivered = self.head.delivered();
         let mut stream = self.registry.streams.get_mut(key.0).expect("a closed stream has no tick");
         while let Some(&(number, serial)) = stream.notified.get(stream.tick_at) {
@@ -682,8 +682,8 @@ impl Hub {
                 continue;
             }
             stream.tick_at += 1;
-            let was_sent = watcher.flags.has(Flags::SENT);
-            watcher.flags.set(Flags::SENT, false);
+            let was_sent = watcher.flags.has(WatcherFlags::SENT);
+            watcher.flags.set(WatcherFlags::SENT, false);
             if !was_sent {
                 self.registry.notify(number, delivered);
                 stream = self.registry.streams.get_mut(key.0).expect("it was just there");

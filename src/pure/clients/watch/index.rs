@@ -17,7 +17,7 @@ use std::hash::{BuildHasher, Hasher};
 use foldhash::quality::FixedState;
 use hashbrown::HashTable;
 
-use super::pages::Pages;
+use super::pages::PagedList;
 use etchd_stdx::prng::Prng;
 
 /// The most distinct prefix lengths that are looked up by hash. Prefixes of other lengths go into the treap.
@@ -28,7 +28,7 @@ const HASHED_PREFIX_BYTES_MAX: usize = 256;
 
 /// The flow that serves a watcher. The watchers within a node are in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
+pub enum WatcherClass {
     /// The flow at the newest revision.
     Synced = 0,
     /// The sweep that starts near the newest revision.
@@ -41,11 +41,11 @@ pub enum Class {
     Resting = 4,
 }
 
-const CLASSES: [Class; 5] = [Class::Synced, Class::Near, Class::Far, Class::Resumed, Class::Resting];
+const CLASSES: [WatcherClass; 5] = [WatcherClass::Synced, WatcherClass::Near, WatcherClass::Far, WatcherClass::Resumed, WatcherClass::Resting];
 
 /// A watched interval of keys, which is never empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Interval<'a> {
+pub enum KeyInterval<'a> {
     /// A single key.
     Point(&'a [u8]),
     /// The half-open range `start..end`, where `start < end`.
@@ -54,23 +54,23 @@ pub enum Interval<'a> {
     From(&'a [u8]),
 }
 
-impl Interval<'_> {
+impl KeyInterval<'_> {
     /// True if the interval contains `key`.
     #[cfg(any(test, feature = "internals"))]
     pub fn contains(&self, key: &[u8]) -> bool {
         match *self {
-            Interval::Point(point) => key == point,
-            Interval::Between(start, end) => start <= key && key < end,
-            Interval::From(start) => start <= key,
+            KeyInterval::Point(point) => key == point,
+            KeyInterval::Between(start, end) => start <= key && key < end,
+            KeyInterval::From(start) => start <= key,
         }
     }
 }
 
 /// The index of all watched intervals.
-pub struct Index {
-    nodes: Pages<Node>,
+pub struct WatchIndex {
+    nodes: PagedList<IntervalNode>,
     /// The treap links, indexed by node. Only as long as the treap's nodes require.
-    links: Vec<Links>,
+    links: Vec<TreapLinks>,
     free: Vec<u32>,
     /// The nodes of the kinds `Point` and `Prefix`.
     hashed: HashTable<u32>,
@@ -92,7 +92,7 @@ struct WatcherState {
 
 /// How a node is found, and what its bytes contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum NodeKind {
     /// Found by hash. The bytes are the key.
     Point,
     /// Found by hash. The bytes are the prefix, from which the end follows.
@@ -106,14 +106,14 @@ enum Kind {
 /// A watched interval. It fits one cache line, because with many intervals each lookup misses the cache.
 #[derive(Debug)]
 #[repr(align(64))]
-struct Node {
+struct IntervalNode {
     bytes: NodeBytes,
     start_len: u32,
-    kind: Kind,
-    holders: Holders,
+    kind: NodeKind,
+    holders: NodeWatchers,
 }
 
-const _: () = assert!(size_of::<Node>() == 64);
+const _: () = assert!(size_of::<IntervalNode>() == 64);
 
 /// The start and end of an interval, stored inline if they are short.
 #[derive(Debug)]
@@ -127,7 +127,7 @@ const INLINE_BYTES: usize = 38;
 
 /// A node's links in the treap.
 #[derive(Clone, Copy, Debug)]
-struct Links {
+struct TreapLinks {
     left: u32,
     right: u32,
     /// The node with the greatest end in this subtree.
@@ -137,27 +137,27 @@ struct Links {
 
 /// The watchers of a node. Most nodes have one.
 #[derive(Debug)]
-enum Holders {
+enum NodeWatchers {
     None,
-    One(u32, Class),
-    Many(Box<Many>),
+    One(u32, WatcherClass),
+    Many(Box<SortedWatchers>),
 }
 
 /// Watchers sorted by class. Class c ends at `bounds[c]`, and the last class at the end of the list.
 #[derive(Debug, Default)]
-struct Many {
+struct SortedWatchers {
     watchers: Vec<u32>,
     bounds: [u32; CLASSES.len() - 1],
 }
 
 const NIL: u32 = u32::MAX;
 
-impl Index {
+impl WatchIndex {
     /// An empty index. The seed affects the hash and the shape of the treap, but never which watchers are
     /// found.
-    pub fn new(seed: u64) -> Index {
-        Index {
-            nodes: Pages::default(),
+    pub fn new(seed: u64) -> WatchIndex {
+        WatchIndex {
+            nodes: PagedList::default(),
             links: Vec::new(),
             free: Vec::new(),
             hashed: HashTable::new(),
@@ -171,7 +171,7 @@ impl Index {
 
     /// Adds a watcher with the class `Resting`. Its number must be unused. The caller should reuse small numbers,
     /// because the index's memory grows with the greatest one.
-    pub fn insert(&mut self, watcher: u32, interval: Interval<'_>) {
+    pub fn insert(&mut self, watcher: u32, interval: KeyInterval<'_>) {
         let node = match self.find(interval) {
             Some(node) => node,
             None => self.insert_node(interval),
@@ -183,19 +183,19 @@ impl Index {
         assert_eq!(self.places[slot].node, NIL, "a watcher is in one node");
         let holders = &mut self.nodes[node].holders;
         let position = match holders {
-            Holders::None => {
-                *holders = Holders::One(watcher, Class::Resting);
+            NodeWatchers::None => {
+                *holders = NodeWatchers::One(watcher, WatcherClass::Resting);
                 0
             }
-            Holders::One(first, class) => {
-                let mut many = Many { watchers: vec![*first, watcher], bounds: Default::default() };
+            NodeWatchers::One(first, class) => {
+                let mut many = SortedWatchers { watchers: vec![*first, watcher], bounds: Default::default() };
                 for bound in *class as usize..many.bounds.len() {
                     many.bounds[bound] = 1;
                 }
-                *holders = Holders::Many(Box::new(many));
+                *holders = NodeWatchers::Many(Box::new(many));
                 1
             }
-            Holders::Many(many) => {
+            NodeWatchers::Many(many) => {
                 many.watchers.push(watcher);
                 many.watchers.len() as u32 - 1
             }
@@ -205,17 +205,17 @@ impl Index {
 
     /// Removes a watcher.
     pub fn remove(&mut self, watcher: u32) {
-        self.set_class(watcher, Class::Resting);
+        self.set_class(watcher, WatcherClass::Resting);
         let WatcherState { node, position } = self.places[watcher as usize];
         self.places[watcher as usize].node = NIL;
         let holders = &mut self.nodes[node].holders;
         match holders {
-            Holders::None => unreachable!("the watcher's place names its node"),
-            Holders::One(..) => {
-                *holders = Holders::None;
+            NodeWatchers::None => unreachable!("the watcher's place names its node"),
+            NodeWatchers::One(..) => {
+                *holders = NodeWatchers::None;
                 self.remove_node(node);
             }
-            Holders::Many(many) => {
+            NodeWatchers::Many(many) => {
                 // The last class has no end bound to adjust, so the last watcher can fill the gap.
                 many.watchers.swap_remove(position as usize);
                 if let Some(moved) = many.watchers.get(position as usize) {
@@ -224,19 +224,19 @@ impl Index {
                 if let [only] = many.watchers[..] {
                     let class = many.class_at(0);
                     self.places[only as usize].position = 0;
-                    *holders = Holders::One(only, class);
+                    *holders = NodeWatchers::One(only, class);
                 }
             }
         }
     }
 
     /// Moves a watcher to another flow.
-    pub fn set_class(&mut self, watcher: u32, class: Class) {
+    pub fn set_class(&mut self, watcher: u32, class: WatcherClass) {
         let WatcherState { node, position } = self.places[watcher as usize];
         match &mut self.nodes[node].holders {
-            Holders::None => unreachable!("the watcher's place names its node"),
-            Holders::One(_, current) => *current = class,
-            Holders::Many(many) => {
+            NodeWatchers::None => unreachable!("the watcher's place names its node"),
+            NodeWatchers::One(_, current) => *current = class,
+            NodeWatchers::Many(many) => {
                 let places = &mut self.places;
                 many.shift(position, class, |moved, position| places[moved as usize].position = position);
             }
@@ -247,10 +247,10 @@ impl Index {
     pub fn range_of(&self, watcher: u32) -> (&[u8], Vec<u8>) {
         let node = &self.nodes[self.places[watcher as usize].node];
         let range_end = match node.kind {
-            Kind::Point => Vec::new(),
-            Kind::Between => node.end().to_vec(),
-            Kind::From => vec![0],
-            Kind::Prefix => {
+            NodeKind::Point => Vec::new(),
+            NodeKind::Between => node.end().to_vec(),
+            NodeKind::From => vec![0],
+            NodeKind::Prefix => {
                 let last =
                     node.start().iter().rposition(|&byte| byte != 0xff).expect("such a prefix has an end");
                 [&node.start()[..last], &[node.start()[last] + 1]].concat()
@@ -261,24 +261,24 @@ impl Index {
 
     /// The class of a watcher.
     #[cfg(any(test, feature = "internals"))]
-    pub fn class(&self, watcher: u32) -> Class {
+    pub fn class(&self, watcher: u32) -> WatcherClass {
         let WatcherState { node, position } = self.places[watcher as usize];
         match &self.nodes[node].holders {
-            Holders::None => unreachable!("the watcher's place names its node"),
-            Holders::One(_, class) => *class,
-            Holders::Many(many) => many.class_at(position),
+            NodeWatchers::None => unreachable!("the watcher's place names its node"),
+            NodeWatchers::One(_, class) => *class,
+            NodeWatchers::Many(many) => many.class_at(position),
         }
     }
 
     /// Appends the watchers of `class` whose interval contains `key`, each once. The order depends only on
     /// the earlier calls.
-    pub fn collect(&self, key: &[u8], class: Class, into: &mut Vec<u32>) {
-        if let Some(node) = self.find_hashed(Kind::Point, key) {
+    pub fn collect(&self, key: &[u8], class: WatcherClass, into: &mut Vec<u32>) {
+        if let Some(node) = self.find_hashed(NodeKind::Point, key) {
             self.nodes[node].holders.collect(class, into);
         }
         for &(length, _) in &self.lengths {
             let Some(prefix) = key.get(..length) else { break };
-            if let Some(node) = self.find_hashed(Kind::Prefix, prefix) {
+            if let Some(node) = self.find_hashed(NodeKind::Prefix, prefix) {
                 self.nodes[node].holders.collect(class, into);
             }
         }
@@ -290,17 +290,17 @@ impl Index {
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, into: &mut Vec<u32>) {
         let first = into.len();
         for key in keys {
-            into.extend(self.hashed.find(self.hash(Kind::Point, key), |_| true));
+            into.extend(self.hashed.find(self.hash(NodeKind::Point, key), |_| true));
             for &(length, _) in &self.lengths {
                 let Some(prefix) = key.get(..length) else { break };
-                into.extend(self.hashed.find(self.hash(Kind::Prefix, prefix), |_| true));
+                into.extend(self.hashed.find(self.hash(NodeKind::Prefix, prefix), |_| true));
             }
         }
         for slot in &mut into[first..] {
             *slot = match &self.nodes[*slot].holders {
-                Holders::One(watcher, _) => *watcher,
-                Holders::Many(many) => many.watchers[0],
-                Holders::None => unreachable!("a hashed node is held"),
+                NodeWatchers::One(watcher, _) => *watcher,
+                NodeWatchers::Many(many) => many.watchers[0],
+                NodeWatchers::None => unreachable!("a hashed node is held"),
             };
         }
     }
@@ -310,7 +310,7 @@ impl Index {
         self.nodes.len() as usize - self.free.len()
     }
 
-    fn collect_below(&self, at: u32, key: &[u8], class: Class, into: &mut Vec<u32>) {
+    fn collect_below(&self, at: u32, key: &[u8], class: WatcherClass, into: &mut Vec<u32>) {
         let Some(node) = self.nodes.get(at) else { return };
         let links = self.links[at as usize];
         if !self.nodes[links.greatest].ends_after(key) {
@@ -325,25 +325,25 @@ impl Index {
         }
     }
 
-    fn find(&self, interval: Interval<'_>) -> Option<u32> {
+    fn find(&self, interval: KeyInterval<'_>) -> Option<u32> {
         match interval {
-            Interval::Point(key) => self.find_hashed(Kind::Point, key),
-            Interval::Between(start, end) if is_prefix(start, end) => {
+            KeyInterval::Point(key) => self.find_hashed(NodeKind::Point, key),
+            KeyInterval::Between(start, end) if is_prefix(start, end) => {
                 // A prefix that was added when all lengths were in use is in the treap.
-                self.find_hashed(Kind::Prefix, start).or_else(|| self.find_in_tree(interval))
+                self.find_hashed(NodeKind::Prefix, start).or_else(|| self.find_in_tree(interval))
             }
-            Interval::Between(..) | Interval::From(_) => self.find_in_tree(interval),
+            KeyInterval::Between(..) | KeyInterval::From(_) => self.find_in_tree(interval),
         }
     }
 
-    fn hash(&self, kind: Kind, bytes: &[u8]) -> u64 {
+    fn hash(&self, kind: NodeKind, bytes: &[u8]) -> u64 {
         let mut hasher = self.hasher.build_hasher();
         hasher.write_u8(kind as u8);
         hasher.write(bytes);
         hasher.finish()
     }
 
-    fn find_hashed(&self, kind: Kind, bytes: &[u8]) -> Option<u32> {
+    fn find_hashed(&self, kind: NodeKind, bytes: &[u8]) -> Option<u32> {
         if self.hashed.is_empty() {
             return None;
         }
@@ -354,7 +354,7 @@ impl Index {
         self.hashed.find(self.hash(kind, bytes), equal).copied()
     }
 
-    fn find_in_tree(&self, interval: Interval<'_>) -> Option<u32> {
+    fn find_in_tree(&self, interval: KeyInterval<'_>) -> Option<u32> {
         let mut at = self.root;
         while let Some(node) = self.nodes.get(at) {
             at = match compare(interval, node.interval()) {
@@ -381,20 +381,20 @@ impl Index {
         }
     }
 
-    fn insert_node(&mut self, interval: Interval<'_>) -> u32 {
+    fn insert_node(&mut self, interval: KeyInterval<'_>) -> u32 {
         let (kind, start, end) = match interval {
-            Interval::Point(key) => (Kind::Point, key, &b""[..]),
-            Interval::Between(start, end) if is_prefix(start, end) && self.take_length(start.len()) => {
-                (Kind::Prefix, start, &b""[..])
+            KeyInterval::Point(key) => (NodeKind::Point, key, &b""[..]),
+            KeyInterval::Between(start, end) if is_prefix(start, end) && self.take_length(start.len()) => {
+                (NodeKind::Prefix, start, &b""[..])
             }
-            Interval::Between(start, end) => (Kind::Between, start, end),
-            Interval::From(start) => (Kind::From, start, &b""[..]),
+            KeyInterval::Between(start, end) => (NodeKind::Between, start, end),
+            KeyInterval::From(start) => (NodeKind::From, start, &b""[..]),
         };
-        let node = Node {
+        let node = IntervalNode {
             bytes: NodeBytes::new(start, end),
             start_len: u32::try_from(start.len()).expect("a key is smaller than a request"),
             kind,
-            holders: Holders::None,
+            holders: NodeWatchers::None,
         };
         let at = match self.free.pop() {
             Some(at) => {
@@ -404,7 +404,7 @@ impl Index {
             None => self.nodes.push(node),
         };
         match kind {
-            Kind::Point | Kind::Prefix => {
+            NodeKind::Point | NodeKind::Prefix => {
                 let hash = self.hash(kind, start);
                 let (nodes, hasher) = (&self.nodes, &self.hasher);
                 self.hashed.insert_unique(hash, at, |&other| {
@@ -415,9 +415,9 @@ impl Index {
                     hasher.finish()
                 });
             }
-            Kind::Between | Kind::From => {
+            NodeKind::Between | NodeKind::From => {
                 let priority = (self.priorities.next_u64() >> 32) as u32;
-                let links = Links { left: NIL, right: NIL, greatest: at, priority };
+                let links = TreapLinks { left: NIL, right: NIL, greatest: at, priority };
                 if self.links.len() <= at as usize {
                     self.links.resize(at as usize + 1, links);
                 }
@@ -431,14 +431,14 @@ impl Index {
     fn remove_node(&mut self, at: u32) {
         let node = &self.nodes[at];
         match node.kind {
-            Kind::Point | Kind::Prefix => {
+            NodeKind::Point | NodeKind::Prefix => {
                 let bytes = node.bytes.as_slice();
                 let (kind, length, hash) = (node.kind, bytes.len(), self.hash(node.kind, bytes));
                 match self.hashed.find_entry(hash, |&other| other == at) {
                     Ok(entry) => drop(entry.remove()),
                     Err(_) => unreachable!("a hashed node is in the table"),
                 }
-                if kind == Kind::Prefix {
+                if kind == NodeKind::Prefix {
                     let of_length = self.lengths.iter().position(|&(other, _)| other == length);
                     let slot = of_length.expect("the length of a hashed prefix is counted");
                     self.lengths[slot].1 -= 1;
@@ -447,7 +447,7 @@ impl Index {
                     }
                 }
             }
-            Kind::Between | Kind::From => self.root = self.tree_remove(self.root, at),
+            NodeKind::Between | NodeKind::From => self.root = self.tree_remove(self.root, at),
         }
         self.nodes[at].bytes = NodeBytes::new(b"", b"");
         self.free.push(at);
@@ -553,7 +553,7 @@ impl Index {
         }
         assert_eq!(watchers, self.places.iter().filter(|place| place.node != NIL).count());
         let hashed: u32 = self.lengths.iter().map(|&(_, count)| count).sum();
-        let prefixes = self.hashed.iter().filter(|&&node| self.nodes[node].kind == Kind::Prefix);
+        let prefixes = self.hashed.iter().filter(|&&node| self.nodes[node].kind == NodeKind::Prefix);
         assert_eq!(hashed as usize, prefixes.count());
         assert_eq!(self.verify_below(self.root) + self.hashed.len(), self.intervals());
     }
@@ -574,7 +574,7 @@ impl Index {
     }
 }
 
-impl Node {
+impl IntervalNode {
     fn start(&self) -> &[u8] {
         &self.bytes.as_slice()[..self.start_len as usize]
     }
@@ -585,24 +585,24 @@ impl Node {
 
     /// True if the interval ends after `key`. Only for nodes in the treap.
     fn ends_after(&self, key: &[u8]) -> bool {
-        self.kind == Kind::From || key < self.end()
+        self.kind == NodeKind::From || key < self.end()
     }
 
     /// True if the interval ends after that of `other`. Only for nodes in the treap.
-    fn ends_beyond(&self, other: &Node) -> bool {
+    fn ends_beyond(&self, other: &IntervalNode) -> bool {
         match (self.kind, other.kind) {
-            (_, Kind::From) => false,
-            (Kind::From, _) => true,
+            (_, NodeKind::From) => false,
+            (NodeKind::From, _) => true,
             _ => self.end() > other.end(),
         }
     }
 
     /// The interval of a node in the treap.
-    fn interval(&self) -> Interval<'_> {
+    fn interval(&self) -> KeyInterval<'_> {
         match self.kind {
-            Kind::Between => Interval::Between(self.start(), self.end()),
-            Kind::From => Interval::From(self.start()),
-            Kind::Point | Kind::Prefix => unreachable!("hashed nodes are not in the treap"),
+            NodeKind::Between => KeyInterval::Between(self.start(), self.end()),
+            NodeKind::From => KeyInterval::From(self.start()),
+            NodeKind::Point | NodeKind::Prefix => unreachable!("hashed nodes are not in the treap"),
         }
     }
 }
@@ -627,16 +627,16 @@ impl NodeBytes {
     }
 }
 
-impl Holders {
-    fn collect(&self, class: Class, into: &mut Vec<u32>) {
+impl NodeWatchers {
+    fn collect(&self, class: WatcherClass, into: &mut Vec<u32>) {
         match self {
-            Holders::None => {}
-            Holders::One(watcher, current) => {
+            NodeWatchers::None => {}
+            NodeWatchers::One(watcher, current) => {
                 if *current == class {
                     into.push(*watcher);
                 }
             }
-            Holders::Many(many) => {
+            NodeWatchers::Many(many) => {
                 let class = class as usize;
                 let first = if class == 0 { 0 } else { many.bounds[class - 1] as usize };
                 let end = many.bounds.get(class).map_or(many.watchers.len(), |&bound| bound as usize);
@@ -646,13 +646,13 @@ impl Holders {
     }
 }
 
-impl Many {
-    fn class_at(&self, position: u32) -> Class {
+impl SortedWatchers {
+    fn class_at(&self, position: u32) -> WatcherClass {
         CLASSES[self.bounds.iter().filter(|&&bound| bound <= position).count()]
     }
 
     /// Moves the watcher at `position` to `class`, with one swap per class boundary crossed.
-    fn shift(&mut self, mut position: u32, class: Class, mut placed: impl FnMut(u32, u32)) {
+    fn shift(&mut self, mut position: u32, class: WatcherClass, mut placed: impl FnMut(u32, u32)) {
         let mut swap = |watchers: &mut Vec<u32>, from: u32, to: u32| {
             watchers.swap(from as usize, to as usize);
             placed(watchers[from as usize], from);
@@ -672,12 +672,12 @@ impl Many {
 }
 
 /// Compares two intervals in the order of the treap: by start, then by end.
-fn compare(a: Interval<'_>, b: Interval<'_>) -> Ordering {
-    fn parts<'a>(interval: Interval<'a>) -> (&'a [u8], bool, &'a [u8]) {
+fn compare(a: KeyInterval<'_>, b: KeyInterval<'_>) -> Ordering {
+    fn parts<'a>(interval: KeyInterval<'a>) -> (&'a [u8], bool, &'a [u8]) {
         match interval {
-            Interval::Point(_) => unreachable!("points are not in the treap"),
-            Interval::Between(start, end) => (start, false, end),
-            Interval::From(start) => (start, true, b""),
+            KeyInterval::Point(_) => unreachable!("points are not in the treap"),
+            KeyInterval::Between(start, end) => (start, false, end),
+            KeyInterval::From(start) => (start, true, b""),
         }
     }
     parts(a).cmp(&parts(b))
@@ -706,11 +706,11 @@ mod tests {
     }
 
     impl Owned {
-        fn interval(&self) -> Interval<'_> {
+        fn interval(&self) -> KeyInterval<'_> {
             match self {
-                Owned::Point(key) => Interval::Point(key),
-                Owned::Between(start, end) => Interval::Between(start, end),
-                Owned::From(start) => Interval::From(start),
+                Owned::Point(key) => KeyInterval::Point(key),
+                Owned::Between(start, end) => KeyInterval::Between(start, end),
+                Owned::From(start) => KeyInterval::From(start),
             }
         }
     }
@@ -745,8 +745,8 @@ mod tests {
     fn agrees_with_brute_force() {
         for seed in 0..60 {
             let mut prng = Prng::new(seed);
-            let mut index = Index::new(seed);
-            let mut model: Vec<Option<(Owned, Class)>> = vec![None; 40];
+            let mut index = WatchIndex::new(seed);
+            let mut model: Vec<Option<(Owned, WatcherClass)>> = vec![None; 40];
             for _ in 0..400 {
                 let watcher = prng.below(40) as usize;
                 let class = CLASSES[prng.below(CLASSES.len() as u64) as usize];
@@ -793,17 +793,17 @@ mod tests {
     /// Prefixes beyond the limit on hashed lengths are found in the treap, and all can be removed again.
     #[test]
     fn prefixes_of_many_lengths_are_all_found() {
-        let mut index = Index::new(1);
+        let mut index = WatchIndex::new(1);
         let key = vec![b'k'; 600];
         for length in 1..=600 {
             let mut end = key[..length].to_vec();
             *end.last_mut().expect("not empty") += 1;
-            index.insert(length as u32, Interval::Between(&key[..length], &end));
+            index.insert(length as u32, KeyInterval::Between(&key[..length], &end));
         }
         index.verify();
         assert_eq!(index.lengths.len(), HASHED_LENGTHS_MAX);
         let mut found = Vec::new();
-        index.collect(&key, Class::Resting, &mut found);
+        index.collect(&key, WatcherClass::Resting, &mut found);
         found.sort_unstable();
         assert_eq!(found, (1..=600).collect::<Vec<u32>>());
         for length in 1..=600 {

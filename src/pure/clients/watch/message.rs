@@ -44,23 +44,23 @@ pub struct WatchMessage {
     /// True if more events of the same revision follow.
     pub fragment: bool,
     /// The encoded events.
-    pub events: Option<Arc<Batch>>,
+    pub events: Option<Arc<EventBatch>>,
     /// True if the caller has to end the stream with an error instead of sending this message.
     pub ends_stream: bool,
 }
 
 /// Encoded events, which all watchers with the same events share.
 #[derive(Clone)]
-pub struct Batch {
+pub struct EventBatch {
     pub(super) events: u32,
     pub(super) bytes: usize,
     /// True if some of its records had not been read from disk when it was built.
     pub(super) has_unread: bool,
-    pub(crate) pieces: Box<[Piece]>,
+    pub(crate) pieces: Box<[MessagePiece]>,
 }
 
 /// A change to a key, decoded from a message for the server's own use.
-pub struct Change {
+pub struct KeyChange {
     /// True if the key was deleted.
     pub is_delete: bool,
     /// The revision of the change.
@@ -73,7 +73,7 @@ pub struct Change {
 
 /// A part of a message.
 #[derive(Clone)]
-pub enum Piece {
+pub enum MessagePiece {
     /// Bytes that were encoded for this message.
     Bytes(Bytes),
     /// A stored `KeyValue`, sent without copying. The piece keeps it in memory.
@@ -101,8 +101,8 @@ impl WatchMessage {
         pb::put_uint_field(out, 7, u64::from(self.fragment));
     }
 
-    /// The encoded events, which follow the bytes of [`Encoder::head`].
-    pub fn pieces(&self) -> &[Piece] {
+    /// The encoded events, which follow the bytes of [`WatchEncoder::head`].
+    pub fn pieces(&self) -> &[MessagePiece] {
         self.events.as_ref().map_or(&[], |batch| &batch.pieces)
     }
 
@@ -112,22 +112,22 @@ impl WatchMessage {
     }
 
     /// The changes in the message.
-    pub fn changes(&self) -> Vec<Change> {
-        let bytes: Bytes = self.pieces().iter().map(Piece::as_slice).collect::<Vec<_>>().concat().into();
+    pub fn changes(&self) -> Vec<KeyChange> {
+        let bytes: Bytes = self.pieces().iter().map(MessagePiece::as_slice).collect::<Vec<_>>().concat().into();
         let mut changes = Vec::new();
         each_field(&bytes, |_, event| {
             let mut change =
-                Change { is_delete: false, revision: self.revision, key: Bytes::new(), kv: Bytes::new() };
-            if let pb::Value::Bytes(event) = event {
+                KeyChange { is_delete: false, revision: self.revision, key: Bytes::new(), kv: Bytes::new() };
+            if let pb::FieldValue::Bytes(event) = event {
                 each_field(event, |number, value| match (number, value) {
-                    (1, pb::Value::Varint(kind)) => change.is_delete = kind != 0,
-                    (2, pb::Value::Bytes(kv)) => change.kv = bytes.slice_ref(kv),
+                    (1, pb::FieldValue::Varint(kind)) => change.is_delete = kind != 0,
+                    (2, pb::FieldValue::Bytes(kv)) => change.kv = bytes.slice_ref(kv),
                     _ => {}
                 });
             }
             each_field(&change.kv, |number, value| match (number, value) {
-                (1, pb::Value::Bytes(key)) => change.key = bytes.slice_ref(key),
-                (3, pb::Value::Varint(revision)) => change.revision = revision.cast_signed(),
+                (1, pb::FieldValue::Bytes(key)) => change.key = bytes.slice_ref(key),
+                (3, pb::FieldValue::Varint(revision)) => change.revision = revision.cast_signed(),
                 _ => {}
             });
             changes.push(change);
@@ -152,17 +152,17 @@ impl WatchMessage {
 
 /// Encodes a stream's messages into one reused buffer. Consecutive messages of a revision share the encoded
 /// header.
-pub struct Encoder {
+pub struct WatchEncoder {
     ids: HeaderIds,
     bytes: Vec<u8>,
     /// The revision and length of the header at the start of `bytes`.
     header: Option<(Revision, usize)>,
 }
 
-impl Encoder {
+impl WatchEncoder {
     /// An encoder for the messages of this member.
-    pub fn new(ids: HeaderIds) -> Encoder {
-        Encoder { ids, bytes: Vec::new(), header: None }
+    pub fn new(ids: HeaderIds) -> WatchEncoder {
+        WatchEncoder { ids, bytes: Vec::new(), header: None }
     }
 
     /// Encodes everything before the events. The caller appends [`WatchMessage::pieces`].
@@ -194,19 +194,19 @@ impl Encoder {
 /// The most bytes that precede the events in a typical message.
 const HEAD_BYTES: usize = 64;
 
-impl Piece {
+impl MessagePiece {
     /// The bytes of the piece.
     pub fn as_slice(&self) -> &[u8] {
         match self {
-            Piece::Bytes(bytes) => bytes,
-            Piece::Record(record) => record.kv_bytes(),
+            MessagePiece::Bytes(bytes) => bytes,
+            MessagePiece::Record(record) => record.kv_bytes(),
         }
     }
 }
 
 /// Reads the fields of a message that was encoded here.
-fn each_field<'a>(message: &'a [u8], mut read: impl FnMut(u32, pb::Value<'a>)) {
-    let mut reader = pb::Reader::new(message);
+fn each_field<'a>(message: &'a [u8], mut read: impl FnMut(u32, pb::FieldValue<'a>)) {
+    let mut reader = pb::FieldReader::new(message);
     while let Some(field) = reader.next().expect("our own messages can be read") {
         read(field.number, field.value);
     }

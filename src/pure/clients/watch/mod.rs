@@ -10,7 +10,7 @@
 //! stream only when no permitted watch is left on it.
 //! Not here: connections and their flow control, authorization, and the revision log itself.
 //!
-//! The revision log is the queue between the sequencer and the shard. [`Hub::pump`] reads it up to the published
+//! The revision log is the queue between the sequencer and the shard. [`WatchHub::pump`] reads it up to the published
 //! view and delivers each event to the streams. A watcher that gets events as they happen is *synced*, as in etcd.
 //! A watcher whose stream is full, or that starts in the past, is *behind* (etcd: unsynced). Sweeps over older
 //! revisions serve it until it is synced again.
@@ -37,11 +37,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use denied::HeldWatch;
-pub use hub::{Counts, Hub, Ready};
-pub use message::{Batch, Encoder, HeaderIds, Piece, WatchMessage};
+pub use hub::{WatchCounts, WatchHub, ReadyStream};
+pub use message::{EventBatch, WatchEncoder, HeaderIds, MessagePiece, WatchMessage};
 
 use etchd_stdx::limits;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::types::Revision;
 
 /// A send takes 10 to 30 µs in the kernel, so this many sends keep a turn below a millisecond.
@@ -54,7 +54,7 @@ const TURN_RECORDS: usize = 1_024;
 
 /// Identifies a watch stream of a hub. Lookups fail once the stream is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct StreamKey(pub(super) Key);
+pub struct StreamKey(pub(super) SlabKey);
 
 impl StreamKey {
     /// The key as a single number, for the caller's tables.

@@ -8,20 +8,20 @@
 use std::ops::{Index, IndexMut};
 
 /// A list of values by number.
-pub(super) struct Pages<T> {
+pub(super) struct PagedList<T> {
     pages: Vec<Vec<T>>,
 }
 
 const PAGE_BITS: u32 = 12;
 const PAGE_SLOTS: usize = 1 << PAGE_BITS;
 
-impl<T> Default for Pages<T> {
+impl<T> Default for PagedList<T> {
     fn default() -> Self {
-        Pages { pages: Vec::new() }
+        PagedList { pages: Vec::new() }
     }
 }
 
-impl<T> Pages<T> {
+impl<T> PagedList<T> {
     /// Appends a value and returns its number.
     pub(crate) fn push(&mut self, value: T) -> u32 {
         let number = self.len();
@@ -45,7 +45,7 @@ impl<T> Pages<T> {
     }
 }
 
-impl<T> Index<u32> for Pages<T> {
+impl<T> Index<u32> for PagedList<T> {
     type Output = T;
 
     fn index(&self, number: u32) -> &T {
@@ -53,7 +53,7 @@ impl<T> Index<u32> for Pages<T> {
     }
 }
 
-impl<T> IndexMut<u32> for Pages<T> {
+impl<T> IndexMut<u32> for PagedList<T> {
     fn index_mut(&mut self, number: u32) -> &mut T {
         &mut self.pages[(number >> PAGE_BITS) as usize][number as usize % PAGE_SLOTS]
     }

@@ -15,32 +15,32 @@ const MIN: Duration = Duration::from_millis(1);
 const MAX: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Pause {
+pub(super) enum SweepPause {
     Over,
     /// Started during a slice, which has no clock, so the deadline is not set yet.
     Begun(Duration),
     Until(Monotonic),
 }
 
-impl Pause {
-    pub(super) fn after(records: usize, per_record: Duration) -> Pause {
+impl SweepPause {
+    pub(super) fn after(records: usize, per_record: Duration) -> SweepPause {
         let time = per_record.saturating_mul(u32::try_from(records).unwrap_or(u32::MAX));
-        if time < MIN { Pause::Over } else { Pause::Begun(time.min(MAX)) }
+        if time < MIN { SweepPause::Over } else { SweepPause::Begun(time.min(MAX)) }
     }
 
     pub(super) fn next_timeout(self) -> Option<Monotonic> {
         match self {
-            Pause::Over => None,
-            Pause::Begun(_) => Some(Monotonic(0)),
-            Pause::Until(end) => Some(end),
+            SweepPause::Over => None,
+            SweepPause::Begun(_) => Some(Monotonic(0)),
+            SweepPause::Until(end) => Some(end),
         }
     }
 
     pub(super) fn handle_timeout(&mut self, now: Monotonic) {
         match *self {
-            Pause::Begun(time) => *self = Pause::Until(now + time),
-            Pause::Until(end) if end <= now => *self = Pause::Over,
-            Pause::Until(_) | Pause::Over => {}
+            SweepPause::Begun(time) => *self = SweepPause::Until(now + time),
+            SweepPause::Until(end) if end <= now => *self = SweepPause::Over,
+            SweepPause::Until(_) | SweepPause::Over => {}
         }
     }
 }

@@ -25,9 +25,9 @@ use std::num::NonZeroU64;
 
 use foldhash::quality::FixedState;
 
-use super::index::{Class, Index, Interval};
-use super::pages::Pages;
-use super::stream::{Queued, Stream, WatchQueueBudget};
+use super::index::{WatcherClass, WatchIndex, KeyInterval};
+use super::pages::PagedList;
+use super::stream::{QueuedMessage, WatchStream, WatchQueueBudget};
 use super::{HubConfig, StreamKey, WatchBug};
 use etchd_stdx::limits::watch::{MESSAGE_OVERHEAD_BYTES, STALLED_QUEUE_MESSAGES};
 use etchd_stdx::slab::Slab;
@@ -55,14 +55,14 @@ pub(super) enum WatcherState {
 }
 
 impl WatcherState {
-    fn class(self) -> Class {
+    fn class(self) -> WatcherClass {
         match self {
-            WatcherState::Synced => Class::Synced,
-            WatcherState::Near => Class::Near,
-            WatcherState::Far => Class::Far,
-            WatcherState::Resumed => Class::Resumed,
+            WatcherState::Synced => WatcherClass::Synced,
+            WatcherState::Near => WatcherClass::Near,
+            WatcherState::Far => WatcherClass::Far,
+            WatcherState::Resumed => WatcherClass::Resumed,
             WatcherState::Waiting | WatcherState::Blocked | WatcherState::Held | WatcherState::Free => {
-                Class::Resting
+                WatcherClass::Resting
             }
         }
     }
@@ -78,7 +78,7 @@ pub(super) struct Watcher {
     pub next_revision: Revision,
     /// The revision of the last event that it got, or 0.
     pub last_event: Revision,
-    /// Its key in [`Registry::resumed`] while it waits. `None` if its stream has never been full.
+    /// Its key in [`WatcherRegistry::resumed`] while it waits. `None` if its stream has never been full.
     pub ticket: Option<NonZeroU64>,
     /// True if, since it was last synced, it was held, was overtaken by a snapshot, or fell behind with fewer
     /// unread responses than etcd buffers. Its client then has no reason to expect a cancellation.
@@ -89,7 +89,7 @@ pub(super) struct Watcher {
     pub member: u32,
     /// Distinguishes this watcher from earlier ones in the same slot.
     pub serial: u32,
-    pub flags: Flags,
+    pub flags: WatcherFlags,
     pub place: WatcherState,
 }
 
@@ -97,31 +97,31 @@ impl Watcher {
     /// True if it is synced and its start revision has been reached, so it may get a progress notification for
     /// `delivered`.
     fn is_synced_at(&self, delivered: Revision) -> bool {
-        let first = self.next_revision - i64::from(!self.flags.has(Flags::FUTURE));
+        let first = self.next_revision - i64::from(!self.flags.has(WatcherFlags::FUTURE));
         self.place == WatcherState::Synced && delivered >= first
     }
 }
 
 /// The options of a watcher, one bit each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Flags(pub u8);
+pub(super) struct WatcherFlags(pub u8);
 
-impl Flags {
-    pub(crate) const NO_PUT: Flags = Flags(1);
-    pub(crate) const NO_DELETE: Flags = Flags(2);
-    pub(crate) const PREV_KV: Flags = Flags(4);
-    pub(crate) const NOTIFY: Flags = Flags(8);
-    pub(crate) const FRAGMENT: Flags = Flags(16);
+impl WatcherFlags {
+    pub(crate) const NO_PUT: WatcherFlags = WatcherFlags(1);
+    pub(crate) const NO_DELETE: WatcherFlags = WatcherFlags(2);
+    pub(crate) const PREV_KV: WatcherFlags = WatcherFlags(4);
+    pub(crate) const NOTIFY: WatcherFlags = WatcherFlags(8);
+    pub(crate) const FRAGMENT: WatcherFlags = WatcherFlags(16);
     /// The watcher is in its stream's `future`.
-    pub(crate) const FUTURE: Flags = Flags(32);
+    pub(crate) const FUTURE: WatcherFlags = WatcherFlags(32);
     /// The watcher got events since the last tick.
-    pub(crate) const SENT: Flags = Flags(64);
+    pub(crate) const SENT: WatcherFlags = WatcherFlags(64);
 
-    pub(crate) fn has(self, flag: Flags) -> bool {
+    pub(crate) fn has(self, flag: WatcherFlags) -> bool {
         self.0 & flag.0 != 0
     }
 
-    pub(crate) fn set(&mut self, flag: Flags, on: bool) {
+    pub(crate) fn set(&mut self, flag: WatcherFlags, on: bool) {
         self.0 = if on { self.0 | flag.0 } else { self.0 & !flag.0 };
     }
 }
@@ -134,12 +134,12 @@ pub(super) const NONE: u32 = u32::MAX;
 const WAITING_PARTS: usize = 4;
 
 /// The state that all flows share.
-pub(super) struct Registry {
+pub(super) struct WatcherRegistry {
     pub config: HubConfig,
-    pub index: Index,
-    pub watchers: Pages<Watcher>,
+    pub index: WatchIndex,
+    pub watchers: PagedList<Watcher>,
     free: Vec<u32>,
-    pub streams: Slab<Stream>,
+    pub streams: Slab<WatchStream>,
     /// Watchers that are behind and whose stream has space, ordered by next revision.
     pub waiting: BTreeSet<(Revision, u32)>,
     /// The waiting watchers whose stream has been full, in the order they will be served.
@@ -150,7 +150,7 @@ pub(super) struct Registry {
     pub ready: VecDeque<StreamKey>,
     /// Streams whose progress request may now be satisfiable.
     pub progress_due: Vec<StreamKey>,
-    /// The streams with blocked watchers, by their [`Stream::pin`].
+    /// The streams with blocked watchers, by their [`WatchStream::pin`].
     pub pins: BTreeSet<(Revision, StreamKey)>,
     /// The first revision whose events are guaranteed to exist. Pins keep it below the compact revision.
     pub history_start: Revision,
@@ -170,11 +170,11 @@ pub(super) struct Registry {
     hasher: FixedState,
 }
 
-impl Registry {
-    pub(crate) fn new(config: HubConfig) -> Registry {
-        Registry {
-            index: Index::new(config.seed),
-            watchers: Pages::default(),
+impl WatcherRegistry {
+    pub(crate) fn new(config: HubConfig) -> WatcherRegistry {
+        WatcherRegistry {
+            index: WatchIndex::new(config.seed),
+            watchers: PagedList::default(),
             free: Vec::new(),
             streams: Slab::default(),
             waiting: BTreeSet::new(),
@@ -227,13 +227,13 @@ impl Registry {
     }
 
     /// Finds the watcher with this id on a stream.
-    pub(crate) fn find(&self, stream: &Stream, id: i64) -> Option<u32> {
+    pub(crate) fn find(&self, stream: &WatchStream, id: i64) -> Option<u32> {
         let hash = self.hasher.hash_one(id);
         stream.ids.find(hash, |&watcher| self.watchers[watcher].id == id).copied()
     }
 
     /// Adds a watcher that is synced or waiting. The stream must exist, and the id must be unused on it.
-    pub(crate) fn add(&mut self, mut watcher: Watcher, interval: Interval<'_>) -> u32 {
+    pub(crate) fn add(&mut self, mut watcher: Watcher, interval: KeyInterval<'_>) -> u32 {
         let (key, id, place, next_revision) =
             (watcher.stream, watcher.id, watcher.place, watcher.next_revision);
         self.serial = self.serial.wrapping_add(1);
@@ -251,7 +251,7 @@ impl Registry {
         let stream = self.streams.get_mut(key.0).expect("the caller found the stream");
         let (watchers, hasher) = (&self.watchers, &self.hasher);
         stream.ids.insert_unique(hasher.hash_one(id), number, |&other| hasher.hash_one(watchers[other].id));
-        if flags.has(Flags::NOTIFY) {
+        if flags.has(WatcherFlags::NOTIFY) {
             if stream.tick_at == 0 && stream.notified.len() > 2 * stream.notified_count + 16 {
                 // Drop the watchers that were removed since the last tick.
                 let watchers = &self.watchers;
@@ -263,7 +263,7 @@ impl Registry {
             stream.notified.push((number, serial));
             stream.notified_count += 1;
         }
-        if flags.has(Flags::FUTURE) {
+        if flags.has(WatcherFlags::FUTURE) {
             stream.future.insert((next_revision, number));
         }
         match place {
@@ -295,10 +295,10 @@ impl Registry {
                 Ok(entry) => drop(entry.remove()),
                 Err(_) => unreachable!("a watcher is among its stream's ids"),
             }
-            if flags.has(Flags::NOTIFY) {
+            if flags.has(WatcherFlags::NOTIFY) {
                 stream.notified_count -= 1;
             }
-            if flags.has(Flags::FUTURE) {
+            if flags.has(WatcherFlags::FUTURE) {
                 stream.future.remove(&(next_revision, number));
             }
             if place != WatcherState::Synced {
@@ -340,8 +340,8 @@ impl Registry {
         let before = std::mem::replace(&mut watcher.next_revision, revision);
         assert!(before <= revision, "the next revision only grows");
         let stream = self.streams.get_mut(watcher.stream.0).expect("the caller found the stream");
-        if watcher.flags.has(Flags::FUTURE) {
-            watcher.flags.set(Flags::FUTURE, false);
+        if watcher.flags.has(WatcherFlags::FUTURE) {
+            watcher.flags.set(WatcherFlags::FUTURE, false);
             stream.future.remove(&(before, number));
         }
         if was_synced {
@@ -349,7 +349,7 @@ impl Registry {
             self.synced_count -= 1;
             self.behind_count += 1;
         }
-        self.index.set_class(number, Class::Resting);
+        self.index.set_class(number, WatcherClass::Resting);
     }
 
     /// Holds a watcher that has no permission for the events from `revision` on. It has already left its flow.
@@ -369,7 +369,7 @@ impl Registry {
             return self.wait(number, next_revision);
         }
         if next_revision > head_next {
-            self.watchers[number].flags.set(Flags::FUTURE, true);
+            self.watchers[number].flags.set(WatcherFlags::FUTURE, true);
             self.streams.get_mut(key.0).expect("the caller found it").future.insert((next_revision, number));
         }
         self.join(number, next_revision.max(head_next));
@@ -426,7 +426,7 @@ impl Registry {
         watcher.next_revision = watcher.next_revision.max(next_revision);
         watcher.place = WatcherState::Waiting;
         watcher.member = NONE;
-        self.index.set_class(number, Class::Resting);
+        self.index.set_class(number, WatcherClass::Resting);
         self.waiting.insert((watcher.next_revision, number));
         if let Some(ticket) = &mut watcher.ticket {
             *ticket =
@@ -468,7 +468,7 @@ impl Registry {
         watcher.is_behind_early = false;
         watcher.member = NONE;
         let key = watcher.stream;
-        self.index.set_class(number, Class::Synced);
+        self.index.set_class(number, WatcherClass::Synced);
         self.synced_count += 1;
         self.behind_count -= 1;
         if let Some(stream) = self.streams.get_mut(key.0) {
@@ -478,14 +478,14 @@ impl Registry {
     }
 
     /// Queues a message on a stream, unless the stream is closed.
-    pub(crate) fn push(&mut self, key: StreamKey, message: Queued) {
+    pub(crate) fn push(&mut self, key: StreamKey, message: QueuedMessage) {
         self.push_among(key, message, 1);
     }
 
     /// Queues one of `count` messages for the same events. In a large fan-out it may be deferred and sent with
     /// later ones, but only while the queues are short enough that no watcher falls behind as a result.
     #[inline]
-    pub(crate) fn push_among(&mut self, key: StreamKey, message: Queued, count: usize) {
+    pub(crate) fn push_among(&mut self, key: StreamKey, message: QueuedMessage, count: usize) {
         let Some(stream) = self.streams.get_mut(key.0) else { return };
         self.events_pending += message.events();
         self.queued_bytes += message.cost();
@@ -506,7 +506,7 @@ impl Registry {
             && let Some(stream) = self.streams.get(key.0)
             && stream.admits(MESSAGE_OVERHEAD_BYTES, self.budget().of(stream))
         {
-            self.push(key, Queued::Progress { watch_id: id, revision: delivered });
+            self.push(key, QueuedMessage::Progress { watch_id: id, revision: delivered });
         }
     }
 
@@ -525,7 +525,7 @@ impl Registry {
     /// `response` is passed true if this was the stream's last watch and etcd would not have cancelled it. The
     /// stream then ends unless the client reacts. Other watches keep the stream open, because some clients never
     /// resume them.
-    pub(crate) fn cancel(&mut self, number: u32, response: impl FnOnce(bool) -> Queued) {
+    pub(crate) fn cancel(&mut self, number: u32, response: impl FnOnce(bool) -> QueuedMessage) {
         let Watcher { stream: key, id, is_behind_early, .. } = self.watchers[number];
         self.remove(number);
         let Some(stream) = self.streams.get_mut(key.0) else { return };
@@ -533,7 +533,7 @@ impl Registry {
         let is_last = is_behind_early && stream.ids.is_empty() && !self.has_bug(WatchBug::SilentCancel);
         self.push(key, response(is_last));
         if is_behind_early && self.has_bug(WatchBug::EndsSiblings) {
-            self.push(key, Queued::End);
+            self.push(key, QueuedMessage::End);
         }
     }
 
@@ -574,7 +574,7 @@ impl Registry {
             return;
         }
         stream.progress = None;
-        self.push(key, Queued::Progress { watch_id: -1, revision: delivered });
+        self.push(key, QueuedMessage::Progress { watch_id: -1, revision: delivered });
     }
 
     /// Checks that all counts agree. The time grows with the number of watchers and streams.
@@ -599,7 +599,7 @@ impl Registry {
                 assert_eq!(stream.blocked[watcher.member as usize], number);
             }
             let is_future = stream.future.contains(&(watcher.next_revision, number));
-            assert_eq!(watcher.flags.has(Flags::FUTURE), is_future);
+            assert_eq!(watcher.flags.has(WatcherFlags::FUTURE), is_future);
         }
         assert_eq!((synced, behind, waiting), (self.synced_count, self.behind_count, self.waiting.len()));
         assert!(self.resumed.values().all(|&number| self.watchers[number].place == WatcherState::Waiting));
@@ -623,16 +623,16 @@ impl Registry {
     }
 }
 
-impl Stream {
+impl WatchStream {
     /// True if a watcher of the stream starts above `delivered`. Also removes the watchers that no longer do from
     /// `future`.
-    pub(crate) fn starts_in_future(&mut self, delivered: Revision, watchers: &mut Pages<Watcher>) -> bool {
+    pub(crate) fn starts_in_future(&mut self, delivered: Revision, watchers: &mut PagedList<Watcher>) -> bool {
         while let Some(&(start, number)) = self.future.first() {
             if start > delivered {
                 return true;
             }
             self.future.pop_first();
-            watchers[number].flags.set(Flags::FUTURE, false);
+            watchers[number].flags.set(WatcherFlags::FUTURE, false);
         }
         false
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use hashbrown::HashTable;
 
-use super::message::{Batch, Piece, WatchMessage};
+use super::message::{EventBatch, MessagePiece, WatchMessage};
 use etchd_state::api::status;
 use etchd_stdx::limits::fetch::RECORDS_MAX;
 use etchd_stdx::limits::watch::{MESSAGE_OVERHEAD_BYTES, QUEUES_PARTS, STALLED_QUEUE_BYTES_PER_WATCH};
@@ -22,7 +22,7 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
 /// A stream, as the hub stores it.
-pub(super) struct Stream {
+pub(super) struct WatchStream {
     /// The watchers by watch id. The registry hashes and compares the ids.
     pub ids: HashTable<u32>,
     /// The ids of watches that were cancelled with a compact revision. As in etcd, they stay in use until the client
@@ -30,7 +30,7 @@ pub(super) struct Stream {
     pub lost: BTreeSet<i64>,
     /// Where the search for a free id continues.
     pub next_id: i64,
-    queue: VecDeque<Queued>,
+    queue: VecDeque<QueuedMessage>,
     /// True if the stream is in the hub's list of ready streams.
     pub is_ready: bool,
     /// True if all queued messages may be delayed while other streams are served.
@@ -77,8 +77,8 @@ pub(super) struct Stream {
 /// A queued message in a compact form. `is_last` marks a cancellation after which the stream may have to end
 /// (`ending`).
 #[derive(Clone)]
-pub(super) enum Queued {
-    Events { watch_id: i64, revision: Revision, batch: Arc<Batch>, fragment: bool },
+pub(super) enum QueuedMessage {
+    Events { watch_id: i64, revision: Revision, batch: Arc<EventBatch>, fragment: bool },
     Progress { watch_id: i64, revision: Revision },
     Created { watch_id: i64, revision: Revision },
     Rejected { revision: Revision, reason: Box<str> },
@@ -106,18 +106,18 @@ pub(super) struct WatchQueueBudget {
 impl WatchQueueBudget {
     /// The bytes that a stream may hold if its client does not read. A watcher that is behind also gets this
     /// much at a time.
-    pub(crate) fn share(&self, stream: &Stream) -> usize {
+    pub(crate) fn share(&self, stream: &WatchStream) -> usize {
         let more = stream.ids.len().saturating_mul(STALLED_QUEUE_BYTES_PER_WATCH);
         self.stalled_bytes.saturating_add(more).min(self.open_bytes)
     }
 
     /// The bytes of copied messages that may wait for a stream's client; at least one.
-    pub(crate) fn copied(&self, stream: &Stream) -> usize {
+    pub(crate) fn copied(&self, stream: &WatchStream) -> usize {
         (self.share(stream) / 2).max(1)
     }
 
     /// The bytes that the `head` flow, which serves synced watchers, may have queued on a stream.
-    pub(crate) fn of(&self, stream: &Stream) -> usize {
+    pub(crate) fn of(&self, stream: &WatchStream) -> usize {
         if !stream.is_stalled {
             return self.open_bytes;
         }
@@ -128,14 +128,14 @@ impl WatchQueueBudget {
 
     /// The bytes that a sweep may have queued on a stream. The client has been slow before, so this is capped at
     /// what it may leave unread.
-    pub(crate) fn of_sweep(&self, stream: &Stream) -> usize {
+    pub(crate) fn of_sweep(&self, stream: &WatchStream) -> usize {
         self.share(stream).min(self.of(stream))
     }
 }
 
-impl Stream {
-    pub(crate) fn new(tick_time: Monotonic, tick_period: Duration) -> Stream {
-        Stream {
+impl WatchStream {
+    pub(crate) fn new(tick_time: Monotonic, tick_period: Duration) -> WatchStream {
+        WatchStream {
             ids: HashTable::new(),
             lost: BTreeSet::new(),
             next_id: 0,
@@ -187,7 +187,7 @@ impl Stream {
         self.queued_bytes += bytes;
     }
 
-    /// Undoes [`Stream::reserve`].
+    /// Undoes [`WatchStream::reserve`].
     pub(crate) fn unreserve(&mut self, bytes: usize) {
         self.queued_bytes -= bytes;
     }
@@ -195,7 +195,7 @@ impl Stream {
     /// Appends a message. True if this makes the stream ready, because the queue was empty or its messages may no
     /// longer be delayed.
     #[inline]
-    pub(crate) fn push(&mut self, message: Queued, may_wait: bool) -> bool {
+    pub(crate) fn push(&mut self, message: QueuedMessage, may_wait: bool) -> bool {
         self.queued_bytes += message.cost();
         self.queue.push_back(message);
         if self.queue.len() > 1 && (may_wait || !self.may_wait) {
@@ -207,7 +207,7 @@ impl Stream {
 
     /// Puts a message at the front of the queue. Only an injected bug does this.
     #[cfg(any(test, feature = "testing"))]
-    pub(crate) fn push_first(&mut self, message: Queued) -> bool {
+    pub(crate) fn push_first(&mut self, message: QueuedMessage) -> bool {
         self.queued_bytes += message.cost();
         self.queue.push_front(message);
         self.queue.len() == 1 && !std::mem::replace(&mut self.is_ready, true)
@@ -220,13 +220,13 @@ impl Stream {
     }
 
     /// The next pieces of the first queued messages that may have to be fetched from disk.
-    pub(crate) fn unread_pieces(&self) -> impl Iterator<Item = &Piece> {
-        self.queue.iter().take(RECORDS_MAX).flat_map(Queued::unread_pieces).skip(self.read_pieces)
+    pub(crate) fn unread_pieces(&self) -> impl Iterator<Item = &MessagePiece> {
+        self.queue.iter().take(RECORDS_MAX).flat_map(QueuedMessage::unread_pieces).skip(self.read_pieces)
     }
 
     /// Takes the first message, whose pieces must all have been fetched.
     #[inline]
-    pub(crate) fn pop(&mut self) -> Option<Queued> {
+    pub(crate) fn pop(&mut self) -> Option<QueuedMessage> {
         let message = self.queue.pop_front()?;
         self.read_pieces -= message.unread_pieces().len();
         self.queued_bytes -= message.cost();
@@ -253,14 +253,14 @@ impl Stream {
     /// The bytes that the stream holds, excluding responses to the client's own requests.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn event_bytes(&self) -> usize {
-        let responses = self.queue.iter().filter(|queued| queued.events() == 0).map(Queued::cost);
+        let responses = self.queue.iter().filter(|queued| queued.events() == 0).map(QueuedMessage::cost);
         self.queued_bytes - responses.sum::<usize>()
     }
 
     /// The events of the queued messages.
-    pub(crate) fn batches_mut(&mut self) -> impl Iterator<Item = &mut Arc<Batch>> {
+    pub(crate) fn batches_mut(&mut self) -> impl Iterator<Item = &mut Arc<EventBatch>> {
         self.queue.iter_mut().filter_map(|message| match message {
-            Queued::Events { batch, .. } => Some(batch),
+            QueuedMessage::Events { batch, .. } => Some(batch),
             _ => None,
         })
     }
@@ -272,7 +272,7 @@ impl Stream {
 
     /// The number of events in the queue.
     pub(crate) fn queued_events(&self) -> u64 {
-        self.queue.iter().map(Queued::events).sum()
+        self.queue.iter().map(QueuedMessage::events).sum()
     }
 
     /// True if the queue is empty.
@@ -281,12 +281,12 @@ impl Stream {
     }
 }
 
-impl Queued {
+impl QueuedMessage {
     /// All its pieces if any was unread when the message was built, and none otherwise.
     #[inline]
-    fn unread_pieces(&self) -> &[Piece] {
+    fn unread_pieces(&self) -> &[MessagePiece] {
         match self {
-            Queued::Events { batch, .. } if batch.has_unread => &batch.pieces,
+            QueuedMessage::Events { batch, .. } if batch.has_unread => &batch.pieces,
             _ => &[],
         }
     }
@@ -294,14 +294,14 @@ impl Queued {
     /// The number of events in the message.
     pub(crate) fn events(&self) -> u64 {
         match self {
-            Queued::Events { batch, .. } => u64::from(batch.events),
-            Queued::Progress { .. }
-            | Queued::Created { .. }
-            | Queued::Rejected { .. }
-            | Queued::Canceled { .. }
-            | Queued::Denied { .. }
-            | Queued::Compacted { .. }
-            | Queued::End => 0,
+            QueuedMessage::Events { batch, .. } => u64::from(batch.events),
+            QueuedMessage::Progress { .. }
+            | QueuedMessage::Created { .. }
+            | QueuedMessage::Rejected { .. }
+            | QueuedMessage::Canceled { .. }
+            | QueuedMessage::Denied { .. }
+            | QueuedMessage::Compacted { .. }
+            | QueuedMessage::End => 0,
         }
     }
 
@@ -309,14 +309,14 @@ impl Queued {
     pub(crate) fn cost(&self) -> usize {
         MESSAGE_OVERHEAD_BYTES
             + match self {
-                Queued::Events { batch, .. } => batch.bytes,
-                Queued::Rejected { reason, .. } => reason.len(),
-                Queued::Progress { .. }
-                | Queued::Created { .. }
-                | Queued::Canceled { .. }
-                | Queued::Denied { .. }
-                | Queued::Compacted { .. }
-                | Queued::End => 0,
+                QueuedMessage::Events { batch, .. } => batch.bytes,
+                QueuedMessage::Rejected { reason, .. } => reason.len(),
+                QueuedMessage::Progress { .. }
+                | QueuedMessage::Created { .. }
+                | QueuedMessage::Canceled { .. }
+                | QueuedMessage::Denied { .. }
+                | QueuedMessage::Compacted { .. }
+                | QueuedMessage::End => 0,
             }
     }
 
@@ -334,28 +334,28 @@ impl Queued {
             ends_stream: false,
         };
         match self {
-            Queued::Events { watch_id, revision, batch, fragment } => {
+            QueuedMessage::Events { watch_id, revision, batch, fragment } => {
                 WatchMessage { watch_id, revision, fragment, events: Some(batch), ..empty }
             }
-            Queued::Progress { watch_id, revision } => WatchMessage { watch_id, revision, ..empty },
-            Queued::Created { watch_id, revision } => {
+            QueuedMessage::Progress { watch_id, revision } => WatchMessage { watch_id, revision, ..empty },
+            QueuedMessage::Created { watch_id, revision } => {
                 WatchMessage { watch_id, revision, created: true, ..empty }
             }
-            Queued::Rejected { revision, reason } => {
+            QueuedMessage::Rejected { revision, reason } => {
                 let cancel_reason = String::from(reason).into();
                 WatchMessage { revision, created: true, canceled: true, cancel_reason, ..empty }
             }
-            Queued::Canceled { watch_id, revision } => {
+            QueuedMessage::Canceled { watch_id, revision } => {
                 WatchMessage { watch_id, revision, canceled: true, ..empty }
             }
-            Queued::Denied { watch_id, revision, next_revision: compact_revision, .. } => {
+            QueuedMessage::Denied { watch_id, revision, next_revision: compact_revision, .. } => {
                 let cancel_reason = status::PERMISSION_DENIED.to_string().into();
                 WatchMessage { watch_id, revision, canceled: true, compact_revision, cancel_reason, ..empty }
             }
-            Queued::Compacted { watch_id, compact_revision, .. } => {
+            QueuedMessage::Compacted { watch_id, compact_revision, .. } => {
                 WatchMessage { watch_id, canceled: true, compact_revision, ..empty }
             }
-            Queued::End => WatchMessage { ends_stream: true, ..empty },
+            QueuedMessage::End => WatchMessage { ends_stream: true, ..empty },
         }
     }
 }

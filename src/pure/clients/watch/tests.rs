@@ -10,7 +10,7 @@ use etchd_stdx::limits::watch::{CANCEL_GRACE_SECONDS, STALLED_QUEUE_BYTES, STALL
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Term;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{KvView, Store};
 
 /// The wire messages, decoded with another library so that our encoder is checked too.
@@ -154,7 +154,7 @@ impl Log {
     }
 
     fn clean(&mut self, up_to: i64, forced: bool) {
-        while self.store.clean(up_to, forced, &mut Work::new(1_000)) == Step::More {}
+        while self.store.clean(up_to, forced, &mut WorkBudget::new(1_000)) == SliceStep::More {}
         drop(self.store.take_retired());
     }
 }
@@ -243,7 +243,7 @@ impl Client {
         }
     }
 
-    fn create(&mut self, hub: &mut Hub, request: WatchCreate, log: &Log, view: &KvView) {
+    fn create(&mut self, hub: &mut WatchHub, request: WatchCreate, log: &Log, view: &KvView) {
         let revision = view.revision();
         let is_taken = request.watch_id != 0 && hub.has_watch(self.key, request.watch_id);
         let made = hub.create(self.key, &request, Ok(()), view);
@@ -287,7 +287,7 @@ impl Client {
             return Ok(());
         }
         check!(!self.expects_end || message.events.is_none() && !message.created, "progress unasked");
-        let bytes = Encoder::new(IDS).whole(message).to_vec();
+        let bytes = WatchEncoder::new(IDS).whole(message).to_vec();
         let response = WatchResponse::decode(&bytes[..]).map_err(|error| error.to_string())?;
         check!(response.encode_to_vec() == bytes, "the encoding is not canonical");
         let header = response.header.clone().ok_or("no header")?;
@@ -436,7 +436,7 @@ impl Client {
 struct World {
     prng: Prng,
     log: Log,
-    hub: Hub,
+    hub: WatchHub,
     clients: Vec<Client>,
     /// The state that the shard has seen. It may be older than the store.
     view: KvView,
@@ -462,7 +462,7 @@ impl World {
         (config.near_revisions, config.turn_records) = [(2_000, 1_024), (5, 1)][seed as usize % 2];
         config.injected_bug = injected_bug;
         let (fragment_bytes, queue_bytes_max) = (config.fragment_bytes, config.queue_bytes_max);
-        let mut hub = Hub::new(config);
+        let mut hub = WatchHub::new(config);
         let now = Monotonic(5);
         let clients = (0..1 + prng.below(4)).map(|_| Client::new(hub.open_stream(now, &mut prng))).collect();
         let mut log = Log::new();
@@ -602,8 +602,8 @@ impl World {
     }
 
     fn pump(&mut self, units: u32) -> Result<bool, String> {
-        let step = self.hub.pump(&self.view, &mut Work::new(units));
-        check!(step != Step::Done(()) || !self.hub.has_work(&self.view), "done, but there is work");
+        let step = self.hub.pump(&self.view, &mut WorkBudget::new(units));
+        check!(step != SliceStep::Done(()) || !self.hub.has_work(&self.view), "done, but there is work");
         self.note_behind();
         for client in &mut self.clients {
             let bytes = self.hub.queued_bytes(client.key);
@@ -617,7 +617,7 @@ impl World {
                 self.queue_bytes_max
             );
         }
-        Ok(step == Step::Done(()))
+        Ok(step == SliceStep::Done(()))
     }
 
     fn poll(&mut self, at: usize, mut messages: u64) -> Result<bool, String> {
@@ -661,13 +661,13 @@ impl World {
             14 | 15 => self.view = self.log.store.view(),
             16 => {
                 self.now = self.now + Duration::from_millis(self.prng.below(60));
-                self.hub.handle_timeout(self.now, &mut Work::new(50));
+                self.hub.handle_timeout(self.now, &mut WorkBudget::new(50));
             }
             _ => {
                 let units = 1 + self.prng.below(150) as u32;
                 self.pump(units)?;
                 if self.prng.chance(1, 2) {
-                    while let Some(Ready { stream: key, .. }) = self.hub.poll_ready() {
+                    while let Some(ReadyStream { stream: key, .. }) = self.hub.poll_ready() {
                         let at = self.clients.iter().position(|client| client.key == key).ok_or("key")?;
                         let messages = if self.clients[at].reads { u64::MAX } else { 0 };
                         self.poll(at, messages)?;
@@ -767,7 +767,7 @@ fn the_checker_finds_every_injected_bug() {
 /// A store and a hub with one stream, for tests of individual guarantees.
 struct Scene {
     log: Log,
-    hub: Hub,
+    hub: WatchHub,
     stream: StreamKey,
 }
 
@@ -775,7 +775,7 @@ impl Scene {
     fn new(change: impl FnOnce(&mut HubConfig)) -> Scene {
         let mut config = config(1);
         change(&mut config);
-        let mut hub = Hub::new(config);
+        let mut hub = WatchHub::new(config);
         let stream = hub.open_stream(Monotonic(0), &mut Prng::new(1));
         Scene { log: Log::new(), hub, stream }
     }
@@ -788,7 +788,7 @@ impl Scene {
     /// Delivers everything and returns all messages.
     fn all(&mut self) -> Vec<WatchResponse> {
         let view = self.log.store.view();
-        while self.hub.pump(&view, &mut Work::new(1_000)) != Step::Done(()) {}
+        while self.hub.pump(&view, &mut WorkBudget::new(1_000)) != SliceStep::Done(()) {}
         self.hub.verify();
         self.taken()
     }
@@ -796,7 +796,7 @@ impl Scene {
     fn taken(&mut self) -> Vec<WatchResponse> {
         std::iter::from_fn(|| self.hub.poll_message(self.stream, 1))
             .map(|message| {
-                let bytes = Encoder::new(IDS).whole(&message).to_vec();
+                let bytes = WatchEncoder::new(IDS).whole(&message).to_vec();
                 WatchResponse::decode(&bytes[..]).expect("our own encoding")
             })
             .collect()
@@ -964,9 +964,9 @@ fn periodic_progress_comes_to_idle_watches() {
     scene.all();
     let tick = |scene: &mut Scene| {
         let due = scene.hub.next_timeout().expect("a stream is open");
-        scene.hub.handle_timeout(Monotonic(due.0 - 1), &mut Work::new(1_000));
+        scene.hub.handle_timeout(Monotonic(due.0 - 1), &mut WorkBudget::new(1_000));
         assert!(scene.taken().is_empty(), "not before its time");
-        scene.hub.handle_timeout(due, &mut Work::new(1_000));
+        scene.hub.handle_timeout(due, &mut WorkBudget::new(1_000));
         let next = scene.hub.next_timeout().expect("a stream is open");
         let period = next.since(due);
         assert!(period >= Duration::from_secs(10) && period <= Duration::from_secs(11), "{period:?}");
@@ -1001,7 +1001,7 @@ fn a_stalled_stream_is_bounded_and_harms_nobody() {
     for _ in 0..5_000 {
         scene.log.put("k", &[b'v'; 50]);
         let view = scene.log.store.view();
-        while scene.hub.pump(&view, &mut Work::new(1_000)) != Step::Done(()) {}
+        while scene.hub.pump(&view, &mut WorkBudget::new(1_000)) != SliceStep::Done(()) {}
         assert!(scene.hub.queued_bytes(scene.stream) <= 10_000);
         while let Some(message) = scene.hub.poll_message(other, 1) {
             got += message.event_count();
@@ -1030,9 +1030,9 @@ fn an_oversized_revision_still_arrives() {
     scene.all();
     scene.log.put("a", &[b'v'; 100_000]);
     let view = scene.log.store.view();
-    while scene.hub.pump(&view, &mut Work::new(1_000)) != Step::Done(()) {}
+    while scene.hub.pump(&view, &mut WorkBudget::new(1_000)) != SliceStep::Done(()) {}
     let message = scene.hub.poll_message(scene.stream, 1).expect("the event");
-    assert!(message.pieces().iter().any(|piece| matches!(piece, Piece::Record(_))));
+    assert!(message.pieces().iter().any(|piece| matches!(piece, MessagePiece::Record(_))));
     assert_eq!(
         message.pieces().iter().map(|piece| piece.as_slice().len()).sum::<usize>(),
         message.pieces_bytes()
@@ -1050,11 +1050,11 @@ fn a_large_delete_copies_few_of_the_previous_values() {
     scene.all();
     let revision = scene.log.txn(&keys.iter().map(|key| Change::Delete(key.as_bytes())).collect::<Vec<_>>());
     let view = scene.log.store.view();
-    while scene.hub.pump(&view, &mut Work::new(1_000)) != Step::Done(()) {}
+    while scene.hub.pump(&view, &mut WorkBudget::new(1_000)) != SliceStep::Done(()) {}
     let message = scene.hub.poll_message(scene.stream, 1).expect("the events");
-    let copied = message.pieces().iter().filter(|piece| matches!(piece, Piece::Bytes(_)));
+    let copied = message.pieces().iter().filter(|piece| matches!(piece, MessagePiece::Bytes(_)));
     assert!(copied.map(|piece| piece.as_slice().len()).sum::<usize>() < message.pieces_bytes() / 3);
-    let response = WatchResponse::decode(Encoder::new(IDS).whole(&message)).expect("our own encoding");
+    let response = WatchResponse::decode(WatchEncoder::new(IDS).whole(&message)).expect("our own encoding");
     assert!(response.events == scene.log.history[revision as usize]);
 }
 
@@ -1093,7 +1093,7 @@ fn many_watches_of_one_key_share_an_event() {
     scene.log.put("hot", b"v");
     scene.log.put("hot", b"w");
     let view = scene.log.store.view();
-    while scene.hub.pump(&view, &mut Work::new(1_000)) != Step::Done(()) {}
+    while scene.hub.pump(&view, &mut WorkBudget::new(1_000)) != SliceStep::Done(()) {}
     let mut batches = Vec::new();
     for &stream in &streams {
         let messages: Vec<_> = std::iter::from_fn(|| scene.hub.poll_message(stream, 1)).collect();
@@ -1114,14 +1114,14 @@ fn a_closed_stream_leaves_nothing() {
     }
     scene.log.put("a", b"v");
     let view = scene.log.store.view();
-    while scene.hub.pump(&view, &mut Work::new(1_000)) != Step::Done(()) {}
+    while scene.hub.pump(&view, &mut WorkBudget::new(1_000)) != SliceStep::Done(()) {}
     scene.hub.close_stream(scene.stream);
     assert_eq!(scene.hub.create(scene.stream, &on("a"), Ok(()), &view), None);
     scene.hub.cancel(scene.stream, 0, &view);
     scene.log.put("a", b"w");
     assert!(scene.all().is_empty());
     assert_eq!(scene.hub.poll_ready(), None);
-    assert_eq!(scene.hub.counts(), Counts { events_sent: 0, ..Counts::default() });
+    assert_eq!(scene.hub.counts(), WatchCounts { events_sent: 0, ..WatchCounts::default() });
     assert!(!scene.hub.has_watchers() && scene.hub.pinned().is_none());
 }
 
@@ -1170,7 +1170,7 @@ impl Crowd {
 
     fn deliver(&mut self, space: impl Fn(usize) -> usize) {
         let view = self.scene.log.store.view();
-        while self.scene.hub.pump(&view, &mut Work::new(1_000)) != Step::Done(()) {}
+        while self.scene.hub.pump(&view, &mut WorkBudget::new(1_000)) != SliceStep::Done(()) {}
         for (at, &stream) in self.streams.iter().enumerate() {
             for left in (0..=space(at)).rev() {
                 let Some(message) = self.scene.hub.poll_message(stream, left) else { break };
@@ -1200,10 +1200,10 @@ fn a_thousand_stalled_streams_keep_their_bound_and_miss_nothing() {
     let mut revisions = vec![Vec::new(); STREAMS];
     for _ in 0..10 {
         let view = crowd.scene.log.store.view();
-        while crowd.scene.hub.pump(&view, &mut Work::new(1_000)) != Step::Done(()) {}
+        while crowd.scene.hub.pump(&view, &mut WorkBudget::new(1_000)) != SliceStep::Done(()) {}
         for (stream, revisions) in crowd.streams.iter().zip(&mut revisions) {
             while let Some(message) = crowd.scene.hub.poll_message(*stream, 1) {
-                let bytes = Encoder::new(IDS).whole(&message).to_vec();
+                let bytes = WatchEncoder::new(IDS).whole(&message).to_vec();
                 let response = WatchResponse::decode(&bytes[..]).expect("our own encoding");
                 let events = response.events.iter().filter_map(|event| event.kv.as_ref());
                 revisions.extend(events.map(|kv| kv.mod_revision));
@@ -1360,7 +1360,7 @@ fn the_watches_of_a_member_are_bounded() {
 
 #[test]
 fn messages_of_one_encoder_are_those_of_new_ones() {
-    let mut encoder = Encoder::new(IDS);
+    let mut encoder = WatchEncoder::new(IDS);
     for (watch_id, revision, reason) in [(1, 5, "long enough"), (300, 5, ""), (2, 70_000, ""), (-1, 0, "")] {
         let message = WatchMessage {
             watch_id,
@@ -1373,7 +1373,7 @@ fn messages_of_one_encoder_are_those_of_new_ones() {
             events: None,
             ends_stream: false,
         };
-        assert_eq!(encoder.whole(&message), Encoder::new(IDS).whole(&message));
+        assert_eq!(encoder.whole(&message), WatchEncoder::new(IDS).whole(&message));
     }
 }
 
@@ -1394,15 +1394,15 @@ fn only_the_stream_that_gets_a_previous_version_waits_for_the_disk() {
 
     let revision = scene.log.put("a", b"new");
     let view = scene.log.store.view();
-    assert_eq!(scene.hub.pump(&view, &mut Work::fetching(1_000)), Step::Done(()));
+    assert_eq!(scene.hub.pump(&view, &mut WorkBudget::fetching(1_000)), SliceStep::Done(()));
     assert_eq!(scene.taken().iter().map(revision_of).collect::<Vec<_>>(), [revision]);
     assert!(scene.hub.poll_message(cold, usize::MAX).is_none() && scene.hub.has_work(&view));
-    _ = scene.hub.pump(&view, &mut Work::fetching(1_000));
+    _ = scene.hub.pump(&view, &mut WorkBudget::fetching(1_000));
     let fetch = scene.hub.poll_fetch().expect("the version is on the disk");
     assert!(!scene.hub.has_work(&view));
     fetch.carry_out();
     while scene.hub.poll_ready().is_some() {}
-    _ = scene.hub.pump(&view, &mut Work::fetching(1_000));
+    _ = scene.hub.pump(&view, &mut WorkBudget::fetching(1_000));
     assert_eq!(scene.hub.poll_ready().map(|ready| ready.stream), Some(cold));
     scene.stream = cold;
     assert!(scene.taken()[0].events == scene.log.history[revision as usize]);
@@ -1419,7 +1419,7 @@ impl Scene {
     /// The watch ids and revisions of the notifications that are due at this time.
     fn notified_at(&mut self, millis: u64) -> Vec<(i64, i64)> {
         self.all();
-        self.hub.handle_timeout(Monotonic(millis * 1_000_000), &mut Work::new(1_000));
+        self.hub.handle_timeout(Monotonic(millis * 1_000_000), &mut WorkBudget::new(1_000));
         self.taken().iter().map(|response| (response.watch_id, revision_of(response))).collect()
     }
 }
@@ -1481,7 +1481,7 @@ fn watchers_that_return_soon_after_a_long_pass_share_the_next_one() {
     assert!(!scene.hub.has_work(&scene.log.store.view()));
     for expected in [0, 10_100_000] {
         assert_eq!(scene.hub.next_timeout(), Some(Monotonic(expected)));
-        scene.hub.handle_timeout(Monotonic(expected), &mut Work::new(1));
+        scene.hub.handle_timeout(Monotonic(expected), &mut WorkBudget::new(1));
     }
     assert!(scene.hub.has_work(&scene.log.store.view()));
     assert_eq!(events(&mut scene), 2);
@@ -1497,7 +1497,7 @@ fn a_reading_watcher_does_not_wait_for_a_pass_after_each_response() {
     let (mut events, mut units) = (0, 0);
     while events < 50 {
         scene.hub.create(others, &WatchCreate { start_revision: 1, ..on("quiet") }, Ok(()), &view);
-        let mut work = Work::new(1_000);
+        let mut work = WorkBudget::new(1_000);
         _ = scene.hub.pump(&view, &mut work);
         units += work.used();
         events += scene.taken().iter().map(|response| response.events.len()).sum::<usize>();
@@ -1510,7 +1510,7 @@ impl Scene {
     /// Delivers everything, and names each message by its kind, watch id and revision.
     fn outline(&mut self) -> Vec<(&'static str, i64, i64)> {
         let view = self.log.store.view();
-        while self.hub.pump(&view, &mut Work::new(1_000)) != Step::Done(()) {}
+        while self.hub.pump(&view, &mut WorkBudget::new(1_000)) != SliceStep::Done(()) {}
         let kind = |message: &WatchMessage| match message {
             WatchMessage { ends_stream: true, .. } => "end",
             WatchMessage { created: true, .. } => "created",
@@ -1532,7 +1532,7 @@ impl Scene {
     fn ends_later(&mut self) -> bool {
         for seconds in [0, CANCEL_GRACE_SECONDS] {
             assert_eq!(self.outline(), []);
-            self.hub.handle_timeout(Monotonic(0) + Duration::from_secs(seconds), &mut Work::new(100));
+            self.hub.handle_timeout(Monotonic(0) + Duration::from_secs(seconds), &mut WorkBudget::new(100));
         }
         self.outline() == [("end", -1, 0)]
     }

@@ -6,26 +6,26 @@
 use std::collections::VecDeque;
 
 use super::StreamKey;
-use super::message::Piece;
-use super::registry::Registry;
-use super::stream::Stream;
-use etchd_stdx::fetch::Wait;
+use super::message::MessagePiece;
+use super::registry::WatcherRegistry;
+use super::stream::WatchStream;
+use etchd_stdx::fetch::FetchWait;
 use etchd_stdx::limits::fetch::{BYTES_MAX, BYTES_PER_UNIT, RECORDS_MAX};
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 
 /// The streams that wait for the disk.
 #[derive(Default)]
-pub(super) struct Unread {
+pub(super) struct UnreadStreams {
     streams: VecDeque<StreamKey>,
     /// The number of the first stream's pieces that have been passed to `require`.
     required: usize,
     /// No stream gets a slice while records are fetched.
-    pub wait: Wait,
+    pub wait: FetchWait,
 }
 
-impl Unread {
+impl UnreadStreams {
     /// Adds a stream, unless it is already listed.
-    pub(crate) fn add(&mut self, key: StreamKey, stream: &mut Stream) {
+    pub(crate) fn add(&mut self, key: StreamKey, stream: &mut WatchStream) {
         if !std::mem::replace(&mut stream.is_being_read, true) {
             self.streams.push_back(key);
         }
@@ -37,20 +37,20 @@ impl Unread {
     }
 
     /// Reads for one slice. A stream becomes ready once its first message has been read.
-    pub(crate) fn run(&mut self, registry: &mut Registry, work: &mut Work) -> Step<()> {
+    pub(crate) fn run(&mut self, registry: &mut WatcherRegistry, work: &mut WorkBudget) -> SliceStep<()> {
         while let Some(&key) = self.streams.front() {
             if work.is_spent() {
-                return Step::More;
+                return SliceStep::More;
             }
             if let Some(stream) = registry.streams.get_mut(key.0) {
                 if self.required == 0 {
                     self.required = require(stream, work);
                     if work.must_fetch() {
-                        return Step::More;
+                        return SliceStep::More;
                     }
                 }
                 for piece in stream.unread_pieces().take(self.required) {
-                    if let Piece::Record(record) = piece {
+                    if let MessagePiece::Record(record) = piece {
                         record.check();
                         work.charge(1 + (record.kv_len() / BYTES_PER_UNIT) as u32);
                     }
@@ -66,17 +66,17 @@ impl Unread {
             self.streams.pop_front();
             self.required = 0;
         }
-        Step::Done(())
+        SliceStep::Done(())
     }
 }
 
 /// Requests the next pieces, up to the size of one fetch, and returns their number. Every second piece is a
 /// record.
-fn require(stream: &Stream, work: &mut Work) -> usize {
+fn require(stream: &WatchStream, work: &mut WorkBudget) -> usize {
     let mut bytes = 0;
     let pieces = stream.unread_pieces().take(2 * RECORDS_MAX).take_while(|piece| {
         let has_space = bytes < BYTES_MAX;
-        if let (Piece::Record(record), true) = (piece, has_space) {
+        if let (MessagePiece::Record(record), true) = (piece, has_space) {
             record.require(work);
             bytes += record.kv_len();
         }

@@ -6,7 +6,7 @@
 //! Not here: who may propose a change (`node`), and Raft's part of it.
 
 use super::Member;
-use super::context::{self, Context};
+use super::context::{self, MemberContext};
 use crate::raft::{ConfChange, ConfChangeKind};
 
 /// Why a membership change has no effect.
@@ -57,7 +57,7 @@ pub fn apply_change(
         removed.sort_unstable();
         return Ok(());
     }
-    let Context { member, is_promotion } =
+    let MemberContext { member, is_promotion } =
         context::decode(id, &change.context).ok_or(MembershipError::Unreadable)?;
     let is_taken = |url| members.iter().any(|other| other.id != id && other.peer_urls.contains(url));
     let has_taken_url = member.peer_urls.iter().any(is_taken);

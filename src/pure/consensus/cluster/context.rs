@@ -6,7 +6,7 @@ use super::Member;
 
 /// The description of a member in the log entry that changes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Context {
+pub struct MemberContext {
     /// The member after the change.
     pub member: Member,
     /// True if a learner is promoted. Then only the id of `member` is meaningful.
@@ -35,10 +35,10 @@ pub fn encode_promotion(member: u64) -> Vec<u8> {
 }
 
 /// Decodes the description of a change of member `id`; `None` if it is malformed or describes another member.
-pub fn decode(id: u64, context: &[u8]) -> Option<Context> {
+pub fn decode(id: u64, context: &[u8]) -> Option<MemberContext> {
     let context: Json = serde_json::from_slice(context).ok()?;
     let is_promotion = context.get("isPromote").and_then(Json::as_bool).unwrap_or_default();
-    Some(Context { member: decode_member(id, &[&context])?, is_promotion })
+    Some(MemberContext { member: decode_member(id, &[&context])?, is_promotion })
 }
 
 /// Decodes a member's response to `/members`; `None` if it is malformed.
@@ -85,7 +85,7 @@ mod tests {
         // etcd 3.5.1 wrote these bytes.
         let text = br#"{"id":7874398002763722684,"peerURLs":["http://127.0.0.1:42382"],"name":"m2"}"#;
         assert_eq!(encode(&member), text);
-        assert_eq!(decode(id, text), Some(Context { member, is_promotion: false }));
+        assert_eq!(decode(id, text), Some(MemberContext { member, is_promotion: false }));
         assert_eq!((decode(5, text), decode(id, b"\xff")), (None, None));
         assert!(decode(id, &encode_promotion(id)).expect("readable").is_promotion);
     }

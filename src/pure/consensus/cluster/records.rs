@@ -1,14 +1,14 @@
 //! Discovers the initial members from DNS SRV records (`--discovery-srv`), with etcd's rules.
 
-use super::urls::{Scheme, Url};
-use etchd_protocol::wire::dns::Service;
+use super::urls::{UrlScheme, Url};
+use etchd_protocol::wire::dns::SrvRecord;
 
 /// The services whose records list members, in the order in which etcd queries them. The results are combined.
-pub const SERVICES: [(Scheme, &str); 2] = [(Scheme::Https, "etcd-server-ssl"), (Scheme::Http, "etcd-server")];
+pub const SERVICES: [(UrlScheme, &str); 2] = [(UrlScheme::Https, "etcd-server-ssl"), (UrlScheme::Http, "etcd-server")];
 
 /// The members listed in one service's records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct DiscoveredMembers {
     /// The members in the form of `--initial-cluster`. This member has its own name. The others are numbered,
     /// because their names are not known yet.
     pub members: Vec<String>,
@@ -30,17 +30,17 @@ pub fn record_name(service: &str, suffix: &str, domain: &str) -> String {
 pub fn members(
     name: &str,
     own_urls: &[Url],
-    scheme: Scheme,
-    services: &[Service],
+    scheme: UrlScheme,
+    services: &[SrvRecord],
     address_of: &dyn Fn(&str, &str) -> Result<String, String>,
-) -> Result<Found, String> {
+) -> Result<DiscoveredMembers, String> {
     let own = own_urls.iter().map(|url| {
         let (host, port) = url.host_port().ok_or_else(|| format!("address {}: no host", url.as_str()))?;
         Ok((address_of(host, port)?, url))
     });
     let own = own.collect::<Result<Vec<(String, &Url)>, String>>()?;
-    let (mut found, mut others) = (Found::default(), 0);
-    for Service { host, port, .. } in services {
+    let (mut found, mut others) = (DiscoveredMembers::default(), 0);
+    for SrvRecord { host, port, .. } in services {
         let port = port.to_string();
         let address = match address_of(host, &port) {
             Ok(address) => address,
@@ -73,9 +73,9 @@ mod tests {
     use super::super::urls::parse_list;
     use super::*;
 
-    fn find(name: &str, own: &str, scheme: Scheme, hosts: &[&str]) -> Result<Found, String> {
-        let services: Vec<Service> =
-            hosts.iter().map(|host| Service { priority: 0, host: (*host).to_owned(), port: 2380 }).collect();
+    fn find(name: &str, own: &str, scheme: UrlScheme, hosts: &[&str]) -> Result<DiscoveredMembers, String> {
+        let services: Vec<SrvRecord> =
+            hosts.iter().map(|host| SrvRecord { priority: 0, host: (*host).to_owned(), port: 2380 }).collect();
         let address_of = |host: &str, port: &str| match host {
             "gone" => Err(format!("lookup {host}: no such host")),
             "a" | "also-a" => Ok(format!("10.0.0.1:{port}")),
@@ -88,19 +88,19 @@ mod tests {
     #[test]
     fn this_member_has_its_name_and_others_have_numbers() {
         let found =
-            find("m1", "http://10.0.0.1:2380", Scheme::Http, &["b", "a", "c"]).expect("it has an address");
+            find("m1", "http://10.0.0.1:2380", UrlScheme::Http, &["b", "a", "c"]).expect("it has an address");
         assert_eq!(found.members, ["0=http://b:2380", "m1=http://a:2380", "1=http://c:2380"]);
         assert_eq!(found.passed_over, [""; 0]);
-        let found = find("m1", "http://10.0.0.1:2381", Scheme::Http, &["a"]).expect("it has an address");
+        let found = find("m1", "http://10.0.0.1:2381", UrlScheme::Http, &["a"]).expect("it has an address");
         assert_eq!(found.members, ["0=http://a:2380"], "another port is another member");
-        let found = find("m1", "http://a:2380", Scheme::Http, &["a", "also-a"]).expect("it has an address");
+        let found = find("m1", "http://a:2380", UrlScheme::Http, &["a", "also-a"]).expect("it has an address");
         assert_eq!(found.members, ["m1=http://a:2380", "m1=http://also-a:2380"]);
     }
 
     #[test]
     fn records_that_are_passed_over() {
         let found =
-            find("m1", "http://a:2380", Scheme::Https, &["gone", "a", "b"]).expect("it has an address");
+            find("m1", "http://a:2380", UrlScheme::Https, &["gone", "a", "b"]).expect("it has an address");
         assert_eq!(found.members, ["0=https://b:2380"]);
         assert_eq!(
             found.passed_over,
@@ -109,7 +109,7 @@ mod tests {
                 "bootstrap at https://a:2380 from DNS has scheme mismatch with expected peer http://a:2380"
             ]
         );
-        assert!(find("m1", "http://gone:2380", Scheme::Http, &["a"]).is_err());
+        assert!(find("m1", "http://gone:2380", UrlScheme::Http, &["a"]).is_err());
     }
 
     #[test]

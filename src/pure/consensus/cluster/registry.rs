@@ -2,18 +2,18 @@
 //! registers itself. Under `/_etcd/registry/TOKEN`, the key `_config/size` holds the number of members, and each
 //! `members/ID` holds one member.
 
-use etchd_protocol::wire::protobuf::{DecodeError, Reader, Value, put_bytes_field};
+use etchd_protocol::wire::protobuf::{DecodeError, FieldReader, FieldValue, put_bytes_field};
 
 /// Builds a new member's requests to the discovery service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Registry {
+pub struct DiscoveryRegistry {
     directory: String,
     own_key: String,
 }
 
 /// A key of the service with its value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Entry {
+pub struct DiscoveryEntry {
     key: Vec<u8>,
     value: Vec<u8>,
     create_revision: i64,
@@ -41,9 +41,9 @@ pub enum SizeError {
     Bad,
 }
 
-impl Registry {
+impl DiscoveryRegistry {
     /// The requests of the member with this id.
-    pub fn new(token: &str, member_id: u64) -> Registry {
+    pub fn new(token: &str, member_id: u64) -> DiscoveryRegistry {
         // etcd joins the parts as a path, which resolves `.` and `..`.
         let mut parts = vec!["_etcd", "registry"];
         for part in token.split('/') {
@@ -54,7 +54,7 @@ impl Registry {
             }
         }
         let directory = format!("/{}", parts.join("/"));
-        Registry { own_key: format!("{directory}/members/{member_id:x}"), directory }
+        DiscoveryRegistry { own_key: format!("{directory}/members/{member_id:x}"), directory }
     }
 
     /// The key that holds the cluster size.
@@ -84,7 +84,7 @@ impl Registry {
     }
 
     /// Decides which members form a cluster of this size: those that registered first.
-    pub fn registration_state(&self, mut entries: Vec<Entry>, size: usize) -> RegistrationState {
+    pub fn registration_state(&self, mut entries: Vec<DiscoveryEntry>, size: usize) -> RegistrationState {
         entries.retain(|entry| entry.value.contains(&b'='));
         entries.sort_by_key(|entry| entry.create_revision);
         entries.truncate(size);
@@ -111,7 +111,7 @@ impl Registry {
 ///
 /// # Errors
 /// See [`SizeError`].
-pub fn size(entries: &[Entry]) -> Result<usize, SizeError> {
+pub fn size(entries: &[DiscoveryEntry]) -> Result<usize, SizeError> {
     let entry = entries.first().ok_or(SizeError::Missing)?;
     let text = std::str::from_utf8(&entry.value).map_err(|_| SizeError::Bad)?;
     text.parse().ok().filter(|size| *size > 0).ok_or(SizeError::Bad)
@@ -128,16 +128,16 @@ fn range(key: &str, end: &[u8]) -> Vec<u8> {
 ///
 /// # Errors
 /// The response cannot be decoded.
-pub fn read_entries(response: &[u8]) -> Result<Vec<Entry>, DecodeError> {
-    let (mut entries, mut fields) = (Vec::new(), Reader::new(response));
+pub fn read_entries(response: &[u8]) -> Result<Vec<DiscoveryEntry>, DecodeError> {
+    let (mut entries, mut fields) = (Vec::new(), FieldReader::new(response));
     while let Some(field) = fields.next()? {
-        let (2, Value::Bytes(message)) = (field.number, field.value) else { continue };
-        let (mut entry, mut fields) = (Entry::default(), Reader::new(message));
+        let (2, FieldValue::Bytes(message)) = (field.number, field.value) else { continue };
+        let (mut entry, mut fields) = (DiscoveryEntry::default(), FieldReader::new(message));
         while let Some(field) = fields.next()? {
             match (field.number, field.value) {
-                (1, Value::Bytes(key)) => entry.key = key.to_vec(),
-                (2, Value::Varint(revision)) => entry.create_revision = revision as i64,
-                (5, Value::Bytes(value)) => entry.value = value.to_vec(),
+                (1, FieldValue::Bytes(key)) => entry.key = key.to_vec(),
+                (2, FieldValue::Varint(revision)) => entry.create_revision = revision as i64,
+                (5, FieldValue::Bytes(value)) => entry.value = value.to_vec(),
                 _ => {}
             }
         }
@@ -151,17 +151,17 @@ mod tests {
     use super::*;
     use etchd_protocol::wire::protobuf::put_int_field;
 
-    fn entry(id: u64, value: &str, create_revision: i64) -> Entry {
+    fn entry(id: u64, value: &str, create_revision: i64) -> DiscoveryEntry {
         let key = format!("/_etcd/registry/t/members/{id:x}").into_bytes();
-        Entry { key, value: value.as_bytes().to_vec(), create_revision }
+        DiscoveryEntry { key, value: value.as_bytes().to_vec(), create_revision }
     }
 
     #[test]
     fn keys() {
-        let directory = |token| Registry::new(token, 0xab).directory;
+        let directory = |token| DiscoveryRegistry::new(token, 0xab).directory;
         assert_eq!(directory("t"), "/_etcd/registry/t");
         assert_eq!(directory("/a//b/./c/../"), "/_etcd/registry/a/b");
-        let registry = Registry::new("t", 0xab);
+        let registry = DiscoveryRegistry::new("t", 0xab);
         assert_eq!(registry.request_size(), b"\x0a\x1e/_etcd/registry/t/_config/size");
         assert_eq!(
             registry.query_members(),
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn who_came_first_belongs_to_it() {
         let all = vec![entry(3, "c=3", 30), entry(1, " a=1\n", 10), entry(2, "b=2", 20)];
-        let registration_state = |own, size| Registry::new("t", own).registration_state(all.clone(), size);
+        let registration_state = |own, size| DiscoveryRegistry::new("t", own).registration_state(all.clone(), size);
         assert_eq!(registration_state(1, 4), RegistrationState::Waiting(3));
         assert_eq!(registration_state(9, 4), RegistrationState::Waiting(3));
         assert_eq!(registration_state(1, 3), RegistrationState::Complete("a=1,b=2,c=3".to_owned()));
@@ -181,19 +181,19 @@ mod tests {
         assert_eq!(registration_state(3, 2), RegistrationState::Full);
         let twins = vec![entry(1, "a=1,a=2", 1), entry(2, "a=3", 2)];
         assert_eq!(
-            Registry::new("t", 2).registration_state(twins, 2),
+            DiscoveryRegistry::new("t", 2).registration_state(twins, 2),
             RegistrationState::Ambiguous("a".to_owned())
         );
         let with_stranger = vec![entry(1, "no member", 1), entry(2, "b=2", 2)];
         assert_eq!(
-            Registry::new("t", 2).registration_state(with_stranger, 1),
+            DiscoveryRegistry::new("t", 2).registration_state(with_stranger, 1),
             RegistrationState::Complete("b=2".to_owned())
         );
     }
 
     #[test]
     fn sizes() {
-        let of = |text: &str| size(&[Entry { value: text.into(), ..Entry::default() }]);
+        let of = |text: &str| size(&[DiscoveryEntry { value: text.into(), ..DiscoveryEntry::default() }]);
         assert_eq!((of("3"), of("+3"), size(&[])), (Ok(3), Ok(3), Err(SizeError::Missing)));
         for text in ["0", "-1", "", "3 ", "three"] {
             assert_eq!(of(text), Err(SizeError::Bad), "{text:?}");
@@ -210,7 +210,7 @@ mod tests {
         let mut response = Vec::new();
         put_bytes_field(&mut response, 1, b"\x08\x01");
         put_bytes_field(&mut response, 2, &one);
-        let expected = Entry { key: b"key".to_vec(), value: b"value".to_vec(), create_revision: 7 };
+        let expected = DiscoveryEntry { key: b"key".to_vec(), value: b"value".to_vec(), create_revision: 7 };
         assert_eq!(read_entries(&response), Ok(vec![expected]));
         assert!(read_entries(&response[..response.len() - 1]).is_err());
     }

@@ -9,7 +9,7 @@ use etchd_stdx::text::visible;
 const MINORS: [u64; 3] = [5, 6, 7];
 
 /// A behaviour change between etcd releases.
-pub struct Change {
+pub struct ReleaseChange {
     /// The first patch release that has it, for 3.5, 3.6 and 3.7.
     pub since: [u64; 3],
     /// True if it matters only while authentication is on.
@@ -19,27 +19,27 @@ pub struct Change {
 }
 
 /// Without these changes, etcd applies a request that etchd rejects.
-const RULES: [Change; 5] = [
-    Change { since: [8, 0, 0], needs_users: true, text: "grants permissions for empty ranges" },
-    Change { since: [28, 9, 0], needs_users: true, text: "skips permission checks in a nested transaction" },
-    Change {
+const RULES: [ReleaseChange; 5] = [
+    ReleaseChange { since: [8, 0, 0], needs_users: true, text: "grants permissions for empty ranges" },
+    ReleaseChange { since: [28, 9, 0], needs_users: true, text: "skips permission checks in a nested transaction" },
+    ReleaseChange {
         since: [30, 11, 0],
         needs_users: true,
         text: "skips permission checks for prev_kv and for the lease of a put in a transaction",
     },
-    Change {
+    ReleaseChange {
         since: [33, 14, 1],
         needs_users: false,
         text: "applies puts in a nested transaction during a NOSPACE alarm",
     },
-    Change {
+    ReleaseChange {
         since: [36, 0, 0],
         needs_users: true,
         text: "skips permission checks after it has raised an alarm",
     },
 ];
 
-impl Change {
+impl ReleaseChange {
     /// True if this etcd version lacks the change, and the change matters given whether authentication is on.
     pub fn is_missing_in(&self, version: &str, has_users: bool) -> bool {
         release(version).is_some_and(|(minor, patch)| patch < self.since[minor]) && self.matters(has_users)
@@ -68,7 +68,7 @@ pub fn fitting(has_users: bool) -> String {
 
 /// Describes the requests, if any, that one of these etcd versions would apply although etchd rejects them.
 pub fn other_rules(versions: &[&str], has_users: bool) -> Option<String> {
-    let lacks = |rule: &Change| versions.iter().find(|version| rule.is_missing_in(version, has_users));
+    let lacks = |rule: &ReleaseChange| versions.iter().find(|version| rule.is_missing_in(version, has_users));
     let version = RULES.iter().find_map(lacks)?;
     let texts: Vec<&str> = RULES.iter().filter(|rule| lacks(rule).is_some()).map(|rule| rule.text).collect();
     Some(format!(

@@ -22,7 +22,7 @@ pub struct Survivor {
 
 /// The result of comparing the survivors.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct SurvivorVerdict {
     /// The index of the survivor with the newest data.
     pub newest: usize,
     /// The members of the cluster that are not among the survivors.
@@ -49,7 +49,7 @@ pub enum InvalidSurvivors {
 ///
 /// # Errors
 /// The survivors are not distinct members of one cluster with one history.
-pub fn evaluate(survivors: &[Survivor]) -> Result<Verdict, InvalidSurvivors> {
+pub fn evaluate(survivors: &[Survivor]) -> Result<SurvivorVerdict, InvalidSurvivors> {
     let first = survivors.first().ok_or(InvalidSurvivors::Nobody)?;
     if let Some(other) = survivors.iter().position(|survivor| survivor.cluster != first.cluster) {
         return Err(InvalidSurvivors::Apart(0, other));
@@ -66,7 +66,7 @@ pub fn evaluate(survivors: &[Survivor]) -> Result<Verdict, InvalidSurvivors> {
     }
     let members = &survivors[newest].members;
     let is_here = |member: &Member| survivors.iter().any(|survivor| survivor.id == member.id);
-    Ok(Verdict {
+    Ok(SurvivorVerdict {
         newest,
         missing: members.iter().filter(|member| !is_here(member)).cloned().collect(),
         is_complete: has_all_writes(members, is_here),

@@ -16,7 +16,7 @@ impl fmt::Display for UrlError {
 
 /// The kind of connection that a URL stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scheme {
+pub enum UrlScheme {
     /// `http`: TCP without encryption.
     Http,
     /// `https`: TCP with TLS.
@@ -27,24 +27,24 @@ pub enum Scheme {
     Unixs,
 }
 
-impl Scheme {
+impl UrlScheme {
     /// True for schemes that name a socket file.
     pub fn is_unix(self) -> bool {
-        matches!(self, Scheme::Unix | Scheme::Unixs)
+        matches!(self, UrlScheme::Unix | UrlScheme::Unixs)
     }
 
     /// True for schemes that need TLS.
     pub fn is_secure(self) -> bool {
-        matches!(self, Scheme::Https | Scheme::Unixs)
+        matches!(self, UrlScheme::Https | UrlScheme::Unixs)
     }
 
     /// The scheme as it is written in a URL.
     pub fn name(self) -> &'static str {
         match self {
-            Scheme::Http => "http",
-            Scheme::Https => "https",
-            Scheme::Unix => "unix",
-            Scheme::Unixs => "unixs",
+            UrlScheme::Http => "http",
+            UrlScheme::Https => "https",
+            UrlScheme::Unix => "unix",
+            UrlScheme::Unixs => "unixs",
         }
     }
 }
@@ -53,7 +53,7 @@ impl Scheme {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Url {
     /// The kind of connection.
-    pub scheme: Scheme,
+    pub scheme: UrlScheme,
     /// Host and port as they are written in the URL. For a socket file, it is the first part of the
     /// file's path.
     pub authority: String,
@@ -116,10 +116,10 @@ pub fn parse_list(text: &str) -> Result<Vec<Url>, UrlError> {
 pub fn parse(text: &str) -> Result<Url, UrlError> {
     let parts = split(text).map_err(|reason| UrlError(format!("parse {text:?}: {reason}")))?;
     let scheme = match parts.scheme.to_ascii_lowercase().as_str() {
-        "http" => Scheme::Http,
-        "https" => Scheme::Https,
-        "unix" => Scheme::Unix,
-        "unixs" => Scheme::Unixs,
+        "http" => UrlScheme::Http,
+        "https" => UrlScheme::Https,
+        "unix" => UrlScheme::Unix,
+        "unixs" => UrlScheme::Unixs,
         _ => return Err(UrlError(format!("URL scheme must be http, https, unix, or unixs: {text}"))),
     };
     if !scheme.is_unix() {
@@ -175,14 +175,14 @@ pub fn authority(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, authority)| authority)
 }
 
-struct Parts<'a> {
+struct UrlParts<'a> {
     scheme: &'a str,
     authority: &'a str,
     path: &'a str,
 }
 
 /// Splits a URL into its parts. Errors have Go's text.
-fn split(text: &str) -> Result<Parts<'_>, String> {
+fn split(text: &str) -> Result<UrlParts<'_>, String> {
     if text.bytes().any(|byte| byte < b' ' || byte == 0x7f) {
         return Err("net/url: invalid control character in URL".to_owned());
     }
@@ -197,17 +197,17 @@ fn split(text: &str) -> Result<Parts<'_>, String> {
         if scheme.is_empty() {
             check_escapes(rest)?;
         }
-        return Ok(Parts { scheme, authority: "", path: "" });
+        return Ok(UrlParts { scheme, authority: "", path: "" });
     }
     let Some(after) = rest.strip_prefix("//") else {
         check_escapes(rest)?;
-        return Ok(Parts { scheme, authority: "", path: rest });
+        return Ok(UrlParts { scheme, authority: "", path: rest });
     };
     let (authority, path) = after.split_at(after.find('/').unwrap_or(after.len()));
     let authority = authority.rsplit('@').next().unwrap_or_default();
     check_authority(authority)?;
     check_escapes(path)?;
-    Ok(Parts { scheme, authority, path })
+    Ok(UrlParts { scheme, authority, path })
 }
 
 /// Finds the scheme, which is empty if there is none.

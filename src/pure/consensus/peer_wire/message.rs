@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::Error;
+use super::PeerWireError;
 use crate::raft::{ConfState, Entry, EntryKind, HardState, MemberId, Message, MessageKind, SnapshotMeta};
 use etchd_protocol::wire::protobuf::{
-    Reader, Value, bytes_field_len, message_field_len, packed_varints, put_bytes_field, put_message_head,
+    FieldReader, FieldValue, bytes_field_len, message_field_len, packed_varints, put_bytes_field, put_message_head,
     put_uint_field, uint_field_len,
 };
 use etchd_stdx::limits::peers::ENTRIES_MAX;
@@ -13,7 +13,7 @@ use etchd_stdx::types::{LogIndex, Term};
 
 /// A message together with the data of a snapshot that it contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Envelope {
+pub struct MessageEnvelope {
     /// The message.
     pub message: Message,
     /// For the kind [`MessageKind::Snapshot`]: the members in the JSON format of etcd's v2 store. It is empty
@@ -22,7 +22,7 @@ pub struct Envelope {
 }
 
 /// A destination for encoded bytes.
-pub trait Sink {
+pub trait ByteSink {
     /// The buffer to which the next bytes are appended.
     fn buffer(&mut self) -> &mut Vec<u8>;
 
@@ -32,7 +32,7 @@ pub trait Sink {
     }
 }
 
-impl Sink for Vec<u8> {
+impl ByteSink for Vec<u8> {
     fn buffer(&mut self) -> &mut Vec<u8> {
         self
     }
@@ -48,9 +48,9 @@ pub fn message_len(message: &Message, snapshot_data: &[u8]) -> usize {
         + bytes_field_len(12, message.context.len())
 }
 
-/// Appends a message. `snapshot_data` is that of an [`Envelope`], and has no effect if the message has
+/// Appends a message. `snapshot_data` is that of an [`MessageEnvelope`], and has no effect if the message has
 /// no snapshot.
-pub fn encode_message(message: &Message, snapshot_data: &[u8], sink: &mut impl Sink) {
+pub fn encode_message(message: &Message, snapshot_data: &[u8], sink: &mut impl ByteSink) {
     for (number, value) in numbers(message) {
         put_uint_field(sink.buffer(), number, value);
     }
@@ -71,28 +71,28 @@ pub fn encode_message(message: &Message, snapshot_data: &[u8], sink: &mut impl S
 ///
 /// # Errors
 /// The message is malformed, or its entries could not follow each other in a log.
-pub fn decode_message(bytes: &Bytes) -> Result<Option<Envelope>, Error> {
-    let mut envelope = Envelope::default();
+pub fn decode_message(bytes: &Bytes) -> Result<Option<MessageEnvelope>, PeerWireError> {
+    let mut envelope = MessageEnvelope::default();
     let message = &mut envelope.message;
     let mut kind = 0;
-    let mut reader = Reader::new(bytes);
+    let mut reader = FieldReader::new(bytes);
     while let Some(field) = reader.next()? {
         match (field.number, field.value) {
-            (1, Value::Varint(number)) => kind = number,
-            (2, Value::Varint(id)) => message.to = MemberId(id),
-            (3, Value::Varint(id)) => message.from = MemberId(id),
-            (4, Value::Varint(term)) => message.term = Term(term),
-            (5, Value::Varint(term)) => message.log_term = Term(term),
-            (6, Value::Varint(index)) => message.index = LogIndex(index),
-            (7, Value::Bytes(_)) if message.entries.len() == ENTRIES_MAX => return Err(Error::TooLarge),
-            (7, Value::Bytes(entry)) => message.entries.push(decode_entry(&bytes.slice_ref(entry))?),
-            (8, Value::Varint(index)) => message.commit = LogIndex(index),
-            (9, Value::Bytes(snapshot)) => {
+            (1, FieldValue::Varint(number)) => kind = number,
+            (2, FieldValue::Varint(id)) => message.to = MemberId(id),
+            (3, FieldValue::Varint(id)) => message.from = MemberId(id),
+            (4, FieldValue::Varint(term)) => message.term = Term(term),
+            (5, FieldValue::Varint(term)) => message.log_term = Term(term),
+            (6, FieldValue::Varint(index)) => message.index = LogIndex(index),
+            (7, FieldValue::Bytes(_)) if message.entries.len() == ENTRIES_MAX => return Err(PeerWireError::TooLarge),
+            (7, FieldValue::Bytes(entry)) => message.entries.push(decode_entry(&bytes.slice_ref(entry))?),
+            (8, FieldValue::Varint(index)) => message.commit = LogIndex(index),
+            (9, FieldValue::Bytes(snapshot)) => {
                 (message.snapshot, envelope.snapshot_data) = decode_snapshot(&bytes.slice_ref(snapshot))?;
             }
-            (10, Value::Varint(reject)) => message.reject = reject != 0,
-            (11, Value::Varint(index)) => message.reject_hint = LogIndex(index),
-            (12, Value::Bytes(context)) => message.context = bytes.slice_ref(context),
+            (10, FieldValue::Varint(reject)) => message.reject = reject != 0,
+            (11, FieldValue::Varint(index)) => message.reject_hint = LogIndex(index),
+            (12, FieldValue::Bytes(context)) => message.context = bytes.slice_ref(context),
             _ => {}
         }
     }
@@ -105,11 +105,11 @@ pub fn decode_message(bytes: &Bytes) -> Result<Option<Envelope>, Error> {
 }
 
 /// Checks that the entries of an append are consecutive and follow the entry before them.
-pub(super) fn check_entries(append: &Message) -> Result<(), Error> {
+pub(super) fn check_entries(append: &Message) -> Result<(), PeerWireError> {
     let (mut term, mut index) = (append.log_term, append.index);
     for entry in &append.entries {
         if entry.index.0.checked_sub(1) != Some(index.0) || entry.term < term || entry.term > append.term {
-            return Err(Error::Gap);
+            return Err(PeerWireError::Gap);
         }
         term = entry.term;
         index = entry.index;
@@ -141,7 +141,7 @@ pub fn entry_len(entry: &Entry) -> usize {
 }
 
 /// Appends a raftpb.Entry.
-pub fn encode_entry(entry: &Entry, sink: &mut impl Sink) {
+pub fn encode_entry(entry: &Entry, sink: &mut impl ByteSink) {
     let out = sink.buffer();
     put_uint_field(out, 1, entry.kind as u64);
     put_uint_field(out, 2, entry.term.0);
@@ -156,15 +156,15 @@ pub fn encode_entry(entry: &Entry, sink: &mut impl Sink) {
 ///
 /// # Errors
 /// The entry is malformed, or its kind is unknown.
-pub fn decode_entry(bytes: &Bytes) -> Result<Entry, Error> {
+pub fn decode_entry(bytes: &Bytes) -> Result<Entry, PeerWireError> {
     let mut entry = Entry::default();
-    let mut reader = Reader::new(bytes);
+    let mut reader = FieldReader::new(bytes);
     while let Some(field) = reader.next()? {
         match (field.number, field.value) {
-            (1, Value::Varint(kind)) => entry.kind = EntryKind::from_u64(kind).ok_or(Error::Value)?,
-            (2, Value::Varint(term)) => entry.term = Term(term),
-            (3, Value::Varint(index)) => entry.index = LogIndex(index),
-            (4, Value::Bytes(payload)) => entry.payload = bytes.slice_ref(payload),
+            (1, FieldValue::Varint(kind)) => entry.kind = EntryKind::from_u64(kind).ok_or(PeerWireError::Value)?,
+            (2, FieldValue::Varint(term)) => entry.term = Term(term),
+            (3, FieldValue::Varint(index)) => entry.index = LogIndex(index),
+            (4, FieldValue::Bytes(payload)) => entry.payload = bytes.slice_ref(payload),
             _ => {}
         }
     }
@@ -191,27 +191,27 @@ fn meta_len(meta: &SnapshotMeta) -> usize {
         + uint_field_len(3, meta.term.0)
 }
 
-fn decode_snapshot(bytes: &Bytes) -> Result<(Option<SnapshotMeta>, Bytes), Error> {
+fn decode_snapshot(bytes: &Bytes) -> Result<(Option<SnapshotMeta>, Bytes), PeerWireError> {
     let (mut meta, mut data) = (SnapshotMeta::default(), Bytes::new());
-    let mut reader = Reader::new(bytes);
+    let mut reader = FieldReader::new(bytes);
     while let Some(field) = reader.next()? {
         match (field.number, field.value) {
-            (1, Value::Bytes(bytes_of_data)) => data = bytes.slice_ref(bytes_of_data),
-            (2, Value::Bytes(message)) => meta = decode_meta(message)?,
+            (1, FieldValue::Bytes(bytes_of_data)) => data = bytes.slice_ref(bytes_of_data),
+            (2, FieldValue::Bytes(message)) => meta = decode_meta(message)?,
             _ => {}
         }
     }
     Ok(if meta.index == LogIndex(0) { (None, Bytes::new()) } else { (Some(meta), data) })
 }
 
-fn decode_meta(bytes: &[u8]) -> Result<SnapshotMeta, Error> {
+fn decode_meta(bytes: &[u8]) -> Result<SnapshotMeta, PeerWireError> {
     let mut meta = SnapshotMeta::default();
-    let mut reader = Reader::new(bytes);
+    let mut reader = FieldReader::new(bytes);
     while let Some(field) = reader.next()? {
         match (field.number, field.value) {
-            (1, Value::Bytes(state)) => meta.conf_state = decode_conf_state(state)?,
-            (2, Value::Varint(index)) => meta.index = LogIndex(index),
-            (3, Value::Varint(term)) => meta.term = Term(term),
+            (1, FieldValue::Bytes(state)) => meta.conf_state = decode_conf_state(state)?,
+            (2, FieldValue::Varint(index)) => meta.index = LogIndex(index),
+            (3, FieldValue::Varint(term)) => meta.term = Term(term),
             _ => {}
         }
     }
@@ -239,20 +239,20 @@ fn members(state: &ConfState) -> impl Iterator<Item = (u32, MemberId)> + '_ {
 /// # Errors
 /// The bytes are malformed, the configuration is joint, which etcd never uses, or a member is named twice or
 /// has the id 0.
-pub fn decode_conf_state(bytes: &[u8]) -> Result<ConfState, Error> {
+pub fn decode_conf_state(bytes: &[u8]) -> Result<ConfState, PeerWireError> {
     let mut state = ConfState::default();
-    let mut reader = Reader::new(bytes);
+    let mut reader = FieldReader::new(bytes);
     while let Some(field) = reader.next()? {
         let list = match (field.number, field.value) {
             (1, _) => &mut state.voters,
             (2, _) => &mut state.learners,
-            (5, Value::Varint(0)) => continue,
-            _ => return Err(Error::Value),
+            (5, FieldValue::Varint(0)) => continue,
+            _ => return Err(PeerWireError::Value),
         };
         match field.value {
-            Value::Varint(id) => list.push(MemberId(id)),
-            Value::Bytes(packed) => packed_varints(packed, |id| list.push(MemberId(id)))?,
-            _ => return Err(Error::Malformed),
+            FieldValue::Varint(id) => list.push(MemberId(id)),
+            FieldValue::Bytes(packed) => packed_varints(packed, |id| list.push(MemberId(id)))?,
+            _ => return Err(PeerWireError::Malformed),
         }
     }
     state.voters.sort_unstable();
@@ -260,7 +260,7 @@ pub fn decode_conf_state(bytes: &[u8]) -> Result<ConfState, Error> {
     let mut all: Vec<MemberId> = members(&state).map(|(_, id)| id).collect();
     all.sort_unstable();
     if all.first() == Some(&MemberId::NONE) || all.windows(2).any(|pair| pair[0] == pair[1]) {
-        return Err(Error::Value);
+        return Err(PeerWireError::Value);
     }
     Ok(state)
 }
@@ -277,14 +277,14 @@ pub fn encode_hard_state(state: &HardState, out: &mut Vec<u8>) {
 ///
 /// # Errors
 /// The bytes are not valid protobuf.
-pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, Error> {
+pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, PeerWireError> {
     let mut state = HardState::default();
-    let mut reader = Reader::new(bytes);
+    let mut reader = FieldReader::new(bytes);
     while let Some(field) = reader.next()? {
         match (field.number, field.value) {
-            (1, Value::Varint(term)) => state.term = Term(term),
-            (2, Value::Varint(vote)) => state.vote = MemberId(vote),
-            (3, Value::Varint(commit)) => state.commit = LogIndex(commit),
+            (1, FieldValue::Varint(term)) => state.term = Term(term),
+            (2, FieldValue::Varint(vote)) => state.vote = MemberId(vote),
+            (3, FieldValue::Varint(commit)) => state.commit = LogIndex(commit),
             _ => {}
         }
     }

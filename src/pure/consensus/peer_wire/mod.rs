@@ -15,10 +15,10 @@ mod stream;
 #[cfg(any(test, feature = "internals"))]
 pub use message::encode_hard_state;
 pub use message::{
-    Envelope, Sink, conf_state_len, decode_conf_state, decode_entry, decode_hard_state, decode_message,
+    MessageEnvelope, ByteSink, conf_state_len, decode_conf_state, decode_entry, decode_hard_state, decode_message,
     encode_conf_state, encode_entry, encode_message, encode_snapshot, entry_len, message_len,
 };
-pub use stream::{Channel, Decoder, Encoder, SnapshotHead, encode_snapshot_head};
+pub use stream::{StreamKind, StreamDecoder, StreamEncoder, SnapshotHead, encode_snapshot_head};
 
 use std::fmt;
 
@@ -26,7 +26,7 @@ use etchd_protocol::wire::protobuf::DecodeError;
 
 /// Why a peer's bytes are rejected. The rest of their stream is unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Error {
+pub enum PeerWireError {
     /// The bytes are not valid protobuf.
     Malformed,
     /// A field has a value that no member sends, for example an unknown kind of entry or a
@@ -40,23 +40,23 @@ pub enum Error {
     TooLarge,
 }
 
-impl fmt::Display for Error {
+impl fmt::Display for PeerWireError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::Malformed => f.write_str("malformed message"),
-            Error::Value => f.write_str("a message contains an invalid value"),
-            Error::Gap => f.write_str("appended entries are not consecutive"),
-            Error::Frame(kind) => write!(f, "unknown frame type {kind}"),
-            Error::TooLarge => f.write_str("message is too large"),
+            PeerWireError::Malformed => f.write_str("malformed message"),
+            PeerWireError::Value => f.write_str("a message contains an invalid value"),
+            PeerWireError::Gap => f.write_str("appended entries are not consecutive"),
+            PeerWireError::Frame(kind) => write!(f, "unknown frame type {kind}"),
+            PeerWireError::TooLarge => f.write_str("message is too large"),
         }
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for PeerWireError {}
 
-impl From<DecodeError> for Error {
-    fn from(_: DecodeError) -> Error {
-        Error::Malformed
+impl From<DecodeError> for PeerWireError {
+    fn from(_: DecodeError) -> PeerWireError {
+        PeerWireError::Malformed
     }
 }
 

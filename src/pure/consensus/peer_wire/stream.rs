@@ -2,9 +2,9 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::Error;
+use super::PeerWireError;
 use super::message::{
-    Envelope, Sink, check_entries, decode_entry, decode_message, encode_entry, encode_message, entry_len,
+    MessageEnvelope, ByteSink, check_entries, decode_entry, decode_message, encode_entry, encode_message, entry_len,
     message_len,
 };
 use crate::raft::{MemberId, Message, MessageKind};
@@ -13,64 +13,64 @@ use etchd_stdx::types::{LogIndex, Term};
 
 /// The two streams from one member to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Channel {
+pub enum StreamKind {
     /// A leader's appends, in etcd's msgappv2 format. It omits what the follower knows from the previous message.
     Append,
     /// All other messages, and also appends while the append stream is down.
     Message,
 }
 
-/// The frame type of a heartbeat on [`Channel::Append`]. The other frame types follow.
+/// The frame type of a heartbeat on [`StreamKind::Append`]. The other frame types follow.
 const HEARTBEAT: u8 = 0;
 const ENTRIES: u8 = 1;
 const MESSAGE: u8 = 2;
 
-/// The heartbeat of [`Channel::Message`]: a Raft heartbeat without sender or receiver. It shows that the link is
+/// The heartbeat of [`StreamKind::Message`]: a Raft heartbeat without sender or receiver. It shows that the link is
 /// alive, and is not passed to Raft.
 const LINK_HEARTBEAT: [u8; 10] = [0, 0, 0, 0, 0, 0, 0, 2, 8, 8];
 
-/// The last entry sent on a [`Channel::Append`] stream, which both ends track.
+/// The last entry sent on a [`StreamKind::Append`] stream, which both ends track.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Position {
+struct AppendPosition {
     term: Term,
     index: LogIndex,
 }
 
-impl Position {
-    fn after(append: &Message) -> Position {
+impl AppendPosition {
+    fn after(append: &Message) -> AppendPosition {
         let index = append.entries.last().map_or(append.index, |last| last.index);
-        Position { term: append.term, index }
+        AppendPosition { term: append.term, index }
     }
 }
 
 /// The sending end of a stream.
 #[derive(Clone, Debug)]
-pub struct Encoder {
-    channel: Channel,
-    position: Position,
+pub struct StreamEncoder {
+    channel: StreamKind,
+    position: AppendPosition,
 }
 
-impl Encoder {
+impl StreamEncoder {
     /// An encoder for a new stream.
-    pub fn new(channel: Channel) -> Encoder {
-        Encoder { channel, position: Position::default() }
+    pub fn new(channel: StreamKind) -> StreamEncoder {
+        StreamEncoder { channel, position: AppendPosition::default() }
     }
 
-    /// Appends a message to `out`. On [`Channel::Append`] only appends are allowed.
-    pub fn encode(&mut self, message: &Message, out: &mut impl Sink) {
-        if self.channel == Channel::Append {
+    /// Appends a message to `out`. On [`StreamKind::Append`] only appends are allowed.
+    pub fn encode(&mut self, message: &Message, out: &mut impl ByteSink) {
+        if self.channel == StreamKind::Append {
             assert_eq!(message.kind, MessageKind::Append, "this stream carries nothing else");
-            let expected = Position { term: message.log_term, index: message.index };
+            let expected = AppendPosition { term: message.log_term, index: message.index };
             if self.position == expected && message.term == message.log_term {
                 return self.encode_entries(message, out);
             }
             out.buffer().push(MESSAGE);
-            self.position = Position::after(message);
+            self.position = AppendPosition::after(message);
         }
         put_framed(message, &[], out);
     }
 
-    fn encode_entries(&mut self, append: &Message, out: &mut impl Sink) {
+    fn encode_entries(&mut self, append: &Message, out: &mut impl ByteSink) {
         out.buffer().push(ENTRIES);
         put_u64(out, append.entries.len() as u64);
         for entry in &append.entries {
@@ -78,45 +78,45 @@ impl Encoder {
             encode_entry(entry, out);
         }
         put_u64(out, append.commit.0);
-        self.position.index = Position::after(append).index;
+        self.position.index = AppendPosition::after(append).index;
     }
 
     /// Appends a link heartbeat.
     pub fn encode_heartbeat(&self, out: &mut Vec<u8>) {
         match self.channel {
-            Channel::Append => out.push(HEARTBEAT),
-            Channel::Message => out.extend_from_slice(&LINK_HEARTBEAT),
+            StreamKind::Append => out.push(HEARTBEAT),
+            StreamKind::Message => out.extend_from_slice(&LINK_HEARTBEAT),
         }
     }
 }
 
 /// The receiving end of a stream.
 #[derive(Debug)]
-pub struct Decoder {
-    channel: Channel,
+pub struct StreamDecoder {
+    channel: StreamKind,
     /// The sender and receiver, which an entries frame omits.
     from: MemberId,
     to: MemberId,
-    position: Position,
-    input: Input,
+    position: AppendPosition,
+    input: UndecodedInput,
     /// A partially decoded entries frame.
-    entries: Option<Entries>,
+    entries: Option<PartialEntries>,
 }
 
 #[derive(Debug)]
-struct Entries {
+struct PartialEntries {
     append: Message,
     left: usize,
     bytes: usize,
 }
 
-impl Decoder {
+impl StreamDecoder {
     /// A decoder for a new stream that comes from `from`.
-    pub fn new(channel: Channel, from: MemberId, to: MemberId) -> Decoder {
-        Decoder { channel, from, to, position: Position::default(), input: Input::default(), entries: None }
+    pub fn new(channel: StreamKind, from: MemberId, to: MemberId) -> StreamDecoder {
+        StreamDecoder { channel, from, to, position: AppendPosition::default(), input: UndecodedInput::default(), entries: None }
     }
 
-    /// Adds received bytes. [`Decoder::decode`] has to be called until it returns `None` before more bytes
+    /// Adds received bytes. [`StreamDecoder::decode`] has to be called until it returns `None` before more bytes
     /// are added.
     pub fn push(&mut self, bytes: &[u8]) {
         self.input.push(bytes);
@@ -127,7 +127,7 @@ impl Decoder {
     ///
     /// # Errors
     /// The rest of the stream cannot be used.
-    pub fn decode(&mut self) -> Result<Option<Message>, Error> {
+    pub fn decode(&mut self) -> Result<Option<Message>, PeerWireError> {
         loop {
             if self.entries.is_some() {
                 return self.decode_entries();
@@ -141,7 +141,7 @@ impl Decoder {
                     self.entries = Some(self.begin_entries(count)?);
                 }
                 _ => {
-                    let tag_bytes = usize::from(self.channel == Channel::Append);
+                    let tag_bytes = usize::from(self.channel == StreamKind::Append);
                     let Some(frame) = self.input.take_framed(tag_bytes)? else { return Ok(None) };
                     if let Some(message) = self.whole_message(&frame)? {
                         return Ok(Some(message));
@@ -151,32 +151,32 @@ impl Decoder {
         }
     }
 
-    /// The type of the next frame. [`Channel::Message`] has a single frame type, and so no type byte.
-    fn frame_kind(&self) -> Result<Option<u8>, Error> {
+    /// The type of the next frame. [`StreamKind::Message`] has a single frame type, and so no type byte.
+    fn frame_kind(&self) -> Result<Option<u8>, PeerWireError> {
         match (self.channel, self.input.bytes.first()) {
             (_, None) => Ok(None),
-            (Channel::Message, Some(_)) => Ok(Some(MESSAGE)),
-            (Channel::Append, Some(kind @ (&HEARTBEAT | &ENTRIES | &MESSAGE))) => Ok(Some(*kind)),
-            (Channel::Append, Some(kind)) => Err(Error::Frame(*kind)),
+            (StreamKind::Message, Some(_)) => Ok(Some(MESSAGE)),
+            (StreamKind::Append, Some(kind @ (&HEARTBEAT | &ENTRIES | &MESSAGE))) => Ok(Some(*kind)),
+            (StreamKind::Append, Some(kind)) => Err(PeerWireError::Frame(*kind)),
         }
     }
 
-    fn whole_message(&mut self, frame: &Bytes) -> Result<Option<Message>, Error> {
-        let Some(Envelope { message, .. }) = decode_message(frame)? else { return Ok(None) };
+    fn whole_message(&mut self, frame: &Bytes) -> Result<Option<Message>, PeerWireError> {
+        let Some(MessageEnvelope { message, .. }) = decode_message(frame)? else { return Ok(None) };
         match self.channel {
-            Channel::Append if message.kind != MessageKind::Append => return Err(Error::Value),
-            Channel::Append => self.position = Position::after(&message),
-            Channel::Message => {}
+            StreamKind::Append if message.kind != MessageKind::Append => return Err(PeerWireError::Value),
+            StreamKind::Append => self.position = AppendPosition::after(&message),
+            StreamKind::Message => {}
         }
         let is_link =
             message.kind == MessageKind::Heartbeat && (message.from, message.to) == Default::default();
         Ok((!is_link).then_some(message))
     }
 
-    fn begin_entries(&self, count: u64) -> Result<Entries, Error> {
+    fn begin_entries(&self, count: u64) -> Result<PartialEntries, PeerWireError> {
         let left =
-            usize::try_from(count).ok().filter(|count| *count <= ENTRIES_MAX).ok_or(Error::TooLarge)?;
-        let Position { term, index } = self.position;
+            usize::try_from(count).ok().filter(|count| *count <= ENTRIES_MAX).ok_or(PeerWireError::TooLarge)?;
+        let AppendPosition { term, index } = self.position;
         let (from, to) = (self.from, self.to);
         let append = Message {
             kind: MessageKind::Append,
@@ -187,17 +187,17 @@ impl Decoder {
             index,
             ..Message::default()
         };
-        Ok(Entries { append, left, bytes: 0 })
+        Ok(PartialEntries { append, left, bytes: 0 })
     }
 
     /// Continues decoding an entries frame. Returns its message once the frame is complete.
-    fn decode_entries(&mut self) -> Result<Option<Message>, Error> {
+    fn decode_entries(&mut self) -> Result<Option<Message>, PeerWireError> {
         let entries = self.entries.as_mut().expect("called within such a frame");
         while entries.left > 0 {
             let Some(entry) = self.input.take_framed(0)? else { return Ok(None) };
             entries.bytes += entry.len();
             if entries.bytes > FRAME_BYTES_MAX {
-                return Err(Error::TooLarge);
+                return Err(PeerWireError::TooLarge);
             }
             entries.append.entries.push(decode_entry(&entry)?);
             entries.left -= 1;
@@ -207,20 +207,20 @@ impl Decoder {
         let mut append = self.entries.take().expect("as above").append;
         append.commit = LogIndex(commit);
         check_entries(&append)?;
-        self.position.index = Position::after(&append).index;
+        self.position.index = AppendPosition::after(&append).index;
         Ok(Some(append))
     }
 }
 
 /// Appends the header of a snapshot transfer. The raw database follows, up to the end of the body.
-pub fn encode_snapshot_head(message: &Message, snapshot_data: &[u8], out: &mut impl Sink) {
+pub fn encode_snapshot_head(message: &Message, snapshot_data: &[u8], out: &mut impl ByteSink) {
     put_framed(message, snapshot_data, out);
 }
 
 /// Decodes the header of a snapshot transfer.
 #[derive(Debug, Default)]
 pub struct SnapshotHead {
-    input: Input,
+    input: UndecodedInput,
 }
 
 impl SnapshotHead {
@@ -229,21 +229,21 @@ impl SnapshotHead {
     ///
     /// # Errors
     /// The transfer cannot be used.
-    pub fn push(&mut self, bytes: &[u8]) -> Result<Option<(Option<Envelope>, Bytes)>, Error> {
+    pub fn push(&mut self, bytes: &[u8]) -> Result<Option<(Option<MessageEnvelope>, Bytes)>, PeerWireError> {
         self.input.push(bytes);
         let Some(frame) = self.input.take_framed(0)? else { return Ok(None) };
         Ok(Some((decode_message(&frame)?, self.input.bytes.split().freeze())))
     }
 }
 
-fn put_framed(message: &Message, snapshot_data: &[u8], out: &mut impl Sink) {
+fn put_framed(message: &Message, snapshot_data: &[u8], out: &mut impl ByteSink) {
     put_u64(out, message_len(message, snapshot_data) as u64);
     encode_message(message, snapshot_data, out);
 }
 
 /// Received bytes that were not decoded yet.
 #[derive(Debug, Default)]
-struct Input {
+struct UndecodedInput {
     /// Everything except the content of `begun`. That frame's length prefix stays here.
     bytes: BytesMut,
     begun: Option<Box<BegunFrame>>,
@@ -257,7 +257,7 @@ struct BegunFrame {
     length: usize,
 }
 
-impl Input {
+impl UndecodedInput {
     fn push(&mut self, mut bytes: &[u8]) {
         if let Some(BegunFrame { content, length }) = self.begun.as_deref_mut() {
             let count = bytes.len().min(*length - content.len());
@@ -269,9 +269,9 @@ impl Input {
 
     /// Takes a frame whose length prefix is at `offset`. Returns `None` if it is incomplete, and the next call
     /// must then be for the same frame.
-    fn take_framed(&mut self, offset: usize) -> Result<Option<Bytes>, Error> {
+    fn take_framed(&mut self, offset: usize) -> Result<Option<Bytes>, PeerWireError> {
         let Some(length) = u64_at(&self.bytes, offset) else { return Ok(None) };
-        let length = usize::try_from(length).ok().filter(|n| *n <= FRAME_BYTES_MAX).ok_or(Error::TooLarge)?;
+        let length = usize::try_from(length).ok().filter(|n| *n <= FRAME_BYTES_MAX).ok_or(PeerWireError::TooLarge)?;
         let head_bytes = offset + size_of::<u64>();
         if self.begun.is_some() {
             let Some(frame) = self.begun.take_if(|frame| frame.content.len() == length) else {
@@ -297,6 +297,6 @@ fn u64_at(input: &[u8], offset: usize) -> Option<u64> {
     input.get(offset..)?.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
 }
 
-fn put_u64(out: &mut impl Sink, value: u64) {
+fn put_u64(out: &mut impl ByteSink, value: u64) {
     out.buffer().extend_from_slice(&value.to_be_bytes());
 }

@@ -28,7 +28,7 @@ fn a_heartbeat_of_etcd_is_read() {
         ..Message::default()
     };
     let envelope = decode_message(&wire).expect("well formed").expect("it travels");
-    assert_eq!(envelope, Envelope { message: heartbeat, snapshot_data: Bytes::new() });
+    assert_eq!(envelope, MessageEnvelope { message: heartbeat, snapshot_data: Bytes::new() });
 }
 
 /// Link heartbeats in both forms: that of etcd up to 3.6, and that of later versions.
@@ -36,14 +36,14 @@ fn a_heartbeat_of_etcd_is_read() {
 fn heartbeats_of_the_link_are_left_out() {
     let old = "000000000000001e 08081000180020002800300040004a0a12080a0228001000180050005800";
     let new = "0000000000000002 0808";
-    let mut decoder = Decoder::new(Channel::Message, MemberId(1), MemberId(2));
+    let mut decoder = StreamDecoder::new(StreamKind::Message, MemberId(1), MemberId(2));
     decoder.push(&bytes(old));
     decoder.push(&bytes(new));
     decoder.push(&bytes("0000000000000004 08061005"));
     let behind = Message { kind: MessageKind::VoteResponse, to: MemberId(5), ..Message::default() };
     assert_eq!((decoder.decode(), decoder.decode()), (Ok(Some(behind)), Ok(None)));
     let mut ours = Vec::new();
-    Encoder::new(Channel::Message).encode_heartbeat(&mut ours);
+    StreamEncoder::new(StreamKind::Message).encode_heartbeat(&mut ours);
     assert_eq!(ours, bytes(new));
 }
 
@@ -71,7 +71,7 @@ fn append(term: u64, index: u64, entries: u64, commit: u64) -> Message {
 /// then frames with entries only.
 #[test]
 fn appends_are_whole_once_and_then_only_entries() {
-    let mut encoder = Encoder::new(Channel::Append);
+    let mut encoder = StreamEncoder::new(StreamKind::Append);
     let mut wire = Vec::new();
     encoder.encode_heartbeat(&mut wire);
     let first = append(2, 5301, 1, 5302);
@@ -91,7 +91,7 @@ fn appends_are_whole_once_and_then_only_entries() {
     assert_eq!(wire[fourth_at], 2);
 
     for step in [1, 3, wire.len()] {
-        let mut decoder = Decoder::new(Channel::Append, MemberId(1), MemberId(2));
+        let mut decoder = StreamDecoder::new(StreamKind::Append, MemberId(1), MemberId(2));
         let mut seen = Vec::new();
         for part in wire.chunks(step) {
             decoder.push(part);
@@ -108,14 +108,14 @@ fn appends_are_whole_once_and_then_only_entries() {
 fn a_very_large_entry_travels() {
     let mut large = append(2, 5, 1, 5);
     large.entries[0].payload = Bytes::from(vec![9; 160 << 20]);
-    for channel in [Channel::Append, Channel::Message] {
-        let (mut encoder, mut wire) = (Encoder::new(channel), Vec::new());
+    for channel in [StreamKind::Append, StreamKind::Message] {
+        let (mut encoder, mut wire) = (StreamEncoder::new(channel), Vec::new());
         // On the append channel, the second message is an entries frame.
         let mut next = large.clone();
         (next.index, next.entries[0].index) = (LogIndex(6), LogIndex(7));
         encoder.encode(&large, &mut wire);
         encoder.encode(&next, &mut wire);
-        let mut decoder = Decoder::new(channel, MemberId(1), MemberId(2));
+        let mut decoder = StreamDecoder::new(channel, MemberId(1), MemberId(2));
         decoder.push(&wire);
         assert!(decoder.decode() == Ok(Some(large.clone())) && decoder.decode() == Ok(Some(next)));
     }
@@ -125,7 +125,7 @@ fn a_very_large_entry_travels() {
 /// Otherwise the receiver would decode it as an append of the old term.
 #[test]
 fn a_new_term_is_never_left_out() {
-    let mut encoder = Encoder::new(Channel::Append);
+    let mut encoder = StreamEncoder::new(StreamKind::Append);
     let mut wire = Vec::new();
     encoder.encode(&append(2, 10, 1, 10), &mut wire);
     let mut later = append(3, 11, 1, 10);
@@ -135,8 +135,8 @@ fn a_new_term_is_never_left_out() {
     assert_eq!(wire[at], 2);
 }
 
-fn rejection(channel: Channel, wire: &[u8]) -> Error {
-    let mut decoder = Decoder::new(channel, MemberId(1), MemberId(2));
+fn rejection(channel: StreamKind, wire: &[u8]) -> PeerWireError {
+    let mut decoder = StreamDecoder::new(channel, MemberId(1), MemberId(2));
     decoder.push(wire);
     loop {
         match decoder.decode() {
@@ -155,29 +155,29 @@ fn what_would_hurt_is_rejected() {
     };
     let mut gap = append(2, 5, 3, 5);
     gap.entries.remove(1);
-    assert_eq!(rejection(Channel::Append, &framed(&gap)), Error::Gap);
+    assert_eq!(rejection(StreamKind::Append, &framed(&gap)), PeerWireError::Gap);
     let mut older = append(2, 5, 3, 5);
     older.entries[1].term = Term(1);
-    assert_eq!(rejection(Channel::Append, &framed(&older)), Error::Gap);
+    assert_eq!(rejection(StreamKind::Append, &framed(&older)), PeerWireError::Gap);
     let mut newer = append(2, 5, 3, 5);
     newer.entries[2].term = Term(3);
-    assert_eq!(rejection(Channel::Append, &framed(&newer)), Error::Gap);
+    assert_eq!(rejection(StreamKind::Append, &framed(&newer)), PeerWireError::Gap);
     // These entries leave a gap, because the initial position is (0, 0).
     let alone = bytes("01 0000000000000001 0000000000000004 10021805 0000000000000000");
-    assert_eq!(rejection(Channel::Append, &alone), Error::Gap);
+    assert_eq!(rejection(StreamKind::Append, &alone), PeerWireError::Gap);
 
     let vote = Message { kind: MessageKind::Vote, term: Term(1), ..Message::default() };
-    assert_eq!(rejection(Channel::Append, &framed(&vote)), Error::Value);
-    assert_eq!(rejection(Channel::Append, &[3]), Error::Frame(3));
-    assert_eq!(rejection(Channel::Message, &bytes("0000000000000002 0880")), Error::Malformed);
+    assert_eq!(rejection(StreamKind::Append, &framed(&vote)), PeerWireError::Value);
+    assert_eq!(rejection(StreamKind::Append, &[3]), PeerWireError::Frame(3));
+    assert_eq!(rejection(StreamKind::Message, &bytes("0000000000000002 0880")), PeerWireError::Malformed);
     let long = (FRAME_BYTES_MAX as u64 + 1).to_be_bytes();
-    assert_eq!(rejection(Channel::Message, &long), Error::TooLarge);
+    assert_eq!(rejection(StreamKind::Message, &long), PeerWireError::TooLarge);
     let many = [&[1][..], &(ENTRIES_MAX as u64 + 1).to_be_bytes()].concat();
-    assert_eq!(rejection(Channel::Append, &many), Error::TooLarge);
+    assert_eq!(rejection(StreamKind::Append, &many), PeerWireError::TooLarge);
     let hollow = Bytes::from([0x3a, 0].repeat(ENTRIES_MAX + 1));
-    assert_eq!(decode_message(&hollow), Err(Error::TooLarge));
+    assert_eq!(decode_message(&hollow), Err(PeerWireError::TooLarge));
     let strange_entry = bytes("0803 3a020803");
-    assert_eq!(decode_message(&strange_entry), Err(Error::Value));
+    assert_eq!(decode_message(&strange_entry), Err(PeerWireError::Value));
 }
 
 /// Kinds of messages that a member sends only to itself, and those of later versions.
@@ -186,7 +186,7 @@ fn foreign_kinds_are_passed_over() {
     for kind in [0_u8, 1, 10, 11, 12, 19, 22, 23, 99] {
         assert_eq!(decode_message(&Bytes::from(vec![8, kind, 0x10, 5])), Ok(None), "{kind}");
     }
-    let mut decoder = Decoder::new(Channel::Message, MemberId(1), MemberId(2));
+    let mut decoder = StreamDecoder::new(StreamKind::Message, MemberId(1), MemberId(2));
     decoder.push(&bytes("0000000000000002 0817 0000000000000004 08061005"));
     let vote_response = Message { kind: MessageKind::VoteResponse, to: MemberId(5), ..Message::default() };
     assert_eq!(decoder.decode(), Ok(Some(vote_response)));
@@ -202,7 +202,7 @@ fn members_of_a_snapshot_are_one_list() {
     for (wire, what) in
         [("0801 1801", "joint"), ("0801 2801", "joint"), ("0801 1001", "twice"), ("0800", "nobody")]
     {
-        assert_eq!(decode_conf_state(&bytes(wire)), Err(Error::Value), "{what}");
+        assert_eq!(decode_conf_state(&bytes(wire)), Err(PeerWireError::Value), "{what}");
     }
 }
 
@@ -217,7 +217,7 @@ fn the_database_follows_the_head_of_a_snapshot() {
     for cut in 0..wire.len() - 8 {
         let mut head = SnapshotHead::default();
         assert_eq!(head.push(&wire[..cut]), Ok(None));
-        let envelope = Envelope { message: message.clone(), snapshot_data: Bytes::from_static(b"{}") };
+        let envelope = MessageEnvelope { message: message.clone(), snapshot_data: Bytes::from_static(b"{}") };
         assert_eq!(head.push(&wire[cut..]), Ok(Some((Some(envelope), Bytes::from_static(b"database")))));
     }
 }
@@ -254,7 +254,7 @@ fn what_is_encoded_is_decoded() {
         let mut wire = Vec::new();
         encode_message(&message, &snapshot_data, &mut wire);
         assert_eq!(wire.len(), message_len(&message, &snapshot_data));
-        assert_eq!(decode_message(&wire.into()), Ok(Some(Envelope { message, snapshot_data })));
+        assert_eq!(decode_message(&wire.into()), Ok(Some(MessageEnvelope { message, snapshot_data })));
     }
     let state = HardState { term: Term(5), vote: MemberId(1 << 63), commit: LogIndex(300) };
     let mut wire = Vec::new();
@@ -267,9 +267,9 @@ fn what_is_encoded_is_decoded() {
 fn noise_never_panics() {
     let mut prng = Prng::new(13);
     for round in 0..20_000 {
-        let channel = if prng.chance(1, 2) { Channel::Append } else { Channel::Message };
+        let channel = if prng.chance(1, 2) { StreamKind::Append } else { StreamKind::Message };
         let mut wire = Vec::new();
-        let mut encoder = Encoder::new(channel);
+        let mut encoder = StreamEncoder::new(channel);
         for index in 0..prng.below(4) {
             encoder.encode(&append(2, 3 * index, 3, index), &mut wire);
         }
@@ -277,7 +277,7 @@ fn noise_never_panics() {
             let at = prng.below(wire.len() as u64 + 1) as usize;
             wire.insert(at, prng.next_u64() as u8 >> prng.below(8));
         }
-        let mut decoder = Decoder::new(channel, MemberId(1), MemberId(2));
+        let mut decoder = StreamDecoder::new(channel, MemberId(1), MemberId(2));
         'stream: for part in wire.chunks(1 + round % 40) {
             decoder.push(part);
             loop {
@@ -295,14 +295,14 @@ fn noise_never_panics() {
 #[test]
 fn a_long_entry_that_comes_in_parts_keeps_no_more_memory_than_its_own() {
     let mut messages: Vec<Message> = (1..5).map(|index| append(2, index, 1, index)).collect();
-    let mut encoder = Encoder::new(Channel::Append);
+    let mut encoder = StreamEncoder::new(StreamKind::Append);
     let mut wire = Vec::new();
     for message in &mut messages {
         message.entries[0].payload = (0..30_000).map(|at| (at % 251 + message.index.0) as u8).collect();
         encoder.encode(message, &mut wire);
     }
     for part_bytes in [1, 1_000, 16_384] {
-        let mut decoder = Decoder::new(Channel::Append, MemberId(1), MemberId(2));
+        let mut decoder = StreamDecoder::new(StreamKind::Append, MemberId(1), MemberId(2));
         let mut decoded = Vec::new();
         for part in wire.chunks(part_bytes) {
             decoder.push(part);

@@ -2,32 +2,32 @@
 
 use std::time::Duration;
 
-use super::config::Config;
+use super::config::PeerConfig;
 use super::effects::ConnectionId;
 use super::http::cluster_of;
-use super::queries::Kind;
-use super::responses::Reply;
+use super::queries::QueryClass;
+use super::responses::PeerReply;
 use crate::raft::MemberId;
-use etchd_protocol::wire::http1::{self, Body, Rejected, take_response};
+use etchd_protocol::wire::http1::{self, BodyFraming, Http1Error, take_response};
 use etchd_stdx::limits::peers::FRAME_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 
 /// The purpose of a request, which selects the component that gets the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum CallPurpose {
     Post,
     Probe,
     Snapshot,
-    Query(Kind),
+    Query(QueryClass),
 }
 
 /// A request in flight, or the idle time between two requests.
 #[derive(Debug)]
-pub(super) struct Call {
+pub(super) struct PeerCall {
     pub(super) to: MemberId,
-    pub(super) purpose: Purpose,
+    pub(super) purpose: CallPurpose,
     pub(super) input: Vec<u8>,
-    response: Option<(http1::Response, Body)>,
+    response: Option<(http1::ResponseHead, BodyFraming)>,
     body: Vec<u8>,
     /// When the connection became ready to send the request.
     pub(super) began_at: Monotonic,
@@ -36,22 +36,22 @@ pub(super) struct Call {
 }
 
 /// A request whose response has arrived.
-pub(super) struct Completed {
+pub(super) struct CompletedCall {
     pub(super) connection: ConnectionId,
     pub(super) to: MemberId,
-    pub(super) reply: Reply,
+    pub(super) reply: PeerReply,
     pub(super) took: Duration,
     pub(super) keeps_connection: bool,
 }
 
-impl Call {
-    pub(super) fn new(config: &Config, now: Monotonic, to: MemberId, purpose: Purpose) -> Call {
+impl PeerCall {
+    pub(super) fn new(config: &PeerConfig, now: Monotonic, to: MemberId, purpose: CallPurpose) -> PeerCall {
         let until = now + config.call_timeout();
-        Call { to, purpose, input: vec![], response: None, body: vec![], began_at: now, until }
+        PeerCall { to, purpose, input: vec![], response: None, body: vec![], began_at: now, until }
     }
 
     /// Returns the next response in the input once it is complete.
-    pub(super) fn next(&mut self, now: Monotonic, id: ConnectionId) -> Result<Option<Completed>, Rejected> {
+    pub(super) fn next(&mut self, now: Monotonic, id: ConnectionId) -> Result<Option<CompletedCall>, Http1Error> {
         if self.response.is_none() {
             self.response = take_response(&mut self.input)?;
         }
@@ -61,10 +61,10 @@ impl Call {
             return Ok(None);
         }
         let cluster = cluster_of(head.field("x-etcd-cluster-id"));
-        let reply = Reply { status: head.status, cluster, body: std::mem::take(&mut self.body).into() };
+        let reply = PeerReply { status: head.status, cluster, body: std::mem::take(&mut self.body).into() };
         let keeps_connection = head.keeps_connection();
         self.response = None;
         let took = now.since(self.began_at);
-        Ok(Some(Completed { connection: id, to: self.to, reply, took, keeps_connection }))
+        Ok(Some(CompletedCall { connection: id, to: self.to, reply, took, keeps_connection }))
     }
 }

@@ -11,7 +11,7 @@ const CALL_SECONDS: u64 = 8;
 
 /// Settings that do not change while a member runs.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct PeerConfig {
     /// This member's id.
     pub member: MemberId,
     /// The id of its cluster.
@@ -24,12 +24,12 @@ pub struct Config {
     /// `--election-timeout`. The connect timeout is one second longer.
     pub election_timeout: Duration,
     /// When a connection to another member is considered dead.
-    pub timeouts: Timeouts,
+    pub timeouts: PeerTimeouts,
     /// `--avoid-leading`, which is announced to peers.
     pub avoids_leading: bool,
 }
 
-impl Config {
+impl PeerConfig {
     /// Returns how long a peer may take to respond to a request.
     pub(super) fn call_timeout(&self) -> Duration {
         Duration::from_secs(CALL_SECONDS) + 2 * self.election_timeout
@@ -39,17 +39,17 @@ impl Config {
 /// The timeouts after which a peer connection is considered dead. Neither is shorter than the default, because
 /// members send heartbeats at a fixed interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timeouts {
+pub struct PeerTimeouts {
     /// The longest time without input from the peer (`--raft-read-timeout`).
     pub read: Duration,
     /// The longest time that a write to the peer may stall (`--raft-write-timeout`).
     pub write: Duration,
 }
 
-impl Default for Timeouts {
-    fn default() -> Timeouts {
+impl Default for PeerTimeouts {
+    fn default() -> PeerTimeouts {
         let silence = Duration::from_secs(SILENCE_SECONDS);
-        Timeouts { read: silence, write: silence }
+        PeerTimeouts { read: silence, write: silence }
     }
 }
 

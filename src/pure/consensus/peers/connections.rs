@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::calls::Call;
-use super::config::Config;
+use super::calls::PeerCall;
+use super::config::PeerConfig;
 use super::effects::ConnectionId;
-use super::output::Output;
-use crate::peer_wire::Channel;
+use super::output::OutputBuffer;
+use crate::peer_wire::StreamKind;
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::LINK_HEARTBEAT_MILLISECONDS;
 use etchd_stdx::time::Monotonic;
@@ -16,12 +16,12 @@ use etchd_stdx::time::Monotonic;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct StreamId {
     pub(super) member: MemberId,
-    pub(super) channel: Channel,
+    pub(super) channel: StreamKind,
 }
 
 /// The purpose of a connection, which selects the component that gets its events.
 #[derive(Debug)]
-pub(super) enum Role {
+pub(super) enum ConnectionRole {
     /// An accepted connection on which a peer or any other client sends requests.
     Serving,
     /// A stream on which this member sends messages to another one.
@@ -29,12 +29,12 @@ pub(super) enum Role {
     /// A stream on which this member receives messages from another one.
     Receiving(StreamId),
     /// This member sends requests.
-    Calling(Call),
+    Calling(PeerCall),
 }
 
 /// What to do with a connection after a component has handled its input.
 #[must_use]
-pub(super) enum Next {
+pub(super) enum AfterInput {
     Keep,
     Close,
     /// Turn it into the stream that the peer requested.
@@ -42,9 +42,9 @@ pub(super) enum Next {
 }
 
 #[derive(Debug)]
-pub(super) struct Connection {
-    pub(super) output: Output,
-    pub(super) role: Role,
+pub(super) struct PeerConnection {
+    pub(super) output: OutputBuffer,
+    pub(super) role: ConnectionRole,
     /// The URL that was dialed. Empty for an accepted connection.
     pub(super) url: String,
     pub(super) is_open: bool,
@@ -53,18 +53,18 @@ pub(super) struct Connection {
     pub(super) heard_at: Monotonic,
 }
 
-impl Connection {
+impl PeerConnection {
     /// Returns the member at the other end, if it is known.
     pub(super) fn member(&self) -> Option<MemberId> {
         match &self.role {
-            Role::Serving => None,
-            Role::Sending(stream) | Role::Receiving(stream) => Some(stream.member),
-            Role::Calling(call) => Some(call.to),
+            ConnectionRole::Serving => None,
+            ConnectionRole::Sending(stream) | ConnectionRole::Receiving(stream) => Some(stream.member),
+            ConnectionRole::Calling(call) => Some(call.to),
         }
     }
 
-    pub(super) fn call(&mut self) -> &mut Call {
-        let Role::Calling(call) = &mut self.role else { unreachable!("it was opened for a call") };
+    pub(super) fn call(&mut self) -> &mut PeerCall {
+        let ConnectionRole::Calling(call) = &mut self.role else { unreachable!("it was opened for a call") };
         call
     }
 
@@ -72,7 +72,7 @@ impl Connection {
     /// times out before `earliest`.
     pub(super) fn due_at(
         &self,
-        config: &Config,
+        config: &PeerConfig,
         served: Option<Monotonic>,
         earliest: Monotonic,
     ) -> Option<Monotonic> {
@@ -80,57 +80,57 @@ impl Connection {
             // etcd has the same limit.
             _ if !self.is_open => Some(config.election_timeout + Duration::from_secs(1)),
             // The peer may be slow to receive a snapshot.
-            Role::Calling(_) => None,
-            Role::Serving | Role::Sending(_) | Role::Receiving(_) => Some(config.timeouts.write),
+            ConnectionRole::Calling(_) => None,
+            ConnectionRole::Serving | ConnectionRole::Sending(_) | ConnectionRole::Receiving(_) => Some(config.timeouts.write),
         };
         let written = self.output.busy_since.zip(limit).map(|(since, limit)| since + limit);
         let heartbeat = Duration::from_millis(LINK_HEARTBEAT_MILLISECONDS);
         let heard = match &self.role {
-            Role::Serving => served,
-            Role::Sending(_) if written.is_some() => None,
-            Role::Sending(_) => return Some(self.output.written_at + heartbeat),
-            Role::Receiving(_) => Some(self.heard_at + config.timeouts.read),
-            Role::Calling(call) => Some(call.until),
+            ConnectionRole::Serving => served,
+            ConnectionRole::Sending(_) if written.is_some() => None,
+            ConnectionRole::Sending(_) => return Some(self.output.written_at + heartbeat),
+            ConnectionRole::Receiving(_) => Some(self.heard_at + config.timeouts.read),
+            ConnectionRole::Calling(call) => Some(call.until),
         };
         written.into_iter().chain(heard).min().map(|deadline| deadline.max(earliest))
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Connections {
-    pub(super) all: BTreeMap<ConnectionId, Connection>,
+pub(super) struct PeerConnections {
+    pub(super) all: BTreeMap<ConnectionId, PeerConnection>,
     pub(super) last_id: u64,
     /// Connections that may have something to write, or a new deadline.
     pub(super) touched: BTreeSet<ConnectionId>,
 }
 
-impl Connections {
+impl PeerConnections {
     /// Adds a connection. Unless it was accepted, it still has to be dialed, and its output waits until it is
     /// open.
-    pub(super) fn insert(&mut self, now: Monotonic, role: Role, url: String) -> ConnectionId {
+    pub(super) fn insert(&mut self, now: Monotonic, role: ConnectionRole, url: String) -> ConnectionId {
         self.last_id += 1;
         let id = ConnectionId(self.last_id);
-        let is_open = matches!(role, Role::Serving);
-        let mut output = Output::open(now);
+        let is_open = matches!(role, ConnectionRole::Serving);
+        let mut output = OutputBuffer::open(now);
         output.busy_since = if is_open { None } else { Some(now) };
-        let state = Connection { output, role, url, is_open, is_outstanding: !is_open, heard_at: now };
+        let state = PeerConnection { output, role, url, is_open, is_outstanding: !is_open, heard_at: now };
         self.all.insert(id, state);
         self.touched.insert(id);
         id
     }
 
     /// Returns a connection for modification and marks it as touched. `None` if it has ended.
-    pub(super) fn try_touch(&mut self, id: ConnectionId) -> Option<&mut Connection> {
+    pub(super) fn try_touch(&mut self, id: ConnectionId) -> Option<&mut PeerConnection> {
         let state = self.all.get_mut(&id)?;
         self.touched.insert(id);
         Some(state)
     }
 
-    pub(super) fn touch(&mut self, id: ConnectionId) -> &mut Connection {
+    pub(super) fn touch(&mut self, id: ConnectionId) -> &mut PeerConnection {
         self.try_touch(id).expect("a part forgets a connection at its end")
     }
 
-    pub(super) fn select(&self, is_wanted: impl Fn(&Connection) -> bool) -> Vec<ConnectionId> {
+    pub(super) fn select(&self, is_wanted: impl Fn(&PeerConnection) -> bool) -> Vec<ConnectionId> {
         self.all.iter().filter(|(_, state)| is_wanted(state)).map(|(id, _)| *id).collect()
     }
 }

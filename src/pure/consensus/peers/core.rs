@@ -2,41 +2,41 @@
 
 use std::collections::VecDeque;
 
-use super::calls::{Call, Purpose};
-use super::config::Config;
-use super::connections::{Connections, Role};
-use super::effects::{ConnectionId, Effect};
+use super::calls::{PeerCall, CallPurpose};
+use super::config::PeerConfig;
+use super::connections::{PeerConnections, ConnectionRole};
+use super::effects::{ConnectionId, PeerEffect};
 use super::http::HttpRequest;
-use super::members::{Members, Peer};
-use crate::peer_wire::Sink;
+use super::members::{PeerTable, Peer};
+use crate::peer_wire::ByteSink;
 use crate::raft::{MemberId, Message, MessageKind};
 use etchd_stdx::time::Monotonic;
 
 #[derive(Debug)]
-pub(super) struct Core {
-    pub(super) config: Config,
-    pub(super) members: Members,
-    pub(super) connections: Connections,
-    pub(super) effects: VecDeque<Effect>,
+pub(super) struct PeerState {
+    pub(super) config: PeerConfig,
+    pub(super) members: PeerTable,
+    pub(super) connections: PeerConnections,
+    pub(super) effects: VecDeque<PeerEffect>,
     /// Nothing is due before this time.
     pub(super) next_timeout: Monotonic,
 }
 
-impl Core {
+impl PeerState {
     pub(super) fn wake(&mut self, at: Monotonic) {
         self.next_timeout = self.next_timeout.min(at);
     }
 
     /// Opens a connection to a known member.
-    pub(super) fn dial(&mut self, now: Monotonic, to: MemberId, role: Role) -> ConnectionId {
+    pub(super) fn dial(&mut self, now: Monotonic, to: MemberId, role: ConnectionRole) -> ConnectionId {
         let url = self.members.known[&to].urls.pick().to_owned();
         let connection = self.connections.insert(now, role, url.clone());
-        self.effects.push_back(Effect::Dial { connection, url });
+        self.effects.push_back(PeerEffect::Dial { connection, url });
         connection
     }
 
-    pub(super) fn dial_call(&mut self, now: Monotonic, to: MemberId, purpose: Purpose) -> ConnectionId {
-        self.dial(now, to, Role::Calling(Call::new(&self.config, now, to, purpose)))
+    pub(super) fn dial_call(&mut self, now: Monotonic, to: MemberId, purpose: CallPurpose) -> ConnectionId {
+        self.dial(now, to, ConnectionRole::Calling(PeerCall::new(&self.config, now, to, purpose)))
     }
 
     /// Sends a request as soon as its connection is open.
@@ -50,7 +50,7 @@ impl Core {
     pub(super) fn deliver(&mut self, message: Message) -> bool {
         let is_taken = self.members.is_welcome(&message) && message.kind != MessageKind::Snapshot;
         if is_taken {
-            self.effects.push_back(Effect::Deliver(message));
+            self.effects.push_back(PeerEffect::Deliver(message));
         }
         is_taken
     }
@@ -58,7 +58,7 @@ impl Core {
     /// Reports a loss, because Raft otherwise assumes that everything it has sent to this member arrives.
     pub(super) fn report_unreachable(&mut self, id: MemberId) {
         self.members.count(id, |counts| counts.send_failures += 1);
-        let report = Effect::Unreachable(id);
+        let report = PeerEffect::Unreachable(id);
         if self.members.known.contains_key(&id) && self.effects.back() != Some(&report) {
             self.effects.push_back(report);
         }
@@ -66,7 +66,7 @@ impl Core {
 
     pub(super) fn report_if_gone(&mut self, id: MemberId) {
         if self.members.known.get_mut(&id).is_some_and(Peer::take_gone) {
-            self.effects.push_back(Effect::Gone(id));
+            self.effects.push_back(PeerEffect::Gone(id));
         }
     }
 }

@@ -7,7 +7,7 @@ use etchd_stdx::histogram::Histogram;
 /// One peer's counters since this process started. They are kept when the peer is removed. All except `in_flight`
 /// are monotonic.
 #[derive(Clone, Debug)]
-pub struct Counts {
+pub struct PeerCounts {
     /// Bytes sent to the member on connections for messages, snapshots and probes, with their HTTP framing
     /// but without TLS.
     pub sent_bytes: u64,
@@ -21,14 +21,14 @@ pub struct Counts {
     /// Round trip times of the probes, in seconds.
     pub round_trip_seconds: Histogram,
     /// Snapshots that were sent to the member.
-    pub snapshots_sent: Transfers,
+    pub snapshots_sent: TransferCounts,
     /// Snapshots that were received from the member.
-    pub snapshots_received: Transfers,
+    pub snapshots_received: TransferCounts,
 }
 
 /// Counters of the snapshots in one direction.
 #[derive(Clone, Debug)]
-pub struct Transfers {
+pub struct TransferCounts {
     /// Transfers in progress.
     pub in_flight: u64,
     /// Snapshots that arrived.
@@ -39,29 +39,29 @@ pub struct Transfers {
     pub seconds: Histogram,
 }
 
-impl Default for Counts {
-    fn default() -> Counts {
-        Counts {
+impl Default for PeerCounts {
+    fn default() -> PeerCounts {
+        PeerCounts {
             sent_bytes: 0,
             received_bytes: 0,
             send_failures: 0,
             disconnections: 0,
             // 0.1 ms to 3.3 s, as in etcd.
             round_trip_seconds: Histogram::doubling(0.0001, 16),
-            snapshots_sent: Transfers::default(),
-            snapshots_received: Transfers::default(),
+            snapshots_sent: TransferCounts::default(),
+            snapshots_received: TransferCounts::default(),
         }
     }
 }
 
-impl Default for Transfers {
-    fn default() -> Transfers {
+impl Default for TransferCounts {
+    fn default() -> TransferCounts {
         // 0.1 s to 51.2 s, as in etcd.
-        Transfers { in_flight: 0, done: 0, failed: 0, seconds: Histogram::doubling(0.1, 10) }
+        TransferCounts { in_flight: 0, done: 0, failed: 0, seconds: Histogram::doubling(0.1, 10) }
     }
 }
 
-impl Transfers {
+impl TransferCounts {
     pub(super) fn begin(&mut self) {
         self.in_flight += 1;
     }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::events::Probe;
+use super::events::ProbeResponse;
 use super::queries::PeerQuery;
-use super::responses::Reply;
+use super::responses::PeerReply;
 use crate::raft::{MemberId, Message};
 
 /// Identifies a connection. Ids are never reused.
@@ -47,17 +47,17 @@ pub enum DialFailed {
 /// The effects that the driver has to carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
-pub enum Effect {
-    /// Open a connection, then call [`super::Peers::handle_connected`] or
-    /// [`super::Peers::handle_dial_failed`]. The attempt must not wait for another one. It needs no timeout,
-    /// because an [`Effect::Close`] ends it.
+pub enum PeerEffect {
+    /// Open a connection, then call [`super::PeerTransport::handle_connected`] or
+    /// [`super::PeerTransport::handle_dial_failed`]. The attempt must not wait for another one. It needs no timeout,
+    /// because an [`PeerEffect::Close`] ends it.
     Dial {
         /// The id that the connection has from now on.
         connection: ConnectionId,
         /// The scheme, host and port to connect to.
         url: String,
     },
-    /// Write these bytes, then call [`super::Peers::handle_written`]. No other write is issued for this connection
+    /// Write these bytes, then call [`super::PeerTransport::handle_written`]. No other write is issued for this connection
     /// until then.
     Write {
         /// The connection to write to.
@@ -70,7 +70,7 @@ pub enum Effect {
     Close(ConnectionId),
     /// Fail this connection if written bytes stay unacknowledged for this long.
     LimitUnacknowledged(ConnectionId, Duration),
-    /// Stop reading from this connection until [`Effect::Resume`].
+    /// Stop reading from this connection until [`PeerEffect::Resume`].
     Pause(ConnectionId),
     /// Read from this connection again.
     Resume(ConnectionId),
@@ -85,23 +85,23 @@ pub enum Effect {
     UnknownPeer(MemberId),
     /// A peer reports that this member was removed from the cluster. It must stop.
     Removed,
-    /// A peer has sent a query for the node. Respond with [`super::Peers::respond`].
+    /// A peer has sent a query for the node. Respond with [`super::PeerTransport::respond`].
     Requested {
         /// The request to respond to.
         request: PeerRequest,
         /// The peer's query.
         query: PeerQuery,
     },
-    /// The result of a [`super::Peers::send_request`].
+    /// The result of a [`super::PeerTransport::send_request`].
     Responded {
-        /// The id that [`super::Peers::send_request`] returned.
+        /// The id that [`super::PeerTransport::send_request`] returned.
         query: QueryId,
         /// The response, whatever its status.
-        reply: Result<Reply, CallFailed>,
+        reply: Result<PeerReply, CallFailed>,
     },
-    /// A peer has responded to a probe. Pass the result to [`super::Peers::compare_clock`], with this member's
+    /// A peer has responded to a probe. Pass the result to [`super::PeerTransport::compare_clock`], with this member's
     /// time.
-    Probed(Probe),
+    Probed(ProbeResponse),
     /// An event in a snapshot transfer.
     Snapshot(SnapshotEvent),
 }
@@ -110,7 +110,7 @@ pub enum Effect {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotEvent {
     /// The connection can take the next part of the snapshot for this member. Pass it to
-    /// [`super::Peers::send_snapshot_part`].
+    /// [`super::PeerTransport::send_snapshot_part`].
     Wanted(MemberId),
     /// Report to Raft whether a snapshot has arrived at its receiver.
     Sent {
@@ -128,14 +128,14 @@ pub enum SnapshotEvent {
         /// The members as JSON in the form of etcd's v2 store. Empty from version 3.8 on.
         data: Bytes,
     },
-    /// Write the next part of the database to disk, then call [`super::Peers::handle_snapshot_kept`].
+    /// Write the next part of the database to disk, then call [`super::PeerTransport::handle_snapshot_kept`].
     Part {
         /// The connection on which the snapshot arrives.
         connection: ConnectionId,
         /// The bytes of this part.
         bytes: Bytes,
     },
-    /// The snapshot is complete. Call [`super::Peers::respond_to_snapshot`] when it is durable and Raft has the
+    /// The snapshot is complete. Call [`super::PeerTransport::respond_to_snapshot`] when it is durable and Raft has the
     /// message.
     Ends(ConnectionId),
     /// The rest of the snapshot will not arrive. Delete its parts.

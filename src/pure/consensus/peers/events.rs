@@ -39,7 +39,7 @@ pub enum PeerEvent {
     /// A member's clock is behind. This is repeated for as long as it lasts, as in etcd.
     ClockBehind {
         /// The member's response to the probe.
-        probe: Probe,
+        probe: ProbeResponse,
         /// By how much its clock is behind.
         drift: Duration,
     },
@@ -47,7 +47,7 @@ pub enum PeerEvent {
 
 /// A member's response to a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Probe {
+pub struct ProbeResponse {
     /// The member that responded.
     pub member: MemberId,
     /// The member's Unix time.

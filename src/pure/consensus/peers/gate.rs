@@ -1,20 +1,20 @@
 //! Decides which requests of other members are accepted, with etcd's checks in etcd's order.
 
 use super::connections::StreamId;
-use super::core::Core;
-use super::effects::Effect;
-use super::http::{MIN_CLUSTER_VERSION, Response, cluster_of, hex};
-use super::members::Contact;
+use super::core::PeerState;
+use super::effects::PeerEffect;
+use super::http::{MIN_CLUSTER_VERSION, PeerHttpResponse, cluster_of, hex};
+use super::members::MemberContact;
 use super::queries::{PeerQuery, QueryKind};
 use crate::cluster::major_minor;
-use crate::peer_wire::Channel;
+use crate::peer_wire::StreamKind;
 use crate::raft::MemberId;
 use etchd_protocol::wire::http1::Request;
 use etchd_stdx::limits::peers::{FRAME_BYTES_MAX, QUERY_BYTES_MAX};
 
 /// The purpose of a request, as far as its request line and headers show it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Route {
+pub(super) enum PeerRoute {
     /// A single message for Raft.
     Message,
     /// A request for a stream to a member.
@@ -27,28 +27,28 @@ pub(super) enum Route {
     QueryBody(QueryKind),
 }
 
-impl Route {
+impl PeerRoute {
     /// Returns the maximum length of the body in bytes.
     pub(super) fn body_bytes_max(&self) -> usize {
         match self {
-            Route::Message => FRAME_BYTES_MAX,
-            Route::Stream(_) | Route::Snapshot | Route::Query(_) | Route::QueryBody(_) => QUERY_BYTES_MAX,
+            PeerRoute::Message => FRAME_BYTES_MAX,
+            PeerRoute::Stream(_) | PeerRoute::Snapshot | PeerRoute::Query(_) | PeerRoute::QueryBody(_) => QUERY_BYTES_MAX,
         }
     }
 }
 
 /// Routes a request, or returns the response that rejects it.
-pub(super) fn admit(core: &mut Core, request: &Request) -> Result<Route, Response> {
+pub(super) fn admit(core: &mut PeerState, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
     let path = request.path.as_str();
     match path {
-        "/raft" => only("POST", request).and_then(|()| admit_member(core, request)).map(|()| Route::Message),
+        "/raft" => only("POST", request).and_then(|()| admit_member(core, request)).map(|()| PeerRoute::Message),
         "/raft/snapshot" => {
-            only("POST", request).and_then(|()| admit_member(core, request)).map(|()| Route::Snapshot)
+            only("POST", request).and_then(|()| admit_member(core, request)).map(|()| PeerRoute::Snapshot)
         }
-        "/raft/probing" => Ok(Route::Query(PeerQuery::Clock)),
-        "/members" => only("GET", request).map(|()| Route::Query(PeerQuery::Members)),
-        "/version" => only("GET", request).map(|()| Route::Query(PeerQuery::Versions)),
-        "/downgrade/enabled" => only("GET", request).map(|()| Route::Query(PeerQuery::IsDowngradeEnabled)),
+        "/raft/probing" => Ok(PeerRoute::Query(PeerQuery::Clock)),
+        "/members" => only("GET", request).map(|()| PeerRoute::Query(PeerQuery::Members)),
+        "/version" => only("GET", request).map(|()| PeerRoute::Query(PeerQuery::Versions)),
+        "/downgrade/enabled" => only("GET", request).map(|()| PeerRoute::Query(PeerQuery::IsDowngradeEnabled)),
         "/members/hashkv" => admit_hash_kv(core, request),
         "/leases" => lease(request, QueryKind::RenewLease),
         "/leases/internal" => lease(request, QueryKind::LeaseTimeToLive),
@@ -59,7 +59,7 @@ pub(super) fn admit(core: &mut Core, request: &Request) -> Result<Route, Respons
                 only("POST", request)?;
                 promotion(id, request).map_err(|rejected| rejected.named(&core.config))
             } else {
-                Err(Response::error(404, "404 page not found"))
+                Err(PeerHttpResponse::error(404, "404 page not found"))
             }
         }
     }
@@ -67,7 +67,7 @@ pub(super) fn admit(core: &mut Core, request: &Request) -> Result<Route, Respons
 
 /// Checks the headers that a peer must send before its messages are accepted. Records its URLs, so that it can be
 /// replied to before the local log lists it as a member.
-fn admit_member(core: &mut Core, request: &Request) -> Result<(), Response> {
+fn admit_member(core: &mut PeerState, request: &Request) -> Result<(), PeerHttpResponse> {
     let version = |name| match text(request, name) {
         "" => Some((2, 0)),
         text => major_minor(text),
@@ -77,7 +77,7 @@ fn admit_member(core: &mut Core, request: &Request) -> Result<(), Response> {
     let server = version("x-server-version");
     let cluster = version("x-min-cluster-version");
     if server.is_none() || server < oldest || cluster.is_none() || cluster > ours {
-        return Err(Response::error(412, "incompatible version").named(&core.config));
+        return Err(PeerHttpResponse::error(412, "incompatible version").named(&core.config));
     }
     if text(request, "x-etcd-cluster-id") != format!("{:x}", core.config.cluster) {
         if let (Some(member), Some(cluster)) =
@@ -85,26 +85,26 @@ fn admit_member(core: &mut Core, request: &Request) -> Result<(), Response> {
         {
             core.members.note_stranger(member, cluster);
         }
-        return Err(Response::error(412, "cluster ID mismatch").named(&core.config));
+        return Err(PeerHttpResponse::error(412, "cluster ID mismatch").named(&core.config));
     }
     let urls = text(request, "x-peerurls");
     if let Some(id) = hex(text(request, "x-server-from"))
         && !urls.is_empty()
     {
-        core.members.add_remote(&Contact { id, urls: urls.split(',').map(str::to_owned).collect() });
+        core.members.add_remote(&MemberContact { id, urls: urls.split(',').map(str::to_owned).collect() });
     }
     Ok(())
 }
 
 /// Accepts a request for a stream. `rest` is the path from the stream type on.
-fn admit_stream(core: &mut Core, rest: &str, request: &Request) -> Result<Route, Response> {
+fn admit_stream(core: &mut PeerState, rest: &str, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
     only("GET", request)?;
     admit_member(core, request).map_err(|response| response.versioned(&core.config))?;
-    let Core { config, members, effects, .. } = core;
-    let rejected = |status, text| Err(Response::error(status, text).named(config).versioned(config));
+    let PeerState { config, members, effects, .. } = core;
+    let rejected = |status, text| Err(PeerHttpResponse::error(status, text).named(config).versioned(config));
     let (channel, id) = match rest.split_once('/') {
-        Some(("msgapp", id)) if !id.contains('/') => (Channel::Append, id),
-        Some(("message", id)) if !id.contains('/') => (Channel::Message, id),
+        Some(("msgapp", id)) if !id.contains('/') => (StreamKind::Append, id),
+        Some(("message", id)) if !id.contains('/') => (StreamKind::Message, id),
         _ => return rejected(404, "invalid path"),
     };
     let Some(to) = hex(id) else { return rejected(404, "invalid from") };
@@ -114,48 +114,48 @@ fn admit_stream(core: &mut Core, rest: &str, request: &Request) -> Result<Route,
     let is_for_this_member = text(request, "x-raft-to") == format!("{:x}", config.member.0);
     if !members.is_in_log(to) {
         if is_for_this_member {
-            effects.push_back(Effect::UnknownPeer(to));
+            effects.push_back(PeerEffect::UnknownPeer(to));
         }
         return rejected(404, "error sender not found");
     }
     if !is_for_this_member {
         return rejected(412, "to field mismatch");
     }
-    Ok(Route::Stream(StreamId { member: to, channel }))
+    Ok(PeerRoute::Stream(StreamId { member: to, channel }))
 }
 
-fn admit_hash_kv(core: &Core, request: &Request) -> Result<Route, Response> {
+fn admit_hash_kv(core: &PeerState, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
     only("GET", request)?;
     let cluster = text(request, "x-etcd-cluster-id");
     if !cluster.is_empty() && cluster != format!("{:x}", core.config.cluster) {
-        return Err(Response::error(412, "cluster ID mismatch"));
+        return Err(PeerHttpResponse::error(412, "cluster ID mismatch"));
     }
-    Ok(Route::QueryBody(QueryKind::HashKv))
+    Ok(PeerRoute::QueryBody(QueryKind::HashKv))
 }
 
-fn only(method: &'static str, request: &Request) -> Result<(), Response> {
+fn only(method: &'static str, request: &Request) -> Result<(), PeerHttpResponse> {
     if request.method == method {
         return Ok(());
     }
-    Err(Response::error(405, "Method Not Allowed").with("Allow", method.into()))
+    Err(PeerHttpResponse::error(405, "Method Not Allowed").with("Allow", method.into()))
 }
 
 /// Like [`only`], but without an `Allow` header, which etcd omits for these paths.
-fn lease(request: &Request, requests: QueryKind) -> Result<Route, Response> {
+fn lease(request: &Request, requests: QueryKind) -> Result<PeerRoute, PeerHttpResponse> {
     if request.method == "POST" {
-        Ok(Route::QueryBody(requests))
+        Ok(PeerRoute::QueryBody(requests))
     } else {
-        Err(Response::error(405, "Method Not Allowed"))
+        Err(PeerHttpResponse::error(405, "Method Not Allowed"))
     }
 }
 
-fn promotion(id: &str, request: &Request) -> Result<Route, Response> {
+fn promotion(id: &str, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
     let is_decimal = id.bytes().all(|digit| digit.is_ascii_digit());
     if is_decimal && let Ok(member) = id.parse().map(MemberId) {
         let token = text(request, "authorization").to_owned();
-        return Ok(Route::Query(PeerQuery::Promote { member, token }));
+        return Ok(PeerRoute::Query(PeerQuery::Promote { member, token }));
     }
-    Err(Response::error(404, &format!("member {id} not found in cluster")))
+    Err(PeerHttpResponse::error(404, &format!("member {id} not found in cluster")))
 }
 
 /// Returns the value of a header, or an empty string if it is missing.

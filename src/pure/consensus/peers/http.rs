@@ -2,10 +2,10 @@
 
 use std::io::Write;
 
-use super::config::Config;
+use super::config::PeerConfig;
 use crate::cluster::urls::authority;
 use crate::raft::MemberId;
-use etchd_protocol::wire::http1::{Rejected, reason};
+use etchd_protocol::wire::http1::{Http1Error, reason};
 
 /// The oldest cluster version in which this member can work. All members of version 3.x announce this one.
 pub(super) const MIN_CLUSTER_VERSION: &str = "3.0.0";
@@ -30,14 +30,14 @@ impl HttpRequest {
     }
 
     /// Appends the request, with the headers that identify this member.
-    pub(super) fn write(&self, config: &Config, url: &str, out: &mut Vec<u8>) {
+    pub(super) fn write(&self, config: &PeerConfig, url: &str, out: &mut Vec<u8>) {
         self.write_head(config, url, out);
         write!(out, "Content-Length: {}\r\n\r\n", self.body.len()).expect("memory takes all");
         out.extend_from_slice(&self.body);
     }
 
     /// Appends the request line and headers, except the header that frames the body.
-    pub(super) fn write_head(&self, config: &Config, url: &str, out: &mut Vec<u8>) {
+    pub(super) fn write_head(&self, config: &PeerConfig, url: &str, out: &mut Vec<u8>) {
         let HttpRequest { method, path, fields, body } = self;
         out.reserve(512 + body.len());
         write!(out, "{method} {path} HTTP/1.1\r\nHost: {}\r\n", authority(url)).expect("memory takes all");
@@ -62,40 +62,40 @@ impl HttpRequest {
 
 /// A complete HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Response {
+pub(super) struct PeerHttpResponse {
     pub(super) status: u16,
     pub(super) fields: Vec<(&'static str, String)>,
     pub(super) body: Vec<u8>,
 }
 
-impl Response {
-    pub(super) fn ok(content_type: &str, body: Vec<u8>) -> Response {
-        Response { status: 200, fields: vec![("Content-Type", content_type.into())], body }
+impl PeerHttpResponse {
+    pub(super) fn ok(content_type: &str, body: Vec<u8>) -> PeerHttpResponse {
+        PeerHttpResponse { status: 200, fields: vec![("Content-Type", content_type.into())], body }
     }
 
-    pub(super) fn empty(status: u16) -> Response {
-        Response { status, fields: vec![], body: vec![] }
+    pub(super) fn empty(status: u16) -> PeerHttpResponse {
+        PeerHttpResponse { status, fields: vec![], body: vec![] }
     }
 
     /// Builds an error response as Go does: the text and a newline.
-    pub(super) fn error(status: u16, text: &str) -> Response {
+    pub(super) fn error(status: u16, text: &str) -> PeerHttpResponse {
         let content_type = ("Content-Type", "text/plain; charset=utf-8".into());
         let fields = vec![content_type, ("X-Content-Type-Options", "nosniff".into())];
-        Response { status, fields, body: format!("{text}\n").into_bytes() }
+        PeerHttpResponse { status, fields, body: format!("{text}\n").into_bytes() }
     }
 
-    pub(super) fn with(mut self, name: &'static str, value: String) -> Response {
+    pub(super) fn with(mut self, name: &'static str, value: String) -> PeerHttpResponse {
         self.fields.push((name, value));
         self
     }
 
     /// Adds the cluster's id. New members learn the id from it.
-    pub(super) fn named(self, config: &Config) -> Response {
+    pub(super) fn named(self, config: &PeerConfig) -> PeerHttpResponse {
         self.with("X-Etcd-Cluster-Id", format!("{:x}", config.cluster))
     }
 
     /// Adds this member's version.
-    pub(super) fn versioned(self, config: &Config) -> Response {
+    pub(super) fn versioned(self, config: &PeerConfig) -> PeerHttpResponse {
         self.with("X-Server-Version", config.version.clone())
     }
 
@@ -123,8 +123,8 @@ impl Response {
     }
 }
 
-pub(super) fn rejection(Rejected(status): Rejected) -> Response {
-    Response::error(status, reason(status))
+pub(super) fn rejection(Http1Error(status): Http1Error) -> PeerHttpResponse {
+    PeerHttpResponse::error(status, reason(status))
 }
 
 /// Parses an id as it is written in paths and header fields. 0 is not an id.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::counts::Counts;
+use super::counts::PeerCounts;
 use super::effects::DialFailed;
 use super::events::PeerEvent;
 use crate::raft::{MemberId, Message};
@@ -15,7 +15,7 @@ const REMOTES_MAX: usize = 64;
 
 /// A member and its URLs, as in `http://10.0.0.1:2380`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Contact {
+pub struct MemberContact {
     /// The member's id.
     pub id: MemberId,
     /// The member's URLs, at least one.
@@ -49,7 +49,7 @@ pub enum LockRules {
 /// Another member.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    pub(super) urls: Urls,
+    pub(super) urls: PeerUrls,
     /// False while the member is known only from its requests, or from the member list that peers reported.
     is_in_log: bool,
     /// Since when a stream from the member has been open. Without one, messages to it may be lost for a long time.
@@ -75,17 +75,17 @@ impl Peer {
 
 /// The URLs of a member. One of them is used until it fails.
 #[derive(Debug, Default)]
-pub(super) struct Urls {
+pub(super) struct PeerUrls {
     all: Vec<String>,
     picked: usize,
     /// The URLs whose last attempt ended in connection refused.
     rejected: BTreeSet<String>,
 }
 
-impl Urls {
-    fn new(all: &[String]) -> Urls {
+impl PeerUrls {
+    fn new(all: &[String]) -> PeerUrls {
         assert!(!all.is_empty(), "a member is somewhere");
-        Urls { all: all[..all.len().min(URLS_MAX)].to_vec(), picked: 0, rejected: BTreeSet::new() }
+        PeerUrls { all: all[..all.len().min(URLS_MAX)].to_vec(), picked: 0, rejected: BTreeSet::new() }
     }
 
     pub(super) fn pick(&self) -> &str {
@@ -111,12 +111,12 @@ impl Urls {
 
 /// All peers.
 #[derive(Debug, Default)]
-pub(super) struct Members {
+pub(super) struct PeerTable {
     own: MemberId,
     pub(super) known: BTreeMap<MemberId, Peer>,
     removed: BTreeSet<MemberId>,
     /// The counters of all current and past peers.
-    pub(super) counts: BTreeMap<MemberId, Counts>,
+    pub(super) counts: BTreeMap<MemberId, PeerCounts>,
     /// True if the members or their streams have changed since the driver last checked.
     pub(super) has_changed: bool,
     pub(super) events: VecDeque<PeerEvent>,
@@ -124,13 +124,13 @@ pub(super) struct Members {
     strangers: BTreeSet<PeerEvent>,
 }
 
-impl Members {
-    pub(super) fn new(own: MemberId) -> Members {
-        Members { own, ..Members::default() }
+impl PeerTable {
+    pub(super) fn new(own: MemberId) -> PeerTable {
+        PeerTable { own, ..PeerTable::default() }
     }
 
     /// Drops the peers that have left according to the log's member lists, and returns them.
-    pub(super) fn retain(&mut self, members: &[Contact], removed: &[MemberId]) -> Vec<MemberId> {
+    pub(super) fn retain(&mut self, members: &[MemberContact], removed: &[MemberId]) -> Vec<MemberId> {
         self.has_changed = true;
         self.removed = removed.iter().copied().collect();
         let has_left = |id: &MemberId, peer: &Peer| {
@@ -147,24 +147,24 @@ impl Members {
     }
 
     /// Adds or updates a member listed in the log. Returns true if it was not listed before.
-    pub(super) fn add_from_log(&mut self, member: &Contact) -> bool {
+    pub(super) fn add_from_log(&mut self, member: &MemberContact) -> bool {
         let peer = self.add(member);
         if peer.urls.all != member.urls {
-            peer.urls = Urls::new(&member.urls);
+            peer.urls = PeerUrls::new(&member.urls);
         }
         !std::mem::replace(&mut peer.is_in_log, true)
     }
 
-    pub(super) fn add_remote(&mut self, remote: &Contact) {
+    pub(super) fn add_remote(&mut self, remote: &MemberContact) {
         let remotes = self.known.values().filter(|peer| !peer.is_in_log).count();
         if remote.id != self.own && !self.is_removed(remote.id) && remotes < REMOTES_MAX {
             self.add(remote);
         }
     }
 
-    fn add(&mut self, Contact { id, urls }: &Contact) -> &mut Peer {
+    fn add(&mut self, MemberContact { id, urls }: &MemberContact) -> &mut Peer {
         self.counts.entry(*id).or_default();
-        self.known.entry(*id).or_insert_with(|| Peer { urls: Urls::new(urls), ..Peer::default() })
+        self.known.entry(*id).or_insert_with(|| Peer { urls: PeerUrls::new(urls), ..Peer::default() })
     }
 
     pub(super) fn is_in_log(&self, id: MemberId) -> bool {
@@ -181,7 +181,7 @@ impl Members {
     }
 
     /// Changes the counters of a member, unless it was never known.
-    pub(super) fn count(&mut self, id: MemberId, change: impl FnOnce(&mut Counts)) {
+    pub(super) fn count(&mut self, id: MemberId, change: impl FnOnce(&mut PeerCounts)) {
         if let Some(counts) = self.counts.get_mut(&id) {
             change(counts);
         }

@@ -2,7 +2,7 @@
 //!
 //! Owns: the known members and their URLs, the connections and their roles, and the queued output.
 //! Takes: Raft messages, the member list, connection events, the node's responses, and the time.
-//! Gives: effects ([`Effect`]): connections to open, bytes to write, messages, and queries for the node.
+//! Gives: effects ([`PeerEffect`]): connections to open, bytes to write, messages, and queries for the node.
 //! Always true: queued output is bounded; data beyond the limit is dropped, and the loss is reported. No event of
 //! a connection is handled after the connection has ended. A message for another member, or from a removed one,
 //! never reaches Raft.
@@ -12,7 +12,7 @@
 //! # Who connects to whom
 //!
 //! The receiver of messages opens the connection. Each member sends every peer two requests, one for each
-//! [`Channel`](crate::peer_wire::Channel). The responses never end, and the peer streams its messages in them:
+//! [`StreamKind`](crate::peer_wire::StreamKind). The responses never end, and the peer streams its messages in them:
 //!
 //! ```text
 //! A                                                          B
@@ -31,14 +31,14 @@
 //!
 //! # How to drive it
 //!
-//! Report what happens (`handle_*`, [`Peers::send`], [`Peers::respond`] ...). Then carry out the effects that
-//! [`Peers::poll_effect`] returns, in order, until it returns `None`. Call [`Peers::handle_timeout`] at
-//! [`Peers::next_timeout`].
+//! Report what happens (`handle_*`, [`PeerTransport::send`], [`PeerTransport::respond`] ...). Then carry out the effects that
+//! [`PeerTransport::poll_effect`] returns, in order, until it returns `None`. Call [`PeerTransport::handle_timeout`] at
+//! [`PeerTransport::next_timeout`].
 //!
 //! # Components
 //!
-//! [`Peers`] dispatches each event to the component concerned. A component has its own state, gets the shared
-//! `Core`, and calls no other component. Only [`Peers`] ends connections: a component returns `Next::Close`, and
+//! [`PeerTransport`] dispatches each event to the component concerned. A component has its own state, gets the shared
+//! `PeerState`, and calls no other component. Only [`PeerTransport`] ends connections: a component returns `AfterInput::Close`, and
 //! is then notified as for any other close. The files have no dependency cycles.
 
 mod calls;
@@ -71,49 +71,49 @@ use crate::raft::{MemberId, Message};
 use etchd_stdx::limits::peers::{ACCEPTED_MAX, STREAM_BYTES_MAX};
 use etchd_stdx::time::Monotonic;
 
-use calls::{Call, Purpose};
-use connections::{Connection, Connections, Next, Role};
-use core::Core;
-use members::Members;
+use calls::{PeerCall, CallPurpose};
+use connections::{PeerConnection, PeerConnections, AfterInput, ConnectionRole};
+use core::PeerState;
+use members::PeerTable;
 use pauses::PauseDetector;
-use probes::Prober;
+use probes::PeerProber;
 use querying::{PeerQueryClient, PoolId};
-use receiving::Receiver;
-use sending::{Sender, keep_last_responses};
-use serving::{Phase, Serving};
+use receiving::StreamReceiver;
+use sending::{MessageSender, keep_last_responses};
+use serving::{ServingPhase, ServedConnection};
 use snapshots::SnapshotSender;
 
-pub use config::{Config, Timeouts};
-pub use counts::{Counts, Transfers};
-pub use effects::{CallFailed, ConnectionId, DialFailed, Effect, PeerRequest, QueryId, SnapshotEvent};
-pub use events::{PeerEvent, Probe};
-pub use members::{Contact, LockRules, PeerCapabilities};
+pub use config::{PeerConfig, PeerTimeouts};
+pub use counts::{PeerCounts, TransferCounts};
+pub use effects::{CallFailed, ConnectionId, DialFailed, PeerEffect, PeerRequest, QueryId, SnapshotEvent};
+pub use events::{PeerEvent, ProbeResponse};
+pub use members::{MemberContact, LockRules, PeerCapabilities};
 pub use queries::PeerQuery;
-pub use responses::{LeaseLeft, PeerResponse, Reply};
+pub use responses::{LeaseLeft, PeerResponse, PeerReply};
 
 /// All links of a member to the others.
 #[derive(Debug)]
-pub struct Peers {
-    core: Core,
+pub struct PeerTransport {
+    core: PeerState,
     /// Sends Raft messages, on streams or as POSTs.
-    sender: Sender,
+    sender: MessageSender,
     /// Requests and reads the peers' streams.
-    receiver: Receiver,
+    receiver: StreamReceiver,
     /// Sends the node's queries.
     requester: PeerQueryClient,
     /// Measures round trips, and compares clocks.
-    prober: Prober,
+    prober: PeerProber,
     /// Sends snapshots. The state of an incoming snapshot is in `served`.
     snapshots: SnapshotSender,
     /// Serves the POSTs, queries and snapshots on each accepted connection.
-    served: BTreeMap<ConnectionId, Serving>,
+    served: BTreeMap<ConnectionId, ServedConnection>,
     pauses: PauseDetector,
 }
 
 /// The length of the longest queue of each kind.
 #[cfg(any(test, feature = "testing"))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Queues {
+pub struct PeerQueues {
     /// Bytes that wait to be written to a connection.
     pub output_bytes: usize,
     /// Number of POSTs to a member that wait for a connection.
@@ -126,21 +126,21 @@ pub struct Queues {
     pub dropped: u64,
 }
 
-impl Peers {
-    /// Starts without members. [`Peers::set_members`] adds them.
-    pub fn new(config: Config) -> Peers {
-        Peers {
-            core: Core {
-                members: Members::new(config.member),
+impl PeerTransport {
+    /// Starts without members. [`PeerTransport::set_members`] adds them.
+    pub fn new(config: PeerConfig) -> PeerTransport {
+        PeerTransport {
+            core: PeerState {
+                members: PeerTable::new(config.member),
                 config,
-                connections: Connections::default(),
+                connections: PeerConnections::default(),
                 effects: VecDeque::new(),
                 next_timeout: Monotonic(u64::MAX),
             },
-            sender: Sender::new(STREAM_BYTES_MAX),
-            receiver: Receiver::default(),
+            sender: MessageSender::new(STREAM_BYTES_MAX),
+            receiver: StreamReceiver::default(),
             requester: PeerQueryClient::default(),
-            prober: Prober::default(),
+            prober: PeerProber::default(),
             snapshots: SnapshotSender::default(),
             served: BTreeMap::new(),
             pauses: PauseDetector::default(),
@@ -149,7 +149,7 @@ impl Peers {
 
     /// Sets the current members of the cluster and all members that it has ever removed. `members` may include
     /// this member. Opens connections to new members, and closes those to members that have left.
-    pub fn set_members(&mut self, now: Monotonic, members: &[Contact], removed: &[MemberId]) {
+    pub fn set_members(&mut self, now: Monotonic, members: &[MemberContact], removed: &[MemberId]) {
         for id in self.core.members.retain(members, removed) {
             self.sender.forget(id);
             self.receiver.forget(id);
@@ -168,13 +168,13 @@ impl Peers {
 
     /// Adds a peer that the log does not list yet, so that it can be replied to at the given URLs. Known peers are
     /// not changed.
-    pub fn add_remote(&mut self, remote: &Contact) {
+    pub fn add_remote(&mut self, remote: &MemberContact) {
         self.core.members.add_remote(remote);
     }
 
     /// Adds a peer that was reported to this member while it joins. Its streams are requested before the log lists
     /// it, so joining works even if the peers cannot connect to this member.
-    pub fn add_reported(&mut self, reported: &Contact) {
+    pub fn add_reported(&mut self, reported: &MemberContact) {
         self.add_remote(reported);
         if self.core.members.known.contains_key(&reported.id) {
             self.receiver.want(Monotonic::default(), reported.id);
@@ -182,7 +182,7 @@ impl Peers {
         }
     }
 
-    /// Returns true if [`Peers::connected_since`] or [`Peers::capabilities`] may have changed since the last call.
+    /// Returns true if [`PeerTransport::connected_since`] or [`PeerTransport::capabilities`] may have changed since the last call.
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.core.members.has_changed)
     }
@@ -209,7 +209,7 @@ impl Peers {
 
     /// Returns the counters of each member that this one has ever known, and whether the member is connected
     /// now.
-    pub fn counts(&self) -> impl Iterator<Item = (MemberId, &Counts, bool)> {
+    pub fn counts(&self) -> impl Iterator<Item = (MemberId, &PeerCounts, bool)> {
         self.core.members.counts.iter().map(|(id, counts)| (*id, counts, self.connected_since(*id).is_some()))
     }
 
@@ -221,12 +221,12 @@ impl Peers {
 
     /// Compares a peer's clock with `own`, this member's Unix time. As in etcd, only the member that is ahead
     /// reports a difference.
-    pub fn compare_clock(&mut self, now: Monotonic, probe: Probe, own: Duration) {
+    pub fn compare_clock(&mut self, now: Monotonic, probe: ProbeResponse, own: Duration) {
         self.prober.compare_clock(&mut self.core, now, probe, own);
     }
 
     /// Sends the messages of one Raft step. Messages that cannot be sent are dropped, and the loss is reported.
-    /// Snapshots are sent with [`Peers::send_snapshot`].
+    /// Snapshots are sent with [`PeerTransport::send_snapshot`].
     pub fn send(&mut self, now: Monotonic, mut messages: Vec<Message>) {
         keep_last_responses(&mut messages);
         for message in messages {
@@ -240,7 +240,7 @@ impl Peers {
         self.sender.forwarding_budget(&self.core, to)
     }
 
-    /// Sends a query to a peer. Exactly one [`Effect::Responded`] follows.
+    /// Sends a query to a peer. Exactly one [`PeerEffect::Responded`] follows.
     pub fn send_request(&mut self, now: Monotonic, to: MemberId, query: PeerQuery) -> QueryId {
         self.requester.send_request(&mut self.core, now, to, query)
     }
@@ -251,7 +251,7 @@ impl Peers {
         self.close(now, self.requester.connections_to_leaders());
     }
 
-    /// Responds to an [`Effect::Requested`]. Responses on a connection are sent in request order. Does nothing if
+    /// Responds to an [`PeerEffect::Requested`]. Responses on a connection are sent in request order. Does nothing if
     /// the connection has ended.
     pub fn respond(&mut self, now: Monotonic, request: PeerRequest, response: &PeerResponse) {
         let Some(serving) = self.served.get_mut(&request.connection) else { return };
@@ -280,7 +280,7 @@ impl Peers {
     /// Notes that this many bytes of a snapshot were written to disk. The transfer continues once all bytes
     /// that the node was given are written.
     pub fn handle_snapshot_kept(&mut self, now: Monotonic, connection: ConnectionId, bytes: usize) {
-        if let Some(Serving { phase: Phase::Snapshot(incoming), .. }) = self.served.get_mut(&connection) {
+        if let Some(ServedConnection { phase: ServingPhase::Snapshot(incoming), .. }) = self.served.get_mut(&connection) {
             incoming.handle_kept(&mut self.core, now, bytes);
         }
     }
@@ -299,8 +299,8 @@ impl Peers {
 
     /// Handles an accepted connection.
     pub fn handle_accepted(&mut self, now: Monotonic) -> ConnectionId {
-        let connection = self.core.connections.insert(now, Role::Serving, String::new());
-        self.served.insert(connection, Serving::new(connection));
+        let connection = self.core.connections.insert(now, ConnectionRole::Serving, String::new());
+        self.served.insert(connection, ServedConnection::new(connection));
         let all = &self.core.connections.all;
         if all.values().filter(|state| state.url.is_empty()).count() > ACCEPTED_MAX {
             let idle = self.served.iter().filter(|(_, serving)| serving.is_idle()).map(|(id, _)| *id);
@@ -318,10 +318,10 @@ impl Peers {
         if let Some(peer) = state.member().and_then(|to| self.core.members.known.get_mut(&to)) {
             peer.urls.handle_listener(&state.url);
         }
-        let Role::Calling(call) = &mut state.role else { return };
+        let ConnectionRole::Calling(call) = &mut state.role else { return };
         // Exclude the round trips of the handshake, of which TLS has several.
         call.began_at = now;
-        if let Call { to, purpose: Purpose::Query(kind), .. } = *call {
+        if let PeerCall { to, purpose: CallPurpose::Query(kind), .. } = *call {
             self.requester.begin(&mut self.core, now, connection, PoolId { to, kind });
         }
     }
@@ -331,11 +331,11 @@ impl Peers {
         self.end(now, connection, why);
     }
 
-    /// Reports that the last [`Effect::Write`] of this connection is done.
+    /// Reports that the last [`PeerEffect::Write`] of this connection is done.
     pub fn handle_written(&mut self, now: Monotonic, connection: ConnectionId) {
         let Some(state) = self.core.connections.try_touch(connection) else { return };
         state.output.handle_written();
-        if let Role::Calling(Call { purpose: Purpose::Snapshot, until, .. }) = &mut state.role {
+        if let ConnectionRole::Calling(PeerCall { purpose: CallPurpose::Snapshot, until, .. }) = &mut state.role {
             *until = now + snapshots::STALLED;
         }
     }
@@ -349,13 +349,13 @@ impl Peers {
             core.members.count(from, |counts| counts.received_bytes += bytes.len() as u64);
         }
         let next = match state.role {
-            Role::Serving => {
+            ConnectionRole::Serving => {
                 self.served.get_mut(&connection).expect("it is served").receive(core, now, bytes)
             }
-            Role::Receiving(stream) => self.receiver.receive(core, now, stream, bytes),
-            Role::Calling(_) => self.receive_replies(now, connection, bytes),
+            ConnectionRole::Receiving(stream) => self.receiver.receive(core, now, stream, bytes),
+            ConnectionRole::Calling(_) => self.receive_replies(now, connection, bytes),
             // The receiver of a stream sends no data.
-            Role::Sending(_) => Next::Keep,
+            ConnectionRole::Sending(_) => AfterInput::Keep,
         };
         self.proceed(now, connection, next);
     }
@@ -366,7 +366,7 @@ impl Peers {
     }
 
     /// Returns the next effect to carry out, or `None` if there is nothing to do until something happens.
-    pub fn poll_effect(&mut self, now: Monotonic) -> Option<Effect> {
+    pub fn poll_effect(&mut self, now: Monotonic) -> Option<PeerEffect> {
         while self.core.effects.is_empty() {
             let connection = self.core.connections.touched.pop_first()?;
             self.settle(now, connection);
@@ -374,7 +374,7 @@ impl Peers {
         self.core.effects.pop_front()
     }
 
-    /// Returns when [`Peers::handle_timeout`] has to be called at the latest. It may be called at any time.
+    /// Returns when [`PeerTransport::handle_timeout`] has to be called at the latest. It may be called at any time.
     pub fn next_timeout(&self) -> Monotonic {
         self.core.next_timeout
     }
@@ -389,10 +389,10 @@ impl Peers {
         self.core.next_timeout = Monotonic(u64::MAX);
         for connection in self.core.connections.select(|_| true) {
             let Some(at) = self.due_at(connection) else { continue };
-            let Connection { role, output, .. } = &self.core.connections.all[&connection];
+            let PeerConnection { role, output, .. } = &self.core.connections.all[&connection];
             match *role {
                 _ if at > now => self.core.wake(at),
-                Role::Sending(stream) if output.busy_since.is_none() => {
+                ConnectionRole::Sending(stream) if output.busy_since.is_none() => {
                     self.sender.send_heartbeat(&mut self.core, stream);
                 }
                 _ => self.close(now, [connection]),
@@ -404,15 +404,15 @@ impl Peers {
 
     /// Returns the queue lengths, for the bounded-memory checker.
     #[cfg(any(test, feature = "testing"))]
-    pub fn queues(&self) -> Queues {
+    pub fn queues(&self) -> PeerQueues {
         let connections = || self.core.connections.all.values();
-        let opened: Vec<_> = connections().filter(|one| !one.is_open).map(Connection::member).collect();
+        let opened: Vec<_> = connections().filter(|one| !one.is_open).map(PeerConnection::member).collect();
         let attempts = |to| opened.iter().filter(|other| *other == to).count();
         let unkept = self.served.values().map(|serving| match &serving.phase {
-            Phase::Snapshot(incoming) if !incoming.is_complete() => incoming.unkept_bytes,
+            ServingPhase::Snapshot(incoming) if !incoming.is_complete() => incoming.unkept_bytes,
             _ => 0,
         });
-        Queues {
+        PeerQueues {
             output_bytes: connections().map(|one| one.output.waiting_bytes()).max().unwrap_or(0),
             posts: self.core.members.known.keys().map(|to| self.sender.waiting_posts(*to)).max().unwrap_or(0),
             snapshot_bytes: unkept.max().unwrap_or(0),
@@ -428,32 +428,32 @@ impl Peers {
     }
 
     /// Passes each complete response to the component that sent the request.
-    fn receive_replies(&mut self, now: Monotonic, connection: ConnectionId, bytes: &[u8]) -> Next {
+    fn receive_replies(&mut self, now: Monotonic, connection: ConnectionId, bytes: &[u8]) -> AfterInput {
         let core = &mut self.core;
         core.connections.touch(connection).call().input.extend_from_slice(bytes);
         loop {
             let state = core.connections.touch(connection);
-            let Ok(done) = state.call().next(now, connection) else { return Next::Close };
-            let Some(done) = done else { return Next::Keep };
+            let Ok(done) = state.call().next(now, connection) else { return AfterInput::Close };
+            let Some(done) = done else { return AfterInput::Keep };
             state.is_outstanding = false;
             let next = match state.call().purpose {
-                Purpose::Post => self.sender.handle_reply(core, now, &done),
-                Purpose::Probe => Prober::handle_reply(core, &done),
-                Purpose::Snapshot => self.snapshots.handle_reply(core, &done),
-                Purpose::Query(kind) => self.requester.handle_reply(core, now, kind, done),
+                CallPurpose::Post => self.sender.handle_reply(core, now, &done),
+                CallPurpose::Probe => PeerProber::handle_reply(core, &done),
+                CallPurpose::Snapshot => self.snapshots.handle_reply(core, &done),
+                CallPurpose::Query(kind) => self.requester.handle_reply(core, now, kind, done),
             };
-            if !matches!(next, Next::Keep) {
+            if !matches!(next, AfterInput::Keep) {
                 return next;
             }
         }
     }
 
     /// Carries out a component's decision about a connection.
-    fn proceed(&mut self, now: Monotonic, connection: ConnectionId, next: Next) {
+    fn proceed(&mut self, now: Monotonic, connection: ConnectionId, next: AfterInput) {
         match next {
-            Next::Keep => {}
-            Next::Close => self.close(now, [connection]),
-            Next::Send(stream) => {
+            AfterInput::Keep => {}
+            AfterInput::Close => self.close(now, [connection]),
+            AfterInput::Send(stream) => {
                 let older = self.sender.connection(stream);
                 self.served.remove(&connection);
                 self.sender.begin_stream(&mut self.core, connection, stream);
@@ -466,7 +466,7 @@ impl Peers {
     fn close(&mut self, now: Monotonic, connections: impl IntoIterator<Item = ConnectionId>) {
         for connection in connections {
             self.end(now, connection, DialFailed::Other);
-            self.core.effects.push_back(Effect::Close(connection));
+            self.core.effects.push_back(PeerEffect::Close(connection));
         }
     }
 
@@ -482,34 +482,34 @@ impl Peers {
             core.report_if_gone(member);
         }
         match state.role {
-            Role::Serving => {
+            ConnectionRole::Serving => {
                 let serving = self.served.remove(&connection).expect("it was served");
-                if let Phase::Snapshot(incoming) = serving.phase {
+                if let ServingPhase::Snapshot(incoming) = serving.phase {
                     incoming.end(core, now, false);
                 }
             }
-            Role::Sending(stream) => self.sender.end_stream(core, connection, stream),
-            Role::Receiving(stream) => self.receiver.end(core, now, stream),
-            Role::Calling(Call { to, purpose, .. }) => match purpose {
-                Purpose::Post => self.sender.end_post(core, connection, to),
-                Purpose::Query(kind) => self.requester.end(core, connection, PoolId { to, kind }, why),
-                Purpose::Snapshot if state.is_outstanding => self.snapshots.handle_lost(core, to, why),
-                Purpose::Snapshot | Purpose::Probe => {}
+            ConnectionRole::Sending(stream) => self.sender.end_stream(core, connection, stream),
+            ConnectionRole::Receiving(stream) => self.receiver.end(core, now, stream),
+            ConnectionRole::Calling(PeerCall { to, purpose, .. }) => match purpose {
+                CallPurpose::Post => self.sender.end_post(core, connection, to),
+                CallPurpose::Query(kind) => self.requester.end(core, connection, PoolId { to, kind }, why),
+                CallPurpose::Snapshot if state.is_outstanding => self.snapshots.handle_lost(core, to, why),
+                CallPurpose::Snapshot | CallPurpose::Probe => {}
             },
         }
     }
 
     /// Flushes a connection's output after an event on it, and schedules its next deadline.
     fn settle(&mut self, now: Monotonic, connection: ConnectionId) {
-        let Core { connections, members, effects, .. } = &mut self.core;
+        let PeerState { connections, members, effects, .. } = &mut self.core;
         let Some(state) = connections.all.get_mut(&connection) else { return };
         if let Some(pieces) = state.output.poll(now) {
             if let Some(counts) = state.member().and_then(|to| members.counts.get_mut(&to)) {
                 counts.sent_bytes += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
             }
-            effects.push_back(Effect::Write { connection, pieces });
+            effects.push_back(PeerEffect::Write { connection, pieces });
         }
-        if let Role::Calling(Call { to, purpose: Purpose::Snapshot, .. }) = state.role
+        if let ConnectionRole::Calling(PeerCall { to, purpose: CallPurpose::Snapshot, .. }) = state.role
             && state.output.waiting_bytes() == 0
         {
             effects.extend(self.snapshots.want_part(to));

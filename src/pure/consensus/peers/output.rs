@@ -5,7 +5,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 
-use crate::peer_wire::Sink;
+use crate::peer_wire::ByteSink;
 use etchd_stdx::limits::peers::WRITE_BYTES_MAX;
 use etchd_stdx::limits::shard::SEND_PIECES_MAX;
 use etchd_stdx::time::Monotonic;
@@ -15,7 +15,7 @@ const SHARED_BYTES_MIN: usize = 4 << 10;
 
 /// The bytes that remain to be written. The driver has one write in flight at a time.
 #[derive(Debug, Default)]
-pub(super) struct Output {
+pub(super) struct OutputBuffer {
     /// The pieces from which the next writes are cut.
     pieces: VecDeque<Bytes>,
     /// The bytes that follow `pieces`, except for large payloads.
@@ -30,7 +30,7 @@ pub(super) struct Output {
     pub(super) written_at: Monotonic,
 }
 
-impl Sink for Output {
+impl ByteSink for OutputBuffer {
     fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.copied
     }
@@ -44,10 +44,10 @@ impl Sink for Output {
     }
 }
 
-impl Output {
+impl OutputBuffer {
     /// Creates an output that is ready for its first write.
-    pub(super) fn open(now: Monotonic) -> Output {
-        Output { written_at: now, ..Output::default() }
+    pub(super) fn open(now: Monotonic) -> OutputBuffer {
+        OutputBuffer { written_at: now, ..OutputBuffer::default() }
     }
 
     /// Returns the number of bytes that the driver has not taken yet.
@@ -57,7 +57,7 @@ impl Output {
 
     /// Appends what `append` writes, as a chunk (RFC 9112, section 7.1). The size is known only afterwards,
     /// so it has a fixed number of digits.
-    pub(super) fn put_chunk(&mut self, append: impl FnOnce(&mut Output)) {
+    pub(super) fn put_chunk(&mut self, append: impl FnOnce(&mut OutputBuffer)) {
         let size_at = self.copied.len();
         self.copied.extend_from_slice(b"00000000\r\n");
         let before = self.waiting_bytes();
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn long_payloads_are_not_copied_and_writes_are_bounded() {
-        let mut output = Output::open(Monotonic(0));
+        let mut output = OutputBuffer::open(Monotonic(0));
         let mut expected = Vec::new();
         let mut long = Vec::new();
         for (nth, length) in

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::calls::{Completed, Purpose};
-use super::connections::Next;
-use super::core::Core;
-use super::effects::Effect;
-use super::events::{PeerEvent, Probe};
+use super::calls::{CompletedCall, CallPurpose};
+use super::connections::AfterInput;
+use super::core::PeerState;
+use super::effects::PeerEffect;
+use super::events::{PeerEvent, ProbeResponse};
 use super::queries::PeerQuery;
 use super::responses::read_clock;
 use crate::raft::MemberId;
@@ -20,13 +20,13 @@ const CLOCK_DRIFT_MILLISECONDS_MAX: u64 = 1_000;
 const CLOCK_WARNING_SECONDS: u64 = 30;
 
 #[derive(Debug, Default)]
-pub(super) struct Prober {
+pub(super) struct PeerProber {
     probe_at: BTreeMap<MemberId, Monotonic>,
     /// A member's clock is not reported again before this time.
     warn_at: BTreeMap<MemberId, Monotonic>,
 }
 
-impl Prober {
+impl PeerProber {
     pub(super) fn add(&mut self, now: Monotonic, member: MemberId) {
         self.probe_at.insert(member, now + Duration::from_secs(PROBE_SECONDS));
     }
@@ -36,11 +36,11 @@ impl Prober {
         self.warn_at.remove(&member);
     }
 
-    pub(super) fn handle_timeout(&mut self, core: &mut Core, now: Monotonic) {
+    pub(super) fn handle_timeout(&mut self, core: &mut PeerState, now: Monotonic) {
         for (&member, at) in &mut self.probe_at {
             if *at <= now {
                 *at = now + Duration::from_secs(PROBE_SECONDS);
-                let connection = core.dial_call(now, member, Purpose::Probe);
+                let connection = core.dial_call(now, member, CallPurpose::Probe);
                 core.request(connection, &PeerQuery::Clock.http_request());
                 if core.members.known[&member].reported.is_none() {
                     // Members that start together have found each other by now.
@@ -51,15 +51,15 @@ impl Prober {
         }
     }
 
-    pub(super) fn handle_reply(core: &mut Core, done: &Completed) -> Next {
+    pub(super) fn handle_reply(core: &mut PeerState, done: &CompletedCall) -> AfterInput {
         core.members.count(done.to, |counts| counts.round_trip_seconds.observe_duration(done.took));
         if let Some(clock) = read_clock(&done.reply.body) {
-            core.effects.push_back(Effect::Probed(Probe { member: done.to, clock, round_trip: done.took }));
+            core.effects.push_back(PeerEffect::Probed(ProbeResponse { member: done.to, clock, round_trip: done.took }));
         }
-        Next::Close
+        AfterInput::Close
     }
 
-    pub(super) fn compare_clock(&mut self, core: &mut Core, now: Monotonic, probe: Probe, own: Duration) {
+    pub(super) fn compare_clock(&mut self, core: &mut PeerState, now: Monotonic, probe: ProbeResponse, own: Duration) {
         let behind = own.saturating_sub(probe.clock);
         // The response may have been in flight for nearly the whole round trip.
         if behind > probe.round_trip + Duration::from_millis(CLOCK_DRIFT_MILLISECONDS_MAX)

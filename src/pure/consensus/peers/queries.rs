@@ -2,10 +2,10 @@
 
 use serde_json::Value as Json;
 
-use super::http::{HttpRequest, Response};
+use super::http::{HttpRequest, PeerHttpResponse};
 use crate::raft::MemberId;
 use etchd_protocol::wire::protobuf::{
-    DecodeError, Reader, Value, int_field_len, put_int_field, put_message_head, put_uint_field,
+    DecodeError, FieldReader, FieldValue, int_field_len, put_int_field, put_message_head, put_uint_field,
     uint_field_len,
 };
 use etchd_stdx::types::{LeaseId, Revision};
@@ -47,7 +47,7 @@ pub enum PeerQuery {
 
 /// A class of queries that may share a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(super) enum QueryClass {
     Renewal,
     TimeToLive,
     /// The remaining time of a lease together with its keys, which can be many.
@@ -58,15 +58,15 @@ pub(super) enum Kind {
     Fact,
 }
 
-impl Kind {
+impl QueryClass {
     /// True if the next query may be sent and read before this one's response, which is small and fast.
     pub(super) fn is_pipelined(self) -> bool {
-        matches!(self, Kind::Renewal | Kind::TimeToLive)
+        matches!(self, QueryClass::Renewal | QueryClass::TimeToLive)
     }
 
     /// True if only the leader can serve it.
     pub(super) fn is_for_leader(self) -> bool {
-        !matches!(self, Kind::Hash | Kind::Fact)
+        !matches!(self, QueryClass::Hash | QueryClass::Fact)
     }
 }
 
@@ -83,13 +83,13 @@ impl QueryKind {
     ///
     /// # Errors
     /// The response with which etcd rejects a malformed body.
-    pub(super) fn read(self, body: &[u8]) -> Result<PeerQuery, Response> {
+    pub(super) fn read(self, body: &[u8]) -> Result<PeerQuery, PeerHttpResponse> {
         let query = match self {
             QueryKind::HashKv => hash_kv(body),
             QueryKind::RenewLease => lease(body).map(|requested| PeerQuery::RenewLease(requested.id)).ok(),
             QueryKind::LeaseTimeToLive => lease_time_to_live(body).ok(),
         };
-        query.ok_or_else(|| Response::error(400, "error unmarshalling request"))
+        query.ok_or_else(|| PeerHttpResponse::error(400, "error unmarshalling request"))
     }
 }
 
@@ -108,11 +108,11 @@ struct LeaseRequest {
 
 fn lease(message: &[u8]) -> Result<LeaseRequest, DecodeError> {
     let mut requested = LeaseRequest::default();
-    let mut reader = Reader::new(message);
+    let mut reader = FieldReader::new(message);
     while let Some(field) = reader.next()? {
         match (field.number, field.value) {
-            (1, Value::Varint(id)) => requested.id = id.cast_signed(),
-            (2, Value::Varint(keys)) => requested.with_keys = keys != 0,
+            (1, FieldValue::Varint(id)) => requested.id = id.cast_signed(),
+            (2, FieldValue::Varint(keys)) => requested.with_keys = keys != 0,
             _ => {}
         }
     }
@@ -120,10 +120,10 @@ fn lease(message: &[u8]) -> Result<LeaseRequest, DecodeError> {
 }
 
 fn lease_time_to_live(message: &[u8]) -> Result<PeerQuery, DecodeError> {
-    let mut reader = Reader::new(message);
+    let mut reader = FieldReader::new(message);
     let mut requested = LeaseRequest::default();
     while let Some(field) = reader.next()? {
-        if let (1, Value::Bytes(request)) = (field.number, field.value) {
+        if let (1, FieldValue::Bytes(request)) = (field.number, field.value) {
             requested = lease(request)?;
         }
     }
@@ -131,15 +131,15 @@ fn lease_time_to_live(message: &[u8]) -> Result<PeerQuery, DecodeError> {
 }
 
 impl PeerQuery {
-    pub(super) fn kind(&self) -> Kind {
+    pub(super) fn kind(&self) -> QueryClass {
         match self {
-            PeerQuery::RenewLease(_) => Kind::Renewal,
-            PeerQuery::LeaseTimeToLive { with_keys: false, .. } => Kind::TimeToLive,
-            PeerQuery::LeaseTimeToLive { with_keys: true, .. } => Kind::LeaseKeys,
-            PeerQuery::Promote { .. } => Kind::Promotion,
-            PeerQuery::HashKv { .. } => Kind::Hash,
+            PeerQuery::RenewLease(_) => QueryClass::Renewal,
+            PeerQuery::LeaseTimeToLive { with_keys: false, .. } => QueryClass::TimeToLive,
+            PeerQuery::LeaseTimeToLive { with_keys: true, .. } => QueryClass::LeaseKeys,
+            PeerQuery::Promote { .. } => QueryClass::Promotion,
+            PeerQuery::HashKv { .. } => QueryClass::Hash,
             PeerQuery::Clock | PeerQuery::Members | PeerQuery::Versions | PeerQuery::IsDowngradeEnabled => {
-                Kind::Fact
+                QueryClass::Fact
             }
         }
     }

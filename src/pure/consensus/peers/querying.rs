@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::calls::{Completed, Purpose};
-use super::connections::Next;
-use super::core::Core;
-use super::effects::{CallFailed, ConnectionId, DialFailed, Effect, QueryId};
-use super::queries::{Kind, PeerQuery};
+use super::calls::{CompletedCall, CallPurpose};
+use super::connections::AfterInput;
+use super::core::PeerState;
+use super::effects::{CallFailed, ConnectionId, DialFailed, PeerEffect, QueryId};
+use super::queries::{QueryClass, PeerQuery};
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::{
     CALL_IDLE_SECONDS, PIPELINED_MAX, QUERY_CONNECTIONS_MAX, REDIAL_MILLISECONDS,
@@ -24,30 +24,30 @@ const PIPELINED_BUSY: usize = 8;
 /// Sends the node's queries, and reports exactly one result for each.
 #[derive(Debug, Default)]
 pub(super) struct PeerQueryClient {
-    pub(super) pools: BTreeMap<PoolId, Pool>,
+    pub(super) pools: BTreeMap<PoolId, QueryPool>,
     last_id: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PoolId {
     pub(super) to: MemberId,
-    pub(super) kind: Kind,
+    pub(super) kind: QueryClass,
 }
 
 /// The connections for one kind of query to one peer. A pool exists as long as it has a connection.
 #[derive(Debug, Default)]
-pub(super) struct Pool {
+pub(super) struct QueryPool {
     /// The open connections, each with its in-flight queries in order.
     open: BTreeMap<ConnectionId, VecDeque<QueryId>>,
     opening: Option<ConnectionId>,
     /// No further connection is opened before this time.
     dial_at: Monotonic,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<WaitingQuery>,
 }
 
 /// A query for which no connection has capacity.
 #[derive(Debug)]
-struct Waiting {
+struct WaitingQuery {
     id: QueryId,
     query: PeerQuery,
     given_up_at: Monotonic,
@@ -56,7 +56,7 @@ struct Waiting {
 impl PeerQueryClient {
     pub(super) fn send_request(
         &mut self,
-        core: &mut Core,
+        core: &mut PeerState,
         now: Monotonic,
         to: MemberId,
         query: PeerQuery,
@@ -66,7 +66,7 @@ impl PeerQueryClient {
         if core.members.known.contains_key(&to) {
             let key = PoolId { to, kind: query.kind() };
             let pool = self.pools.entry(key).or_default();
-            pool.waiting.push_back(Waiting { id, query, given_up_at: now + core.config.call_timeout() });
+            pool.waiting.push_back(WaitingQuery { id, query, given_up_at: now + core.config.call_timeout() });
             pool.send(core, now, key);
         } else {
             fail(core, [id], CallFailed::Lost);
@@ -81,7 +81,7 @@ impl PeerQueryClient {
     }
 
     /// Handles a query connection that has just opened.
-    pub(super) fn begin(&mut self, core: &mut Core, now: Monotonic, connection: ConnectionId, key: PoolId) {
+    pub(super) fn begin(&mut self, core: &mut PeerState, now: Monotonic, connection: ConnectionId, key: PoolId) {
         let pool = self.pools.get_mut(&key).expect("it has a connection");
         pool.opening = None;
         pool.open.insert(connection, VecDeque::new());
@@ -91,26 +91,26 @@ impl PeerQueryClient {
 
     pub(super) fn handle_reply(
         &mut self,
-        core: &mut Core,
+        core: &mut PeerState,
         now: Monotonic,
-        kind: Kind,
-        done: Completed,
-    ) -> Next {
+        kind: QueryClass,
+        done: CompletedCall,
+    ) -> AfterInput {
         let key = PoolId { to: done.to, kind };
         let pool = self.pools.get_mut(&key).expect("it has a connection");
-        let Some(requested) = pool.open.get_mut(&done.connection) else { return Next::Close };
-        let Some(query) = requested.pop_front() else { return Next::Close };
-        core.effects.push_back(Effect::Responded { query, reply: Ok(done.reply) });
+        let Some(requested) = pool.open.get_mut(&done.connection) else { return AfterInput::Close };
+        let Some(query) = requested.pop_front() else { return AfterInput::Close };
+        core.effects.push_back(PeerEffect::Responded { query, reply: Ok(done.reply) });
         if !done.keeps_connection {
-            return Next::Close;
+            return AfterInput::Close;
         }
         expect_response(core, now, done.connection, (!requested.is_empty()).then_some(kind));
         pool.send(core, now, key);
-        Next::Keep
+        AfterInput::Keep
     }
 
     /// Handles the end of a query connection. If it was the pool's last, the waiting queries fail too.
-    pub(super) fn end(&mut self, core: &mut Core, connection: ConnectionId, key: PoolId, why: DialFailed) {
+    pub(super) fn end(&mut self, core: &mut PeerState, connection: ConnectionId, key: PoolId, why: DialFailed) {
         let pool = self.pools.get_mut(&key).expect("it has a connection");
         pool.opening.take_if(|opening| *opening == connection);
         let mut lost = pool.open.remove(&connection).unwrap_or_default();
@@ -130,9 +130,9 @@ impl PeerQueryClient {
     }
 }
 
-impl Pool {
+impl QueryPool {
     /// Sends the waiting queries on the least loaded connections, and opens another one if all are busy.
-    fn send(&mut self, core: &mut Core, now: Monotonic, PoolId { to, kind }: PoolId) {
+    fn send(&mut self, core: &mut PeerState, now: Monotonic, PoolId { to, kind }: PoolId) {
         let busy = if kind.is_pipelined() { PIPELINED_BUSY } else { 1 };
         let most = if kind.is_pipelined() { PIPELINED_MAX } else { 1 };
         while let Some(first) = self.waiting.front() {
@@ -144,7 +144,7 @@ impl Pool {
             let may_grow = self.opening.is_none() && self.open.len() < QUERY_CONNECTIONS_MAX;
             if may_grow && self.dial_at <= now && self.open.values().all(|requested| requested.len() >= busy)
             {
-                self.opening = Some(core.dial_call(now, to, Purpose::Query(kind)));
+                self.opening = Some(core.dial_call(now, to, CallPurpose::Query(kind)));
                 self.dial_at = now + Duration::from_millis(REDIAL_MILLISECONDS);
             }
             let free = self.open.iter_mut().filter(|(_, requested)| requested.len() < most);
@@ -162,7 +162,7 @@ impl Pool {
 }
 
 /// Sets a connection's timeout. `awaited` is the kind of its in-flight queries, if it has any.
-fn expect_response(core: &mut Core, now: Monotonic, connection: ConnectionId, awaited: Option<Kind>) {
+fn expect_response(core: &mut PeerState, now: Monotonic, connection: ConnectionId, awaited: Option<QueryClass>) {
     let timeout = match awaited {
         None => Duration::from_secs(CALL_IDLE_SECONDS),
         // Short enough that a keepalive can still be retried on another connection.
@@ -172,6 +172,6 @@ fn expect_response(core: &mut Core, now: Monotonic, connection: ConnectionId, aw
     core.connections.touch(connection).call().until = now + timeout;
 }
 
-fn fail(core: &mut Core, queries: impl IntoIterator<Item = QueryId>, why: CallFailed) {
-    core.effects.extend(queries.into_iter().map(|query| Effect::Responded { query, reply: Err(why) }));
+fn fail(core: &mut PeerState, queries: impl IntoIterator<Item = QueryId>, why: CallFailed) {
+    core.effects.extend(queries.into_iter().map(|query| PeerEffect::Responded { query, reply: Err(why) }));
 }

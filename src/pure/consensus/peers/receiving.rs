@@ -4,40 +4,40 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::Duration;
 
 use super::config::RELEASE;
-use super::connections::{Next, Role, StreamId};
-use super::core::Core;
-use super::effects::{ConnectionId, Effect};
+use super::connections::{AfterInput, ConnectionRole, StreamId};
+use super::core::PeerState;
+use super::effects::{ConnectionId, PeerEffect};
 use super::events::PeerEvent;
 use super::http::{HttpRequest, cluster_of};
 use super::members::{LockRules, PeerCapabilities};
-use crate::peer_wire::{Channel, Decoder};
+use crate::peer_wire::{StreamKind, StreamDecoder};
 use crate::raft::{MemberId, Message};
-use etchd_protocol::wire::http1::{Body, Response, take_response};
+use etchd_protocol::wire::http1::{BodyFraming, ResponseHead, take_response};
 use etchd_stdx::limits::peers::REDIAL_MILLISECONDS;
 use etchd_stdx::time::Monotonic;
 
 /// Keeps two streams open from each peer, except from peers known only by their requests.
 #[derive(Debug, Default)]
-pub(super) struct Receiver {
+pub(super) struct StreamReceiver {
     /// The streams that should be open, each with the earliest time of its next dial.
     wanted: BTreeMap<StreamId, Monotonic>,
     /// The wanted streams that have a connection.
-    streams: BTreeMap<StreamId, Inbound>,
+    streams: BTreeMap<StreamId, InboundStream>,
 }
 
 #[derive(Debug)]
-struct Inbound {
+struct InboundStream {
     connection: ConnectionId,
     input: Vec<u8>,
     /// `None` until the peer has accepted the stream.
-    body: Option<Body>,
-    decoder: Decoder,
+    body: Option<BodyFraming>,
+    decoder: StreamDecoder,
 }
 
-impl Receiver {
+impl StreamReceiver {
     /// Starts requesting a peer's streams at `at`, unless they are already wanted.
     pub(super) fn want(&mut self, at: Monotonic, member: MemberId) {
-        for channel in [Channel::Append, Channel::Message] {
+        for channel in [StreamKind::Append, StreamKind::Message] {
             self.wanted.entry(StreamId { member, channel }).or_insert(at);
         }
     }
@@ -47,21 +47,21 @@ impl Receiver {
     }
 
     /// Dials the missing streams that are due.
-    pub(super) fn handle_timeout(&mut self, core: &mut Core, now: Monotonic) {
+    pub(super) fn handle_timeout(&mut self, core: &mut PeerState, now: Monotonic) {
         for (id, dial_at) in &mut self.wanted {
             match self.streams.entry(*id) {
                 Entry::Occupied(_) => {}
                 Entry::Vacant(_) if *dial_at > now => core.wake(*dial_at),
                 Entry::Vacant(missing) => {
                     *dial_at = now + Duration::from_millis(REDIAL_MILLISECONDS);
-                    missing.insert(Inbound::dial(core, now, *id));
+                    missing.insert(InboundStream::dial(core, now, *id));
                 }
             }
         }
     }
 
     /// Handles the end of a stream from a peer, and schedules a redial.
-    pub(super) fn end(&mut self, core: &mut Core, now: Monotonic, id: StreamId) {
+    pub(super) fn end(&mut self, core: &mut PeerState, now: Monotonic, id: StreamId) {
         self.streams.remove(&id);
         let Some(dial_at) = self.wanted.get(&id) else { return };
         core.wake(*dial_at);
@@ -70,22 +70,22 @@ impl Receiver {
     }
 
     /// Takes the bytes that have arrived on a stream, and passes its messages on.
-    pub(super) fn receive(&mut self, core: &mut Core, now: Monotonic, id: StreamId, bytes: &[u8]) -> Next {
+    pub(super) fn receive(&mut self, core: &mut PeerState, now: Monotonic, id: StreamId, bytes: &[u8]) -> AfterInput {
         let stream = self.streams.get_mut(&id).expect("it has a connection");
         stream.input.extend_from_slice(bytes);
         if stream.body.is_none() {
-            let Ok(response) = take_response(&mut stream.input) else { return Next::Close };
-            let Some((head, body)) = response else { return Next::Keep };
+            let Ok(response) = take_response(&mut stream.input) else { return AfterInput::Close };
+            let Some((head, body)) = response else { return AfterInput::Keep };
             core.connections.touch(stream.connection).is_outstanding = false;
             let cluster = cluster_of(head.field("x-etcd-cluster-id"));
             if let Some(cluster) = cluster.filter(|cluster| *cluster != core.config.cluster) {
                 core.members.note_event(id.member, PeerEvent::OfOtherCluster { member: id.member, cluster });
             }
             if head.status == 410 {
-                core.effects.push_back(Effect::Removed);
+                core.effects.push_back(PeerEffect::Removed);
             }
             if head.status != 200 {
-                return Next::Close;
+                return AfterInput::Close;
             }
             stream.body = Some(body);
             core.members.known.get_mut(&id.member).expect("it has a connection").capabilities =
@@ -93,14 +93,14 @@ impl Receiver {
             core.members.note_streams(now, id.member, true);
         }
         while let Ok(message) = stream.next() {
-            let Some(message) = message else { return Next::Keep };
+            let Some(message) = message else { return AfterInput::Keep };
             core.deliver(message);
         }
-        Next::Close
+        AfterInput::Close
     }
 }
 
-fn capabilities_of(head: &Response) -> PeerCapabilities {
+fn capabilities_of(head: &ResponseHead) -> PeerCapabilities {
     let lock_version = head.field("x-etchd-marks-locks");
     let lock_rules = match lock_version {
         // Version 1 does not recreate deleted keys.
@@ -112,18 +112,18 @@ fn capabilities_of(head: &Response) -> PeerCapabilities {
     PeerCapabilities { lock_rules, avoids_leading, is_same_release, is_etcd: lock_version.is_none() }
 }
 
-impl Inbound {
-    fn dial(core: &mut Core, now: Monotonic, id: StreamId) -> Inbound {
+impl InboundStream {
+    fn dial(core: &mut PeerState, now: Monotonic, id: StreamId) -> InboundStream {
         let name = match id.channel {
-            Channel::Append => "msgapp",
-            Channel::Message => "message",
+            StreamKind::Append => "msgapp",
+            StreamKind::Message => "message",
         };
         let path = format!("/raft/stream/{name}/{:x}", core.config.member.0);
         let request = HttpRequest::new("GET", &path, vec![]).with("X-Raft-To", &format!("{:x}", id.member.0));
-        let connection = core.dial(now, id.member, Role::Receiving(id));
+        let connection = core.dial(now, id.member, ConnectionRole::Receiving(id));
         core.request(connection, &request);
-        let decoder = Decoder::new(id.channel, id.member, core.config.member);
-        Inbound { connection, input: vec![], body: None, decoder }
+        let decoder = StreamDecoder::new(id.channel, id.member, core.config.member);
+        InboundStream { connection, input: vec![], body: None, decoder }
     }
 
     /// Returns the next message, or an error at the end of the stream.

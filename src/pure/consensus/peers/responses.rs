@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use jiff::Timestamp;
 
-use super::http::Response;
+use super::http::PeerHttpResponse;
 use crate::cluster::{Member, context, versions};
 use etchd_protocol::wire::protobuf::{
-    Reader, Value, bytes_field_len, int_field_len, put_bytes_field, put_int_field, put_message_head,
+    FieldReader, FieldValue, bytes_field_len, int_field_len, put_bytes_field, put_int_field, put_message_head,
 };
 use etchd_stdx::time::timestamp;
 use etchd_stdx::types::{LeaseId, Revision};
@@ -63,18 +63,18 @@ pub enum PeerResponse {
 
 impl PeerResponse {
     /// Builds the HTTP response. `version` is this member's.
-    pub(super) fn to_response(&self, version: &str) -> Response {
+    pub(super) fn to_response(&self, version: &str) -> PeerHttpResponse {
         match self {
             PeerResponse::Clock(time) => {
                 let body = format!("{{\"OK\":true,\"Now\":\"{}\"}}\n", rfc3339(*time));
-                Response::ok("text/plain; charset=utf-8", body.into_bytes())
+                PeerHttpResponse::ok("text/plain; charset=utf-8", body.into_bytes())
             }
-            PeerResponse::Members(members) => Response::ok("application/json", listed(members)),
+            PeerResponse::Members(members) => PeerHttpResponse::ok("application/json", listed(members)),
             PeerResponse::ClusterVersion(cluster) => {
-                Response::ok("application/json", versions(version, cluster.as_deref()).into_bytes())
+                PeerHttpResponse::ok("application/json", versions(version, cluster.as_deref()).into_bytes())
             }
             PeerResponse::IsDowngradeEnabled(is_enabled) => {
-                Response::ok("text/plain", is_enabled.to_string().into_bytes())
+                PeerHttpResponse::ok("text/plain", is_enabled.to_string().into_bytes())
             }
             PeerResponse::HashKv { present, hash } => {
                 let mut body = format!("{{\"header\":{{{}}}", number("revision", *present));
@@ -86,20 +86,20 @@ impl PeerResponse {
                     body += if value == 0 { "" } else { "," };
                     body += &number(name, value);
                 }
-                Response::ok("application/json", (body + "}").into_bytes())
+                PeerHttpResponse::ok("application/json", (body + "}").into_bytes())
             }
             PeerResponse::LeaseRenewed { lease, ttl_seconds } => {
                 let mut body = Vec::new();
                 put_int_field(&mut body, 2, *lease);
                 put_int_field(&mut body, 3, *ttl_seconds);
-                Response::ok("application/protobuf", body)
+                PeerHttpResponse::ok("application/protobuf", body)
             }
             PeerResponse::LeaseTimeToLive { lease, ttl_seconds, granted_ttl_seconds, keys } => {
                 let numbers = [(2, *lease), (3, *ttl_seconds), (4, *granted_ttl_seconds)];
-                Response::ok("application/protobuf", time_to_live(numbers, keys))
+                PeerHttpResponse::ok("application/protobuf", time_to_live(numbers, keys))
             }
-            PeerResponse::Failed { status, text } => Response::error(*status, text),
-            PeerResponse::InternalError => Response {
+            PeerResponse::Failed { status, text } => PeerHttpResponse::error(*status, text),
+            PeerResponse::InternalError => PeerHttpResponse {
                 status: 500,
                 fields: vec![("Content-Type", "application/json".into())],
                 body: br#"{"message":"Internal Server Error"}"#.to_vec(),
@@ -110,7 +110,7 @@ impl PeerResponse {
 
 /// A response of another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reply {
+pub struct PeerReply {
     /// The HTTP status.
     pub status: u16,
     /// The cluster that the member belongs to, if the response names it.
@@ -119,7 +119,7 @@ pub struct Reply {
     pub body: Bytes,
 }
 
-impl Reply {
+impl PeerReply {
     /// Returns the peer's version from its response to [`super::PeerQuery::Versions`].
     pub fn server_version(&self) -> Option<String> {
         let versions: serde_json::Value = serde_json::from_slice(&self.body).ok()?;
@@ -155,9 +155,9 @@ impl Reply {
 
     /// Returns the state of a lease on the leader, or `None` if the response is malformed.
     pub fn lease(&self) -> Option<LeaseLeft> {
-        let mut reader = Reader::new(&self.body);
+        let mut reader = FieldReader::new(&self.body);
         while let Some(field) = reader.next().ok()? {
-            if let (1, Value::Bytes(response)) = (field.number, field.value) {
+            if let (1, FieldValue::Bytes(response)) = (field.number, field.value) {
                 return read_lease(response);
             }
         }
@@ -178,13 +178,13 @@ pub struct LeaseLeft {
 
 /// Reads a LeaseTimeToLiveResponse, or a LeaseKeepAliveResponse, which has only the first number.
 fn read_lease(response: &[u8]) -> Option<LeaseLeft> {
-    let mut reader = Reader::new(response);
+    let mut reader = FieldReader::new(response);
     let mut lease = LeaseLeft::default();
     while let Some(field) = reader.next().ok()? {
         match (field.number, field.value) {
-            (3, Value::Varint(value)) => lease.ttl_seconds = value.cast_signed(),
-            (4, Value::Varint(value)) => lease.granted_ttl_seconds = value.cast_signed(),
-            (5, Value::Bytes(key)) => lease.keys.push(Bytes::copy_from_slice(key)),
+            (3, FieldValue::Varint(value)) => lease.ttl_seconds = value.cast_signed(),
+            (4, FieldValue::Varint(value)) => lease.granted_ttl_seconds = value.cast_signed(),
+            (5, FieldValue::Bytes(key)) => lease.keys.push(Bytes::copy_from_slice(key)),
             _ => {}
         }
     }

@@ -3,27 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::calls::{Call, Completed, Purpose};
+use super::calls::{PeerCall, CompletedCall, CallPurpose};
 use super::config::RELEASE;
-use super::connections::{Next, Role, StreamId};
-use super::core::Core;
-use super::effects::{ConnectionId, Effect};
-use super::http::{HttpRequest, Response};
-use crate::peer_wire::{Channel, Encoder, Sink, encode_message, message_len};
+use super::connections::{AfterInput, ConnectionRole, StreamId};
+use super::core::PeerState;
+use super::effects::{ConnectionId, PeerEffect};
+use super::http::{HttpRequest, PeerHttpResponse};
+use crate::peer_wire::{StreamKind, StreamEncoder, ByteSink, encode_message, message_len};
 use crate::raft::{MemberId, Message, MessageKind};
 use etchd_stdx::limits::peers::{CALL_IDLE_SECONDS, FORWARDING_PARTS, POSTS_AT_ONCE, POSTS_WAITING_MAX};
 use etchd_stdx::time::Monotonic;
 
 /// An outbound stream that a peer has requested.
 #[derive(Debug)]
-struct Outbound {
+struct OutboundStream {
     connection: ConnectionId,
-    encoder: Encoder,
+    encoder: StreamEncoder,
 }
 
 /// Messages to a peer that has not requested streams. Each is sent as a POST.
 #[derive(Debug, Default)]
-struct Posts {
+struct PostQueue {
     waiting: VecDeque<Message>,
     /// Number of connections that were opened for these messages.
     open: usize,
@@ -33,18 +33,18 @@ struct Posts {
 
 /// Sends Raft messages on the streams that their receivers have requested, and otherwise as POSTs.
 #[derive(Debug, Default)]
-pub(super) struct Sender {
-    streams: BTreeMap<StreamId, Outbound>,
-    posts: BTreeMap<MemberId, Posts>,
+pub(super) struct MessageSender {
+    streams: BTreeMap<StreamId, OutboundStream>,
+    posts: BTreeMap<MemberId, PostQueue>,
     /// A stream with more queued bytes than this drops new messages.
     pub(super) stream_bytes_max: usize,
     /// The number of messages that were dropped because their stream was full.
     pub(super) dropped: u64,
 }
 
-impl Sender {
-    pub(super) fn new(stream_bytes_max: usize) -> Sender {
-        Sender { stream_bytes_max, ..Sender::default() }
+impl MessageSender {
+    pub(super) fn new(stream_bytes_max: usize) -> MessageSender {
+        MessageSender { stream_bytes_max, ..MessageSender::default() }
     }
 
     pub(super) fn forget(&mut self, member: MemberId) {
@@ -59,20 +59,20 @@ impl Sender {
         self.posts.get(&to).map_or(0, |posts| posts.waiting.len())
     }
 
-    pub(super) fn forwarding_budget(&self, core: &Core, to: MemberId) -> usize {
+    pub(super) fn forwarding_budget(&self, core: &PeerState, to: MemberId) -> usize {
         let space = self.stream_bytes_max / FORWARDING_PARTS;
-        match self.connection(StreamId { member: to, channel: Channel::Message }) {
+        match self.connection(StreamId { member: to, channel: StreamKind::Message }) {
             Some(id) => space.saturating_sub(core.connections.all[&id].output.waiting_bytes()),
             None if self.waiting_posts(to) < POSTS_WAITING_MAX / 2 => space,
             None => 0,
         }
     }
 
-    pub(super) fn send(&mut self, core: &mut Core, now: Monotonic, message: Message) {
+    pub(super) fn send(&mut self, core: &mut PeerState, now: Monotonic, message: Message) {
         assert_ne!(message.kind, MessageKind::Snapshot, "it has a database behind it");
-        let mut stream = StreamId { member: message.to, channel: Channel::Append };
+        let mut stream = StreamId { member: message.to, channel: StreamKind::Append };
         if message.kind != MessageKind::Append || !self.streams.contains_key(&stream) {
-            stream.channel = Channel::Message;
+            stream.channel = StreamKind::Message;
         }
         let Some(outbound) = self.streams.get_mut(&stream) else { return self.post(core, now, message) };
         let output = &mut core.connections.touch(outbound.connection).output;
@@ -84,14 +84,14 @@ impl Sender {
     }
 
     /// Sends a heartbeat, which shows that the stream is alive.
-    pub(super) fn send_heartbeat(&self, core: &mut Core, stream: StreamId) {
-        let Outbound { connection, encoder } = &self.streams[&stream];
+    pub(super) fn send_heartbeat(&self, core: &mut PeerState, stream: StreamId) {
+        let OutboundStream { connection, encoder } = &self.streams[&stream];
         core.connections.touch(*connection).output.put_chunk(|out| encoder.encode_heartbeat(out.buffer()));
     }
 
     /// Starts a stream that a peer has requested. It replaces an older one of the same kind.
-    pub(super) fn begin_stream(&mut self, core: &mut Core, connection: ConnectionId, stream: StreamId) {
-        let mut head = Response::empty(200).named(&core.config).versioned(&core.config);
+    pub(super) fn begin_stream(&mut self, core: &mut PeerState, connection: ConnectionId, stream: StreamId) {
+        let mut head = PeerHttpResponse::empty(200).named(&core.config).versioned(&core.config);
         head = head.with("X-Etchd-Marks-Locks", "2".into()).with("X-Etchd-Release", RELEASE.into());
         if core.config.avoids_leading {
             head = head.with("X-Etchd-Avoids-Leading", "1".into());
@@ -99,18 +99,18 @@ impl Sender {
         // etcd never times out a silent stream. After a partition, messages would wait for TCP to retransmit,
         // which may take as long as the partition lasted. Once the stream is closed, they are sent as POSTs.
         let timeout = core.config.timeouts.write.max(core.config.election_timeout);
-        core.effects.push_back(Effect::LimitUnacknowledged(connection, timeout));
+        core.effects.push_back(PeerEffect::LimitUnacknowledged(connection, timeout));
         let state = core.connections.touch(connection);
         head.write_stream_head(state.output.buffer());
-        state.role = Role::Sending(stream);
-        self.streams.insert(stream, Outbound { connection, encoder: Encoder::new(stream.channel) });
+        state.role = ConnectionRole::Sending(stream);
+        self.streams.insert(stream, OutboundStream { connection, encoder: StreamEncoder::new(stream.channel) });
         let peer = core.members.known.get_mut(&stream.member).expect("let in as a member");
         peer.was_reached = true;
         peer.streams_to += 1;
     }
 
     /// Handles the end of a stream to a member. All messages that were still on it are lost.
-    pub(super) fn end_stream(&mut self, core: &mut Core, connection: ConnectionId, stream: StreamId) {
+    pub(super) fn end_stream(&mut self, core: &mut PeerState, connection: ConnectionId, stream: StreamId) {
         if self.connection(stream) == Some(connection) {
             self.streams.remove(&stream);
         }
@@ -121,7 +121,7 @@ impl Sender {
         core.report_if_gone(stream.member);
     }
 
-    fn post(&mut self, core: &mut Core, now: Monotonic, message: Message) {
+    fn post(&mut self, core: &mut PeerState, now: Monotonic, message: Message) {
         // The member may have been removed, or may not be known yet.
         if !core.members.known.contains_key(&message.to) {
             return;
@@ -131,7 +131,7 @@ impl Sender {
             post_on(core, now, connection, &message);
         } else if posts.open < POSTS_AT_ONCE {
             posts.open += 1;
-            let connection = core.dial_call(now, message.to, Purpose::Post);
+            let connection = core.dial_call(now, message.to, CallPurpose::Post);
             post_on(core, now, connection, &message);
         } else if posts.waiting.len() < POSTS_WAITING_MAX {
             posts.waiting.push_back(message);
@@ -141,33 +141,33 @@ impl Sender {
     }
 
     /// Handles the response to a POST. If the message was delivered, the connection is reused for the next one.
-    pub(super) fn handle_reply(&mut self, core: &mut Core, now: Monotonic, done: &Completed) -> Next {
+    pub(super) fn handle_reply(&mut self, core: &mut PeerState, now: Monotonic, done: &CompletedCall) -> AfterInput {
         let state = core.connections.touch(done.connection);
         // Any other status counts as a failure. That includes 403, which etcd's senders take to mean that they
         // were removed. But a member that has taken over another's URL also returns it, and the streams report a
         // removal reliably.
         state.is_outstanding = done.reply.status != 204;
         if state.is_outstanding || !done.keeps_connection {
-            return Next::Close;
+            return AfterInput::Close;
         }
         state.call().until = now + Duration::from_secs(CALL_IDLE_SECONDS);
         // No other request is in flight, so leftover bytes would be mistaken for the next response.
         state.call().input.clear();
-        let Some(posts) = self.posts.get_mut(&done.to) else { return Next::Close };
+        let Some(posts) = self.posts.get_mut(&done.to) else { return AfterInput::Close };
         // An unsolicited response. A connection listed as idle twice would be used after it has ended.
         if posts.idle.contains(&done.connection) {
-            return Next::Close;
+            return AfterInput::Close;
         }
         match posts.waiting.pop_front() {
             Some(message) => post_on(core, now, done.connection, &message),
             None => posts.idle.push(done.connection),
         }
-        Next::Keep
+        AfterInput::Keep
     }
 
     /// Handles the end of a POST connection. If a POST was in flight, it is lost, and the queued ones are stale by
     /// now.
-    pub(super) fn end_post(&mut self, core: &mut Core, connection: ConnectionId, to: MemberId) {
+    pub(super) fn end_post(&mut self, core: &mut PeerState, connection: ConnectionId, to: MemberId) {
         let Some(posts) = self.posts.get_mut(&to) else { return };
         posts.open -= 1;
         if let Some(place) = posts.idle.iter().position(|idle| *idle == connection) {
@@ -189,10 +189,10 @@ pub(super) fn keep_last_responses(messages: &mut Vec<Message>) {
 }
 
 /// Posts a message on a new or idle connection.
-fn post_on(core: &mut Core, now: Monotonic, connection: ConnectionId, message: &Message) {
+fn post_on(core: &mut PeerState, now: Monotonic, connection: ConnectionId, message: &Message) {
     let state = core.connections.touch(connection);
     state.is_outstanding = true;
-    *state.call() = Call::new(&core.config, now, message.to, Purpose::Post);
+    *state.call() = PeerCall::new(&core.config, now, message.to, CallPurpose::Post);
     let mut body = Vec::with_capacity(message_len(message, &[]));
     encode_message(message, &[], &mut body);
     let request = HttpRequest::new("POST", "/raft", body).with("Content-Type", "application/protobuf");

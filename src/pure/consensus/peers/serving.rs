@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::connections::Next;
-use super::core::Core;
-use super::effects::{ConnectionId, Effect, PeerRequest};
+use super::connections::AfterInput;
+use super::core::PeerState;
+use super::effects::{ConnectionId, PeerEffect, PeerRequest};
 use super::events::PeerEvent;
-use super::gate::{Route, admit};
-use super::http::{Response, rejection};
+use super::gate::{PeerRoute, admit};
+use super::http::{PeerHttpResponse, rejection};
 use super::queries::PeerQuery;
 use super::responses::PeerResponse;
-use super::snapshots::Incoming;
-use crate::peer_wire::{Sink, decode_message};
-use etchd_protocol::wire::http1::{Body, Rejected, take_request};
+use super::snapshots::IncomingSnapshot;
+use crate::peer_wire::{ByteSink, decode_message};
+use etchd_protocol::wire::http1::{BodyFraming, Http1Error, take_request};
 use etchd_stdx::limits::peers::{LINGER_SECONDS, PIPELINED_MAX};
 use etchd_stdx::time::Monotonic;
 
@@ -26,21 +26,21 @@ const IDLE_SECONDS: u64 = 30;
 
 /// The server's side of a connection.
 #[derive(Debug)]
-pub(super) struct Serving {
+pub(super) struct ServedConnection {
     connection: ConnectionId,
     /// Received bytes that were not parsed yet.
     input: Vec<u8>,
-    pub(super) phase: Phase,
+    pub(super) phase: ServingPhase,
     /// The requests whose responses were not written yet, in their order. The first one waits for the node.
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingResponse>,
     /// The number of responses that were written.
     written: u64,
 }
 
 /// A request whose response waits for the node, or for earlier responses.
 #[derive(Debug)]
-struct Pending {
-    response: Option<Response>,
+struct PendingResponse {
+    response: Option<PeerHttpResponse>,
     keeps_connection: bool,
     /// True if the response must include the cluster id.
     is_named: bool,
@@ -56,82 +56,82 @@ struct Pending {
 ///   +--> a stream: the connection leaves this state machine
 /// ```
 #[derive(Debug)]
-pub(super) enum Phase {
+pub(super) enum ServingPhase {
     /// Waits for a request line and headers.
     Head,
     /// Waits for the body of a request.
-    Body(Begun),
+    Body(PartialRequest),
     /// Receives a snapshot, and waits until the node has stored it.
-    Snapshot(Box<Incoming>),
+    Snapshot(Box<IncomingSnapshot>),
     /// The last response is being sent. Further input is read and discarded for a while, because closing a
     /// connection with unread bytes would also discard the response.
     Over { until: Monotonic },
 }
 
-impl Phase {
-    fn over(now: Monotonic) -> Phase {
-        Phase::Over { until: now + Duration::from_secs(LINGER_SECONDS) }
+impl ServingPhase {
+    fn over(now: Monotonic) -> ServingPhase {
+        ServingPhase::Over { until: now + Duration::from_secs(LINGER_SECONDS) }
     }
 }
 
 /// A request whose body is not complete.
 #[derive(Debug)]
-pub(super) struct Begun {
-    route: Route,
+pub(super) struct PartialRequest {
+    route: PeerRoute,
     keeps_connection: bool,
-    body: Body,
+    body: BodyFraming,
     bytes: Vec<u8>,
 }
 
 /// The result of one parsing step: `None` if another step follows. An error is the connection's final response.
-type Step = Result<Option<Next>, Response>;
+type ParseStep = Result<Option<AfterInput>, PeerHttpResponse>;
 
-impl Serving {
-    pub(super) fn new(connection: ConnectionId) -> Serving {
-        Serving { connection, input: Vec::new(), phase: Phase::Head, pending: VecDeque::new(), written: 0 }
+impl ServedConnection {
+    pub(super) fn new(connection: ConnectionId) -> ServedConnection {
+        ServedConnection { connection, input: Vec::new(), phase: ServingPhase::Head, pending: VecDeque::new(), written: 0 }
     }
 
     /// Returns true if no request is being read or awaits a response.
     pub(super) fn is_idle(&self) -> bool {
-        matches!(self.phase, Phase::Head) && self.pending.is_empty()
+        matches!(self.phase, ServingPhase::Head) && self.pending.is_empty()
     }
 
     /// Returns when the connection is closed if nothing more arrives.
-    pub(super) fn due_at(&self, core: &Core) -> Option<Monotonic> {
+    pub(super) fn due_at(&self, core: &PeerState) -> Option<Monotonic> {
         let heard_at = core.connections.all[&self.connection].heard_at;
         match &self.phase {
-            Phase::Head if self.is_idle() => Some(heard_at + Duration::from_secs(IDLE_SECONDS)),
-            Phase::Head => None,
-            Phase::Body(_) => Some(heard_at + core.config.timeouts.read),
-            Phase::Snapshot(incoming) => incoming.due_at(heard_at),
-            Phase::Over { until } => Some(*until),
+            ServingPhase::Head if self.is_idle() => Some(heard_at + Duration::from_secs(IDLE_SECONDS)),
+            ServingPhase::Head => None,
+            ServingPhase::Body(_) => Some(heard_at + core.config.timeouts.read),
+            ServingPhase::Snapshot(incoming) => incoming.due_at(heard_at),
+            ServingPhase::Over { until } => Some(*until),
         }
     }
 
-    pub(super) fn receive(&mut self, core: &mut Core, now: Monotonic, bytes: &[u8]) -> Next {
-        let is_stored = matches!(&self.phase, Phase::Snapshot(incoming) if incoming.is_complete());
+    pub(super) fn receive(&mut self, core: &mut PeerState, now: Monotonic, bytes: &[u8]) -> AfterInput {
+        let is_stored = matches!(&self.phase, ServingPhase::Snapshot(incoming) if incoming.is_complete());
         if (is_stored || !self.pending.is_empty()) && self.input.len() > PIPELINED_BYTES_MAX {
-            return Next::Close;
+            return AfterInput::Close;
         }
-        if !matches!(self.phase, Phase::Over { .. }) {
+        if !matches!(self.phase, ServingPhase::Over { .. }) {
             self.input.extend_from_slice(bytes);
         }
         self.serve(core, now)
     }
 
     /// Handles input until more bytes or a response from the node are needed.
-    fn serve(&mut self, core: &mut Core, now: Monotonic) -> Next {
+    fn serve(&mut self, core: &mut PeerState, now: Monotonic) -> AfterInput {
         loop {
             let step = match &mut self.phase {
-                Phase::Head => self.serve_head(core, now),
-                Phase::Body(_) => self.serve_body(core, now),
-                Phase::Snapshot(incoming) if !incoming.is_complete() => {
+                ServingPhase::Head => self.serve_head(core, now),
+                ServingPhase::Body(_) => self.serve_body(core, now),
+                ServingPhase::Snapshot(incoming) if !incoming.is_complete() => {
                     let Err(rejected) = incoming.receive(core, now, &mut self.input) else {
-                        return Next::Keep;
+                        return AfterInput::Keep;
                     };
                     Err(rejected.named(&core.config))
                 }
-                Phase::Snapshot(_) | Phase::Over { .. } => return Next::Keep,
+                ServingPhase::Snapshot(_) | ServingPhase::Over { .. } => return AfterInput::Keep,
             };
             match step {
                 Ok(None) => {}
@@ -141,72 +141,72 @@ impl Serving {
         }
     }
 
-    fn serve_head(&mut self, core: &mut Core, now: Monotonic) -> Step {
+    fn serve_head(&mut self, core: &mut PeerState, now: Monotonic) -> ParseStep {
         let may_follow = self.pending.back().is_none_or(|last| last.is_pipelined && last.keeps_connection);
         if !may_follow || self.pending.len() >= PIPELINED_MAX {
-            return Ok(Some(Next::Keep));
+            return Ok(Some(AfterInput::Keep));
         }
         let head = take_request(&mut self.input);
         if head.is_err() && self.input.starts_with(b"PRI * HTTP/2") {
             core.members.events.push_back(PeerEvent::Client);
         }
-        let Some((request, body)) = head.map_err(rejection)? else { return Ok(Some(Next::Keep)) };
+        let Some((request, body)) = head.map_err(rejection)? else { return Ok(Some(AfterInput::Keep)) };
         let keeps_connection = request.keeps_connection();
         match admit(core, &request) {
             // There is no need to wait for the body of a rejected request.
-            Err(response) => self.send_response(core, now, response, keeps_connection && body == Body::NONE),
+            Err(response) => self.send_response(core, now, response, keeps_connection && body == BodyFraming::NONE),
             // Streams and snapshots need the connection to themselves.
-            Ok(Route::Stream(_) | Route::Snapshot) if !self.is_idle() => {
-                return Err(rejection(Rejected(400)));
+            Ok(PeerRoute::Stream(_) | PeerRoute::Snapshot) if !self.is_idle() => {
+                return Err(rejection(Http1Error(400)));
             }
-            Ok(Route::Stream(stream)) => return Ok(Some(Next::Send(stream))),
-            Ok(Route::Snapshot) => self.phase = Phase::Snapshot(Incoming::new(self.connection, body).into()),
-            Ok(route) => self.phase = Phase::Body(Begun { route, keeps_connection, body, bytes: vec![] }),
+            Ok(PeerRoute::Stream(stream)) => return Ok(Some(AfterInput::Send(stream))),
+            Ok(PeerRoute::Snapshot) => self.phase = ServingPhase::Snapshot(IncomingSnapshot::new(self.connection, body).into()),
+            Ok(route) => self.phase = ServingPhase::Body(PartialRequest { route, keeps_connection, body, bytes: vec![] }),
         }
         Ok(None)
     }
 
-    fn serve_body(&mut self, core: &mut Core, now: Monotonic) -> Step {
-        let Phase::Body(begun) = &mut self.phase else { unreachable!("told by the caller") };
+    fn serve_body(&mut self, core: &mut PeerState, now: Monotonic) -> ParseStep {
+        let ServingPhase::Body(begun) = &mut self.phase else { unreachable!("told by the caller") };
         let space = begun.route.body_bytes_max() - begun.bytes.len();
         let taken = begun.body.take(&mut self.input, space, |part| begun.bytes.extend_from_slice(part));
         if !taken.map_err(rejection)? {
-            return Ok(Some(Next::Keep));
+            return Ok(Some(AfterInput::Keep));
         }
         let body = Bytes::from(std::mem::take(&mut begun.bytes));
         let keeps_connection = begun.keeps_connection;
         match begun.route.clone() {
-            Route::Query(query) => self.query_node(core, query, keeps_connection),
-            Route::QueryBody(requests) => match requests.read(&body) {
+            PeerRoute::Query(query) => self.query_node(core, query, keeps_connection),
+            PeerRoute::QueryBody(requests) => match requests.read(&body) {
                 Ok(query) => self.query_node(core, query, keeps_connection),
                 Err(response) => self.send_response(core, now, response, keeps_connection),
             },
-            Route::Message => {
+            PeerRoute::Message => {
                 let response = take_message(core, &body)?;
                 self.send_response(core, now, response, keeps_connection);
             }
-            Route::Stream(_) | Route::Snapshot => unreachable!("they have phases of their own"),
+            PeerRoute::Stream(_) | PeerRoute::Snapshot => unreachable!("they have phases of their own"),
         }
         Ok(None)
     }
 
-    fn query_node(&mut self, core: &mut Core, query: PeerQuery, keeps_connection: bool) {
+    fn query_node(&mut self, core: &mut PeerState, query: PeerQuery, keeps_connection: bool) {
         let number = self.written + self.pending.len() as u64;
         let request = PeerRequest { connection: self.connection, number };
         let is_named = query.concerns_cluster();
         let is_pipelined = query.kind().is_pipelined();
-        self.pending.push_back(Pending { response: None, keeps_connection, is_named, is_pipelined });
-        self.phase = Phase::Head;
-        core.effects.push_back(Effect::Requested { request, query });
+        self.pending.push_back(PendingResponse { response: None, keeps_connection, is_named, is_pipelined });
+        self.phase = ServingPhase::Head;
+        core.effects.push_back(PeerEffect::Requested { request, query });
     }
 
     pub(super) fn respond(
         &mut self,
-        core: &mut Core,
+        core: &mut PeerState,
         now: Monotonic,
         number: u64,
         reply: &PeerResponse,
-    ) -> Next {
+    ) -> AfterInput {
         let pending = &mut self.pending[(number - self.written) as usize];
         let response = reply.to_response(&core.config.version);
         pending.response = Some(if pending.is_named { response.named(&core.config) } else { response });
@@ -214,31 +214,31 @@ impl Serving {
         self.serve(core, now)
     }
 
-    pub(super) fn respond_to_snapshot(&mut self, core: &mut Core, now: Monotonic, result: Result<(), &str>) {
-        if matches!(self.phase, Phase::Snapshot(_)) {
-            let response = result.map_or_else(|text| Response::error(500, text), |()| Response::empty(204));
+    pub(super) fn respond_to_snapshot(&mut self, core: &mut PeerState, now: Monotonic, result: Result<(), &str>) {
+        if matches!(self.phase, ServingPhase::Snapshot(_)) {
+            let response = result.map_or_else(|text| PeerHttpResponse::error(500, text), |()| PeerHttpResponse::empty(204));
             self.send_response(core, now, response.named(&core.config), false);
         }
     }
 
     /// Ends the request that is being read with a response.
-    fn send_response(&mut self, core: &mut Core, now: Monotonic, response: Response, keeps_connection: bool) {
-        if let Phase::Snapshot(incoming) = &self.phase {
+    fn send_response(&mut self, core: &mut PeerState, now: Monotonic, response: PeerHttpResponse, keeps_connection: bool) {
+        if let ServingPhase::Snapshot(incoming) = &self.phase {
             incoming.end(core, now, response.status == 204);
         }
-        self.phase = if keeps_connection { Phase::Head } else { Phase::over(now) };
+        self.phase = if keeps_connection { ServingPhase::Head } else { ServingPhase::over(now) };
         let response = Some(response);
-        self.pending.push_back(Pending { response, keeps_connection, is_named: false, is_pipelined: false });
+        self.pending.push_back(PendingResponse { response, keeps_connection, is_named: false, is_pipelined: false });
         self.write_responses(core, now);
     }
 
     /// Writes the responses that are ready, in request order.
-    fn write_responses(&mut self, core: &mut Core, now: Monotonic) {
+    fn write_responses(&mut self, core: &mut PeerState, now: Monotonic) {
         let out = core.connections.touch(self.connection).output.buffer();
-        while let Some(Pending { response: Some(response), keeps_connection, .. }) = self.pending.front() {
+        while let Some(PendingResponse { response: Some(response), keeps_connection, .. }) = self.pending.front() {
             response.write(*keeps_connection, out);
             if !keeps_connection {
-                self.phase = Phase::over(now);
+                self.phase = ServingPhase::over(now);
             }
             self.pending.pop_front();
             self.written += 1;
@@ -248,15 +248,15 @@ impl Serving {
 
 /// Handles a posted message. The response shows whether Raft received it. If the message cannot be processed, the
 /// connection is closed, as in etcd.
-fn take_message(core: &mut Core, body: &Bytes) -> Result<Response, Response> {
+fn take_message(core: &mut PeerState, body: &Bytes) -> Result<PeerHttpResponse, PeerHttpResponse> {
     let Ok(envelope) = decode_message(body) else {
-        return Ok(Response::error(400, "error unmarshalling raft message").named(&core.config));
+        return Ok(PeerHttpResponse::error(400, "error unmarshalling raft message").named(&core.config));
     };
     if let Some(envelope) = envelope {
         core.members.count(envelope.message.from, |counts| counts.received_bytes += body.len() as u64);
         if !core.deliver(envelope.message) {
-            return Err(Response::error(500, "error processing raft message").named(&core.config));
+            return Err(PeerHttpResponse::error(500, "error processing raft message").named(&core.config));
         }
     }
-    Ok(Response::empty(204).named(&core.config))
+    Ok(PeerHttpResponse::empty(204).named(&core.config))
 }

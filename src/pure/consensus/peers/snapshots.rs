@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::calls::{Completed, Purpose};
-use super::connections::{Connection, Next};
-use super::core::Core;
-use super::effects::{ConnectionId, DialFailed, Effect, SnapshotEvent};
+use super::calls::{CompletedCall, CallPurpose};
+use super::connections::{PeerConnection, AfterInput};
+use super::core::PeerState;
+use super::effects::{ConnectionId, DialFailed, PeerEffect, SnapshotEvent};
 use super::events::PeerEvent;
-use super::http::{HttpRequest, Response, rejection};
-use crate::peer_wire::{Envelope, Sink, SnapshotHead, encode_snapshot_head};
+use super::http::{HttpRequest, PeerHttpResponse, rejection};
+use crate::peer_wire::{MessageEnvelope, ByteSink, SnapshotHead, encode_snapshot_head};
 use crate::raft::{MemberId, Message, MessageKind};
-use etchd_protocol::wire::http1::Body;
+use etchd_protocol::wire::http1::BodyFraming;
 use etchd_stdx::limits::peers::{SNAPSHOT_BYTES_AHEAD, SNAPSHOT_STALLED_SECONDS};
 use etchd_stdx::time::Monotonic;
 
@@ -42,13 +42,13 @@ impl SnapshotSender {
         self.in_flight.values().copied().collect()
     }
 
-    pub(super) fn begin(&mut self, core: &mut Core, now: Monotonic, message: &Message, data: &[u8]) -> bool {
+    pub(super) fn begin(&mut self, core: &mut PeerState, now: Monotonic, message: &Message, data: &[u8]) -> bool {
         assert!(message.snapshot.is_some(), "a snapshot says what it covers");
         if !core.members.known.contains_key(&message.to) || self.in_flight.contains_key(&message.to) {
             return false;
         }
-        let connection = core.dial_call(now, message.to, Purpose::Snapshot);
-        let Connection { output, url, .. } = core.connections.touch(connection);
+        let connection = core.dial_call(now, message.to, CallPurpose::Snapshot);
+        let PeerConnection { output, url, .. } = core.connections.touch(connection);
         HttpRequest::new("POST", "/raft/snapshot", vec![])
             .with("Content-Type", "application/octet-stream")
             .write_head(&core.config, url, output.buffer());
@@ -61,11 +61,11 @@ impl SnapshotSender {
     }
 
     /// Requests the next part from the node, once per part. Called when the connection's output is empty.
-    pub(super) fn want_part(&mut self, to: MemberId) -> Option<Effect> {
-        self.ready.remove(&to).then_some(Effect::Snapshot(SnapshotEvent::Wanted(to)))
+    pub(super) fn want_part(&mut self, to: MemberId) -> Option<PeerEffect> {
+        self.ready.remove(&to).then_some(PeerEffect::Snapshot(SnapshotEvent::Wanted(to)))
     }
 
-    pub(super) fn send_part(&mut self, core: &mut Core, to: MemberId, part: &Bytes) {
+    pub(super) fn send_part(&mut self, core: &mut PeerState, to: MemberId, part: &Bytes) {
         let Some(connection) = self.in_flight.get(&to) else { return };
         let output = &mut core.connections.touch(*connection).output;
         if part.is_empty() {
@@ -77,8 +77,8 @@ impl SnapshotSender {
         }
     }
 
-    pub(super) fn handle_reply(&mut self, core: &mut Core, done: &Completed) -> Next {
-        let Completed { to, reply, took, .. } = done;
+    pub(super) fn handle_reply(&mut self, core: &mut PeerState, done: &CompletedCall) -> AfterInput {
+        let CompletedCall { to, reply, took, .. } = done;
         if reply.status == 204 {
             self.failures.remove(to);
             self.finish(core, *to, Some(*took));
@@ -86,11 +86,11 @@ impl SnapshotSender {
             let text = String::from_utf8_lossy(&reply.body[..reply.body.len().min(REASON_BYTES_MAX)]);
             self.fail(core, *to, format!("the peer responded with {}: {}", reply.status, text.trim()));
         }
-        Next::Close
+        AfterInput::Close
     }
 
     /// Handles a connection that has ended without a response.
-    pub(super) fn handle_lost(&mut self, core: &mut Core, to: MemberId, why: DialFailed) {
+    pub(super) fn handle_lost(&mut self, core: &mut PeerState, to: MemberId, why: DialFailed) {
         let text = match why {
             DialFailed::ConnectionRefused => "the member's peer URL refuses connections",
             DialFailed::Other => "the connection to the member failed",
@@ -98,7 +98,7 @@ impl SnapshotSender {
         self.fail(core, to, text.to_owned());
     }
 
-    fn fail(&mut self, core: &mut Core, to: MemberId, reason: String) {
+    fn fail(&mut self, core: &mut PeerState, to: MemberId, reason: String) {
         core.members.count(to, |counts| counts.send_failures += 1);
         if core.members.known.contains_key(&to) && self.failures.get(&to) != Some(&reason) {
             self.failures.insert(to, reason.clone());
@@ -108,20 +108,20 @@ impl SnapshotSender {
     }
 
     /// Ends a transfer. `took` is `None` if the snapshot did not arrive.
-    fn finish(&mut self, core: &mut Core, to: MemberId, took: Option<Duration>) {
+    fn finish(&mut self, core: &mut PeerState, to: MemberId, took: Option<Duration>) {
         self.in_flight.remove(&to);
         self.ready.remove(&to);
         core.members.count(to, |counts| counts.snapshots_sent.end(took));
-        core.effects.push_back(Effect::Snapshot(SnapshotEvent::Sent { to, is_done: took.is_some() }));
+        core.effects.push_back(PeerEffect::Snapshot(SnapshotEvent::Sent { to, is_done: took.is_some() }));
     }
 }
 
 /// A snapshot that is being received.
 #[derive(Debug)]
-pub(super) struct Incoming {
+pub(super) struct IncomingSnapshot {
     connection: ConnectionId,
-    body: Body,
-    stage: Stage,
+    body: BodyFraming,
+    stage: ReceiveStage,
     /// Bytes that the node was given and has not written to disk yet.
     pub(super) unkept_bytes: usize,
     is_paused: bool,
@@ -130,7 +130,7 @@ pub(super) struct Incoming {
 }
 
 #[derive(Debug)]
-enum Stage {
+enum ReceiveStage {
     /// The message that precedes the database is incomplete.
     Head(SnapshotHead),
     /// The node has been notified of this sender's snapshot, and gets its parts.
@@ -139,14 +139,14 @@ enum Stage {
     Storing(MemberId),
 }
 
-impl Incoming {
-    pub(super) fn new(connection: ConnectionId, body: Body) -> Incoming {
-        let stage = Stage::Head(SnapshotHead::default());
-        Incoming { connection, body, stage, unkept_bytes: 0, is_paused: false, counted_since: None }
+impl IncomingSnapshot {
+    pub(super) fn new(connection: ConnectionId, body: BodyFraming) -> IncomingSnapshot {
+        let stage = ReceiveStage::Head(SnapshotHead::default());
+        IncomingSnapshot { connection, body, stage, unkept_bytes: 0, is_paused: false, counted_since: None }
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        matches!(self.stage, Stage::Storing(_))
+        matches!(self.stage, ReceiveStage::Storing(_))
     }
 
     /// Returns when the transfer times out. There is no timeout while it waits for this member's own disk.
@@ -157,16 +157,16 @@ impl Incoming {
     /// Passes the received bytes to the node, or returns the response that rejects the snapshot.
     pub(super) fn receive(
         &mut self,
-        core: &mut Core,
+        core: &mut PeerState,
         now: Monotonic,
         input: &mut Vec<u8>,
-    ) -> Result<(), Response> {
+    ) -> Result<(), PeerHttpResponse> {
         let mut parts = Vec::new();
         let is_over = self.body.take(input, usize::MAX, |part| parts.push(Bytes::copy_from_slice(part)));
         for part in parts {
             let bytes = part.len();
             self.take(core, part)?;
-            let Stage::Parts(from) = self.stage else { continue };
+            let ReceiveStage::Parts(from) = self.stage else { continue };
             let Some(counts) = core.members.counts.get_mut(&from) else { continue };
             counts.received_bytes += bytes as u64;
             if self.counted_since.is_none() {
@@ -175,45 +175,45 @@ impl Incoming {
             }
         }
         if is_over.map_err(rejection)? {
-            let Stage::Parts(from) = self.stage else {
-                return Err(Response::error(400, "failed to decode raft message (unexpected EOF)"));
+            let ReceiveStage::Parts(from) = self.stage else {
+                return Err(PeerHttpResponse::error(400, "failed to decode raft message (unexpected EOF)"));
             };
-            self.stage = Stage::Storing(from);
-            core.effects.push_back(Effect::Snapshot(SnapshotEvent::Ends(self.connection)));
+            self.stage = ReceiveStage::Storing(from);
+            core.effects.push_back(PeerEffect::Snapshot(SnapshotEvent::Ends(self.connection)));
         } else if self.unkept_bytes > SNAPSHOT_BYTES_AHEAD && !self.is_paused {
             self.is_paused = true;
-            core.effects.push_back(Effect::Pause(self.connection));
+            core.effects.push_back(PeerEffect::Pause(self.connection));
         }
         Ok(())
     }
 
     /// Consumes a part of the body, and emits the resulting effects for the node.
-    fn take(&mut self, core: &mut Core, mut bytes: Bytes) -> Result<(), Response> {
+    fn take(&mut self, core: &mut PeerState, mut bytes: Bytes) -> Result<(), PeerHttpResponse> {
         let connection = self.connection;
-        if let Stage::Head(head) = &mut self.stage {
-            let rejection = |error| Response::error(400, &format!("failed to decode raft message ({error})"));
+        if let ReceiveStage::Head(head) = &mut self.stage {
+            let rejection = |error| PeerHttpResponse::error(400, &format!("failed to decode raft message ({error})"));
             let Some((envelope, rest)) = head.push(&bytes).map_err(rejection)? else { return Ok(()) };
-            let envelope = envelope.filter(|Envelope { message, .. }| {
+            let envelope = envelope.filter(|MessageEnvelope { message, .. }| {
                 message.kind == MessageKind::Snapshot && message.snapshot.is_some()
             });
-            let Some(Envelope { message, snapshot_data: data }) = envelope else {
-                return Err(Response::error(400, "wrong raft message type"));
+            let Some(MessageEnvelope { message, snapshot_data: data }) = envelope else {
+                return Err(PeerHttpResponse::error(400, "wrong raft message type"));
             };
             if !core.members.is_welcome(&message) {
-                return Err(Response::error(500, "failed to process raft message"));
+                return Err(PeerHttpResponse::error(500, "failed to process raft message"));
             }
-            self.stage = Stage::Parts(message.from);
-            core.effects.push_back(Effect::Snapshot(SnapshotEvent::Begins { connection, message, data }));
+            self.stage = ReceiveStage::Parts(message.from);
+            core.effects.push_back(PeerEffect::Snapshot(SnapshotEvent::Begins { connection, message, data }));
             bytes = rest;
         }
         if !bytes.is_empty() {
             self.unkept_bytes += bytes.len();
-            core.effects.push_back(Effect::Snapshot(SnapshotEvent::Part { connection, bytes }));
+            core.effects.push_back(PeerEffect::Snapshot(SnapshotEvent::Part { connection, bytes }));
         }
         Ok(())
     }
 
-    pub(super) fn handle_kept(&mut self, core: &mut Core, now: Monotonic, bytes: usize) {
+    pub(super) fn handle_kept(&mut self, core: &mut PeerState, now: Monotonic, bytes: usize) {
         if self.is_complete() {
             return;
         }
@@ -221,15 +221,15 @@ impl Incoming {
         if self.unkept_bytes == 0 && self.is_paused {
             self.is_paused = false;
             core.connections.touch(self.connection).heard_at = now;
-            core.effects.push_back(Effect::Resume(self.connection));
+            core.effects.push_back(PeerEffect::Resume(self.connection));
         }
     }
 
     /// Ends the transfer, which may be incomplete. `is_taken` is true if the node has accepted the snapshot.
-    pub(super) fn end(&self, core: &mut Core, now: Monotonic, is_taken: bool) {
-        let (Stage::Parts(from) | Stage::Storing(from)) = self.stage else { return };
+    pub(super) fn end(&self, core: &mut PeerState, now: Monotonic, is_taken: bool) {
+        let (ReceiveStage::Parts(from) | ReceiveStage::Storing(from)) = self.stage else { return };
         if !self.is_complete() {
-            core.effects.push_back(Effect::Snapshot(SnapshotEvent::Lost(self.connection)));
+            core.effects.push_back(PeerEffect::Snapshot(SnapshotEvent::Lost(self.connection)));
         }
         if let Some(since) = self.counted_since {
             let took = is_taken.then(|| now.since(since));

@@ -5,7 +5,7 @@ mod querying;
 use network::{LATENCY, Network, config, contact, id, url};
 
 use super::*;
-use crate::peer_wire::Channel;
+use crate::peer_wire::StreamKind;
 use crate::raft::{ConfState, Entry, MessageKind, SnapshotMeta};
 use etchd_stdx::limits::peers::{SNAPSHOT_BYTES_AHEAD, STREAM_BYTES_MAX, WRITE_BYTES_MAX};
 use etchd_stdx::prng::Prng;
@@ -37,7 +37,7 @@ fn heartbeat(from: usize, to: usize, commit: u64) -> Message {
 }
 
 /// Returns the counters that a member has for another one.
-fn counts(network: &Network, member: usize, of: usize) -> Counts {
+fn counts(network: &Network, member: usize, of: usize) -> PeerCounts {
     let found = network.members[member].counts().find(|(other, ..)| *other == id(of));
     found.expect("they know each other").1.clone()
 }
@@ -47,9 +47,9 @@ fn dials(network: &Network, member: usize) -> u64 {
 }
 
 /// Returns the connections of the streams to a member, the append stream first.
-fn streams(peers: &Peers, to: usize) -> Vec<ConnectionId> {
+fn streams(peers: &PeerTransport, to: usize) -> Vec<ConnectionId> {
     let connection = |channel| peers.sender.connection(connections::StreamId { member: id(to), channel });
-    [Channel::Append, Channel::Message].into_iter().filter_map(connection).collect()
+    [StreamKind::Append, StreamKind::Message].into_iter().filter_map(connection).collect()
 }
 
 #[test]
@@ -96,10 +96,10 @@ fn a_peer_without_streams_gets_posts() {
     assert!(network.members[0].core.members.is_in_log(id(1)));
     assert_eq!(streams(&network.members[0], 1).len(), 2);
     let connections = network.members[0].core.connections.all.values();
-    let posts = connections.filter(|state| matches!(state.role, Role::Calling(_)));
+    let posts = connections.filter(|state| matches!(state.role, ConnectionRole::Calling(_)));
     assert_eq!(posts.count(), 0, "etcd would close them");
     let is_unknown =
-        |(_, effect): &(_, Effect)| matches!(effect, Effect::UnknownPeer(peer) if *peer == id(1));
+        |(_, effect): &(_, PeerEffect)| matches!(effect, PeerEffect::UnknownPeer(peer) if *peer == id(1));
     assert!(
         !network.reported[0].is_empty() && network.reported[0].iter().all(is_unknown),
         "{:?}",
@@ -115,7 +115,7 @@ fn a_joining_member_requests_streams_even_if_nobody_reaches_it() {
     network.stop(1);
     network.stop(2);
     // Nothing listens at the URL that the other member has for this one.
-    network.members[0].set_members(network.now, &[Contact { id: id(1), urls: vec![url(2)] }], &[]);
+    network.members[0].set_members(network.now, &[MemberContact { id: id(1), urls: vec![url(2)] }], &[]);
     network.start(1, &[]);
     network.members[1].add_reported(&contact(0));
     network.run(MOMENT);
@@ -167,12 +167,12 @@ fn streams_survive_a_pause_of_all_members_unless_they_stay_silent() {
 #[test]
 fn the_time_to_connect_is_no_part_of_a_round_trip() {
     let at = |milliseconds: u64| Monotonic(milliseconds * 1_000_000);
-    let mut peers = Peers::new(network::config(0));
+    let mut peers = PeerTransport::new(network::config(0));
     peers.set_members(at(0), &[contact(1)], &[]);
     peers.handle_timeout(at(4_000));
     let effects = std::iter::from_fn(|| peers.poll_effect(at(4_000)));
     let dials = effects.filter_map(|effect| match effect {
-        Effect::Dial { connection, .. } => Some(connection),
+        PeerEffect::Dial { connection, .. } => Some(connection),
         _ => None,
     });
     let probe = dials.last().expect("streams are asked for, then it is probed");
@@ -192,11 +192,11 @@ fn dead_streams_are_given_up() {
     assert!(network.members[0].connected_since(id(1)).is_some());
     network.run(Duration::from_millis(5_200));
     assert_eq!(network.members[0].connected_since(id(1)), None);
-    assert!(!network.was_reported(0, &Effect::Gone(id(1))), "nobody has refused");
+    assert!(!network.was_reported(0, &PeerEffect::Gone(id(1))), "nobody has refused");
     network.cut.clear();
     network.run(Duration::from_millis(2_200));
     assert_eq!(streams(&network.members[0], 1).len(), 2);
-    assert!(network.was_reported(0, &Effect::Unreachable(id(1))));
+    assert!(network.was_reported(0, &PeerEffect::Unreachable(id(1))));
 }
 
 #[test]
@@ -206,8 +206,8 @@ fn a_process_that_is_gone_is_known_at_once() {
     network.stop(1);
     network.run(3 * LATENCY);
     for survivor in [0, 2] {
-        assert!(network.was_reported(survivor, &Effect::Gone(id(1))));
-        assert!(!network.was_reported(survivor, &Effect::Gone(id(2 - survivor))));
+        assert!(network.was_reported(survivor, &PeerEffect::Gone(id(1))));
+        assert!(!network.was_reported(survivor, &PeerEffect::Gone(id(2 - survivor))));
     }
     // Each of the two streams is redialed every 100 ms.
     let before = dials(&network, 0);
@@ -223,11 +223,11 @@ fn a_member_behind_a_firewall_is_gone_only_when_its_own_connections_end() {
     let mut network = Network::new(2, 5);
     network.rejected.insert((0, 1));
     network.run(Duration::from_secs(3));
-    assert!(!network.was_reported(0, &Effect::Gone(id(1))));
+    assert!(!network.was_reported(0, &PeerEffect::Gone(id(1))));
     network.stop(1);
     network.run(Duration::from_secs(3));
     assert_eq!(
-        network.reported[0].iter().filter(|(_, reported)| *reported == Effect::Gone(id(1))).count(),
+        network.reported[0].iter().filter(|(_, reported)| *reported == PeerEffect::Gone(id(1))).count(),
         1
     );
 }
@@ -255,13 +255,13 @@ fn a_stream_reports_the_traits_of_its_sender_and_limits_unacknowledged_bytes() {
 fn another_url_is_tried() {
     let mut network = Network::new(2, 6);
     let urls = vec!["http://nowhere:1".to_owned(), url(1), "http://nowhere:2".to_owned()];
-    network.members[0].set_members(network.now, &[Contact { id: id(1), urls }], &[]);
+    network.members[0].set_members(network.now, &[MemberContact { id: id(1), urls }], &[]);
     network.run(Duration::from_millis(110));
     assert!(network.members[0].connected_since(id(1)).is_some());
-    assert!(!network.was_reported(0, &Effect::Gone(id(1))));
+    assert!(!network.was_reported(0, &PeerEffect::Gone(id(1))));
     network.stop(1);
     network.run(Duration::from_millis(350));
-    assert!(network.was_reported(0, &Effect::Gone(id(1))));
+    assert!(network.was_reported(0, &PeerEffect::Gone(id(1))));
 }
 
 fn take_events(network: &mut Network, member: usize) -> Vec<PeerEvent> {
@@ -285,8 +285,8 @@ fn who_is_heard_and_who_is_not_is_reported_once() {
 #[test]
 fn both_sides_are_notified_of_two_clusters_at_one_address() {
     let mut network = Network::new(2, 6);
-    let other = Config { cluster: 0xc2, ..config(1) };
-    network.members[1] = Peers::new(other);
+    let other = PeerConfig { cluster: 0xc2, ..config(1) };
+    network.members[1] = PeerTransport::new(other);
     network.members[1].set_members(network.now, &[contact(0)], &[]);
     network.run(Duration::from_secs(20));
     for (member, cluster) in [(0, 0xc2), (1, 0xc1)] {
@@ -308,12 +308,12 @@ fn a_removed_member_is_notified_and_not_heard() {
     network.members[0].set_members(network.now, &[], &[id(1)]);
     network.members[1].send(network.now, vec![heartbeat(1, 0, 1)]);
     network.run(Duration::from_millis(200));
-    assert!(network.was_reported(1, &Effect::Removed));
+    assert!(network.was_reported(1, &PeerEffect::Removed));
     // The streams of that member are closed, so the message is posted.
     network.members[1].send(network.now, vec![heartbeat(1, 0, 2)]);
     network.run(MOMENT);
     assert_eq!(network.delivered(0), []);
-    assert!(network.was_reported(1, &Effect::Unreachable(id(0))));
+    assert!(network.was_reported(1, &PeerEffect::Unreachable(id(0))));
     network.members[0].send(network.now, vec![heartbeat(0, 1, 3)]);
     network.run(MOMENT);
     assert_eq!(network.delivered(1), []);
@@ -346,7 +346,7 @@ fn what_a_slow_member_does_not_take_is_bounded_and_reported() {
     let waiting = sender.core.connections.all[&connection].output.waiting_bytes();
     assert!(waiting > STREAM_BYTES_MAX && waiting < STREAM_BYTES_MAX + 2 * payload);
     network.run(Duration::from_secs(1));
-    assert!(network.was_reported(0, &Effect::Unreachable(id(1))));
+    assert!(network.was_reported(0, &PeerEffect::Unreachable(id(1))));
     assert!(network.delivered(1).len() < fits + 2);
 }
 
@@ -372,7 +372,7 @@ fn a_snapshot_goes_part_by_part() {
     network.is_disk_stuck = false;
     network.keep(1);
     network.run(Duration::from_secs(5));
-    let sent = Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: true });
+    let sent = PeerEffect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: true });
     assert!(network.was_reported(0, &sent), "{:?}", network.reported[0]);
     // The source returns its parts starting from the end.
     let expected: Vec<u8> = database.rchunks(50_000).flatten().copied().collect();
@@ -387,7 +387,7 @@ fn a_snapshot_goes_part_by_part() {
         assert!((expected.len() as u64..expected.len() as u64 + 10_000).contains(&bytes), "{bytes}");
     }
     let begun = &network.reported[1][0].1;
-    let Effect::Snapshot(SnapshotEvent::Begins { message, data, .. }) = begun else { panic!("{begun:?}") };
+    let PeerEffect::Snapshot(SnapshotEvent::Begins { message, data, .. }) = begun else { panic!("{begun:?}") };
     assert_eq!((message, &data[..]), (&snapshot(1), &b"{}"[..]));
 }
 
@@ -411,11 +411,11 @@ fn both_sides_know_of_a_snapshot_that_breaks() {
     network.is_disk_stuck = false;
     network.keep(1);
     network.run(MOMENT);
-    assert!(network.was_reported(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
+    assert!(network.was_reported(0, &PeerEffect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
     assert!(
         network.reported[1]
             .iter()
-            .any(|(_, effect)| matches!(effect, Effect::Snapshot(SnapshotEvent::Lost(_))))
+            .any(|(_, effect)| matches!(effect, PeerEffect::Snapshot(SnapshotEvent::Lost(_))))
     );
     for transfers in [counts(&network, 0, 1).snapshots_sent, counts(&network, 1, 0).snapshots_received] {
         assert_eq!((transfers.in_flight, transfers.done, transfers.failed), (0, 0, 1));
@@ -427,7 +427,7 @@ fn both_sides_know_of_a_snapshot_that_breaks() {
 fn a_snapshot_that_can_not_be_kept_is_rejected_before_its_end() {
     let mut network = half_a_snapshot(13);
     let begun = network.reported[1].iter().find_map(|(_, effect)| match effect {
-        Effect::Snapshot(SnapshotEvent::Begins { connection, .. }) => Some(*connection),
+        PeerEffect::Snapshot(SnapshotEvent::Begins { connection, .. }) => Some(*connection),
         _ => None,
     });
     network.members[1].respond_to_snapshot(
@@ -437,7 +437,7 @@ fn a_snapshot_that_can_not_be_kept_is_rejected_before_its_end() {
     );
     network.keep(1);
     network.run(Duration::from_secs(10));
-    assert!(network.was_reported(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
+    assert!(network.was_reported(0, &PeerEffect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
     let reason = "the peer responded with 500: no space left on device".to_owned();
     assert!(take_events(&mut network, 0).contains(&PeerEvent::SnapshotFailed { member: id(1), reason }));
 }
@@ -490,13 +490,13 @@ fn proposals_wait_while_the_stream_to_the_leader_is_busy() {
 #[test]
 fn what_is_for_another_member_is_not_taken() {
     let mut network = Network::new(3, 12);
-    network.members[0].set_members(network.now, &[Contact { id: id(1), urls: vec![url(2)] }], &[]);
+    network.members[0].set_members(network.now, &[MemberContact { id: id(1), urls: vec![url(2)] }], &[]);
     network.database = vec![1; 1_000];
     assert!(network.members[0].send_snapshot(network.now, &snapshot(1), b""));
     network.members[0].send(network.now, vec![heartbeat(0, 1, 1)]);
     network.run(Duration::from_secs(1));
-    assert!(network.was_reported(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
-    assert!(network.was_reported(0, &Effect::Unreachable(id(1))));
+    assert!(network.was_reported(0, &PeerEffect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
+    assert!(network.was_reported(0, &PeerEffect::Unreachable(id(1))));
     assert_eq!(network.members[0].connected_since(id(1)), None);
     assert!(network.reported[2].is_empty(), "{:?}", network.reported[2]);
 }
@@ -508,7 +508,7 @@ fn nothing_is_lost_in_silence() {
     for seed in 0..40 {
         let mut network = Network::new(3, seed);
         let mut prng = Prng::new(seed);
-        let all: Vec<Contact> = (0..3).map(contact).collect();
+        let all: Vec<MemberContact> = (0..3).map(contact).collect();
         let mut sent = Vec::new();
         for index in 0..400 {
             network.resets = [0, 0, 30, 3][prng.below(4) as usize];
@@ -530,7 +530,7 @@ fn nothing_is_lost_in_silence() {
         let reported = |at, to| {
             network.reported[0]
                 .iter()
-                .any(|(reported_at, effect)| *reported_at >= at && *effect == Effect::Unreachable(to))
+                .any(|(reported_at, effect)| *reported_at >= at && *effect == PeerEffect::Unreachable(to))
         };
         for (at, message) in &sent {
             assert!(delivered.contains(message) || reported(*at, message.to), "seed {seed}: {message:?}");
@@ -546,16 +546,16 @@ fn nothing_is_lost_in_silence() {
 #[test]
 fn a_second_response_to_one_post_closes_its_connection() {
     let now = Monotonic(1);
-    let mut peers = Peers::new(config(0));
+    let mut peers = PeerTransport::new(config(0));
     peers.add_remote(&contact(1));
     peers.send(now, vec![heartbeat(0, 1, 1)]);
-    let Some(Effect::Dial { connection, .. }) = peers.poll_effect(now) else { panic!("it is posted") };
+    let Some(PeerEffect::Dial { connection, .. }) = peers.poll_effect(now) else { panic!("it is posted") };
     peers.handle_connected(now, connection);
     for _ in 0..2 {
         peers.handle_bytes(now, connection, b"HTTP/1.1 204 No Content\r\n\r\n");
     }
     peers.handle_closed(now, connection);
     peers.send(now, vec![heartbeat(0, 1, 2)]);
-    assert_eq!(peers.poll_effect(now), Some(Effect::Close(connection)));
-    assert!(matches!(peers.poll_effect(now), Some(Effect::Dial { .. })));
+    assert_eq!(peers.poll_effect(now), Some(PeerEffect::Close(connection)));
+    assert!(matches!(peers.poll_effect(now), Some(PeerEffect::Dial { .. })));
 }

@@ -38,7 +38,7 @@ pub enum MessageRejected {
 
 /// This member's own state, against which a message is checked.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Own<'a> {
+pub(super) struct OwnState<'a> {
     pub(super) term: Term,
     pub(super) leads: bool,
     pub(super) last: LogIndex,
@@ -63,7 +63,7 @@ pub(super) fn check_envelope(
 }
 
 /// Checks a message with a valid envelope against this member's state.
-pub(super) fn check_content(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> {
+pub(super) fn check_content(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
     match message.kind {
         MessageKind::Propose => check_proposals(message),
         MessageKind::ReadIndex => possible(message.entries.len() == 1, "a read without a context"),
@@ -92,7 +92,7 @@ fn possible(is_so: bool, why: &'static str) -> Result<(), MessageRejected> {
     if is_so { Ok(()) } else { Err(MessageRejected::Impossible(why)) }
 }
 
-fn check_member(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> {
+fn check_member(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
     if own.conf.contains(message.from) { Ok(()) } else { Err(MessageRejected::UnknownSender) }
 }
 
@@ -106,11 +106,11 @@ fn check_proposals(message: &Message) -> Result<(), MessageRejected> {
     possible(known, "a proposal that no member could apply")
 }
 
-fn one_leader(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> {
+fn one_leader(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
     possible(!own.leads || message.term != own.term, "a second leader in the same term")
 }
 
-fn check_append(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> {
+fn check_append(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
     one_leader(message, own)?;
     // The engine treats term 0 as the term of an entry past the end of its log, and would acknowledge the
     // entry.
@@ -126,7 +126,7 @@ fn check_append(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> 
     Ok(())
 }
 
-fn check_heartbeat(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> {
+fn check_heartbeat(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
     one_leader(message, own)?;
     // A heartbeat of an older term gets a response, but its commit index is ignored.
     if own.term <= message.term && own.last < message.commit {
@@ -135,7 +135,7 @@ fn check_heartbeat(message: &Message, own: Own<'_>) -> Result<(), MessageRejecte
     Ok(())
 }
 
-fn check_snapshot(message: &Message, own: Own<'_>) -> Result<(), MessageRejected> {
+fn check_snapshot(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
     one_leader(message, own)?;
     let meta = message
         .snapshot

@@ -6,18 +6,18 @@ use ::raft::StateRole;
 use ::raft::eraftpb::{self, MessageType};
 use bytes::Bytes;
 
-use super::check::{self, MessageRejected, Own};
+use super::check::{self, MessageRejected, OwnState};
 use super::conf::{ConfChange, ConfChangeKind, ConfState};
 use super::convert;
-use super::disk::Disk;
-use super::effects::Effect;
-use super::elections::{self, Elections};
-use super::flow::Flow;
-use super::log::Log;
+use super::disk::PendingWrites;
+use super::effects::RaftEffect;
+use super::elections::{self, ElectionTimer};
+use super::flow::FlowControl;
+use super::log::RaftLog;
 use super::message::{Message, MessageKind, SnapshotMeta};
 use super::proposals::DeferredProposals;
-use super::reads::Reads;
-use super::repair::Repair;
+use super::reads::PendingReads;
+use super::repair::RepairState;
 use super::sole_voter::SoleVoter;
 use super::types::{Entry, EntryKind, HardState, MemberId};
 use etchd_stdx::limits::raft::{CATCH_UP_ENTRIES, LOG_BYTES_KEPT, UNCOMMITTED_BYTES_MAX};
@@ -29,14 +29,14 @@ use etchd_stdx::types::{LogIndex, Term};
 /// calls [`Raft::poll_effect`] until that returns `None`, and carries out the effects in the order in which
 /// they were returned. Each effect names what it has to wait for.
 pub struct Raft {
-    pub(super) config: Config,
-    pub(super) engine: ::raft::Raft<Log>,
-    pub(super) disk: Disk,
-    pub(super) elections: Elections,
+    pub(super) config: RaftConfig,
+    pub(super) engine: ::raft::Raft<RaftLog>,
+    pub(super) disk: PendingWrites,
+    pub(super) elections: ElectionTimer,
     pub(super) sole_voter: SoleVoter,
-    pub(super) reads: Reads,
+    pub(super) reads: PendingReads,
     pub(super) deferred: DeferredProposals,
-    pub(super) flow: Flow,
+    pub(super) flow: FlowControl,
     /// Bytes of proposals that the stream to the leader can still take.
     pub(super) forwarding_budget: usize,
     /// The term, leader and role that were last reported.
@@ -62,11 +62,11 @@ pub struct Raft {
     /// Entries up to this index have already been subtracted from `uncommitted_bytes`.
     counted: LogIndex,
     /// Effects that are emitted after those for the disk.
-    pub(super) events: VecDeque<Effect>,
-    pub(super) effects: VecDeque<Effect>,
+    pub(super) events: VecDeque<RaftEffect>,
+    pub(super) effects: VecDeque<RaftEffect>,
     /// Bytes of applied entries that stay in memory for other members.
     pub(super) log_bytes_kept: usize,
-    /// The memory budget for applied entries, in bytes. Only the last [`Config::catch_up_entries`] may use the
+    /// The memory budget for applied entries, in bytes. Only the last [`RaftConfig::catch_up_entries`] may use the
     /// part above `log_bytes_kept`.
     pub(super) catch_up_budget: usize,
     /// The memory budget for the whole log, in bytes.
@@ -107,7 +107,7 @@ pub struct RaftBugs {
 
 /// Settings that do not change while the member runs.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct RaftConfig {
     /// This member's id.
     pub id: MemberId,
     /// Ticks without a leader before a campaign: `--election-timeout` / `--heartbeat-interval`, at least 2.
@@ -124,7 +124,7 @@ pub struct Config {
     /// forgotten peers.
     pub listened_ticks: u32,
     /// Set while the member recovers its data from its peers.
-    pub repair: Option<Repair>,
+    pub repair: Option<RepairState>,
     /// Uncommitted payload bytes above which a leader rejects proposals. It always accepts one if nothing is
     /// uncommitted.
     pub uncommitted_bytes_max: usize,
@@ -134,10 +134,10 @@ pub struct Config {
     pub seed: u64,
 }
 
-impl Config {
+impl RaftConfig {
     /// Returns the configuration of a member with etcd's default timing: ten ticks to an election timeout.
-    pub fn standard(id: MemberId, seed: u64) -> Config {
-        Config {
+    pub fn standard(id: MemberId, seed: u64) -> RaftConfig {
+        RaftConfig {
             id,
             election_ticks: 10,
             pre_vote: true,
@@ -155,7 +155,7 @@ impl Config {
 
 /// A member's durable state at startup.
 #[derive(Clone, Debug, Default)]
-pub struct Start {
+pub struct StartState {
     /// Voters and learners as of `applied`.
     pub conf_state: ConfState,
     /// The last hard state that was written.
@@ -170,7 +170,7 @@ pub struct Start {
 
 /// The role of a member in the current term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum RaftRole {
     /// The member follows a leader or waits for one.
     Follower,
     /// The member runs a pre-vote.
@@ -198,13 +198,13 @@ pub enum StartRejected {
     NoVoter,
 }
 
-impl Start {
+impl StartState {
     /// Checks whether a member can start with this state.
     ///
     /// # Errors
     /// The inconsistency that was found.
     pub fn check(&self) -> Result<(), StartRejected> {
-        let Start { conf_state, hard_state, before, entries, applied } = self;
+        let StartState { conf_state, hard_state, before, entries, applied } = self;
         let mut last = *before;
         for entry in entries {
             if entry.index != last.1.next() || entry.term < last.0 {
@@ -239,11 +239,11 @@ pub enum TransferRejected {
 impl Raft {
     /// Starts a member of a new cluster. `members` lists all members, each with the context of its membership
     /// entry. As in etcd, these entries start out committed, in id order.
-    pub fn bootstrap(config: Config, mut members: Vec<(MemberId, Bytes)>) -> Raft {
+    pub fn bootstrap(config: RaftConfig, mut members: Vec<(MemberId, Bytes)>) -> Raft {
         members.sort_unstable_by_key(|(id, _)| *id);
         let voters = members.iter().map(|(id, _)| *id).collect();
         let conf = ConfState { voters, learners: Vec::new() };
-        let mut raft = Raft::new(config, Log::new((Term(0), LogIndex(0)), HardState::default(), conf));
+        let mut raft = Raft::new(config, RaftLog::new((Term(0), LogIndex(0)), HardState::default(), conf));
         raft.engine.become_follower(1, 0);
         let entries = members.into_iter().map(|(member, context)| {
             let payload = ConfChange { member, context, ..ConfChange::default() }.encode();
@@ -259,10 +259,10 @@ impl Raft {
     ///
     /// # Errors
     /// The given state is impossible.
-    pub fn restart(config: Config, start: Start) -> Result<Raft, StartRejected> {
+    pub fn restart(config: RaftConfig, start: StartState) -> Result<Raft, StartRejected> {
         start.check()?;
-        let Start { conf_state, hard_state, before, entries, applied } = start;
-        let mut log = Log::new(before, hard_state, conf_state);
+        let StartState { conf_state, hard_state, before, entries, applied } = start;
+        let mut log = RaftLog::new(before, hard_state, conf_state);
         entries.into_iter().for_each(|entry| log.append(entry));
         log.set_applied(applied);
         let mut raft = Raft::new(config, log);
@@ -273,22 +273,22 @@ impl Raft {
         Ok(raft)
     }
 
-    fn new(config: Config, log: Log) -> Raft {
+    fn new(config: RaftConfig, log: RaftLog) -> Raft {
         let (applied, last) = (log.applied(), log.last().1);
         let engine = elections::engine(&config, log);
         let leadership = LeadershipState::of(&engine);
-        let elections = Elections::new(&config);
+        let elections = ElectionTimer::new(&config);
         Raft {
             sole_voter: SoleVoter::new(applied, last, config.listened_ticks),
             config,
             promised: (engine.term, engine.vote),
             counted: LogIndex(engine.raft_log.committed),
-            disk: Disk::new(last, LogIndex(engine.raft_log.committed)),
+            disk: PendingWrites::new(last, LogIndex(engine.raft_log.committed)),
             engine,
             elections,
-            reads: Reads::default(),
+            reads: PendingReads::default(),
             deferred: DeferredProposals::default(),
-            flow: Flow::default(),
+            flow: FlowControl::default(),
             forwarding_budget: usize::MAX,
             leadership,
             term_start: LogIndex(0),
@@ -357,7 +357,7 @@ impl Raft {
         self.screen_for_repair(&message)?;
         self.screen_rival(&message)?;
         let log = &self.engine.raft_log;
-        let own = Own {
+        let own = OwnState {
             term: self.term(),
             leads: self.leads(),
             last: LogIndex(log.last_index()),
@@ -519,7 +519,7 @@ impl Raft {
             self.flow.restart();
             self.drop_reads();
             if before.leader != 0 || now.leader != 0 {
-                self.events.push_back(Effect::LeaderChanged { term: self.term(), leader: self.leader() });
+                self.events.push_back(RaftEffect::LeaderChanged { term: self.term(), leader: self.leader() });
             }
         }
     }
@@ -539,12 +539,12 @@ impl Raft {
     }
 
     /// Returns this member's role.
-    pub fn role(&self) -> Role {
+    pub fn role(&self) -> RaftRole {
         match self.engine.state {
-            StateRole::Follower => Role::Follower,
-            StateRole::PreCandidate => Role::PreCandidate,
-            StateRole::Candidate => Role::Candidate,
-            StateRole::Leader => Role::Leader,
+            StateRole::Follower => RaftRole::Follower,
+            StateRole::PreCandidate => RaftRole::PreCandidate,
+            StateRole::Candidate => RaftRole::Candidate,
+            StateRole::Leader => RaftRole::Leader,
         }
     }
 
@@ -646,7 +646,7 @@ impl Raft {
 }
 
 impl LeadershipState {
-    fn of(engine: &::raft::Raft<Log>) -> LeadershipState {
+    fn of(engine: &::raft::Raft<RaftLog>) -> LeadershipState {
         LeadershipState { term: engine.term, leader: engine.leader_id, role: engine.state }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::types::{Persisted, Ticket};
+use super::types::{PersistedPosition, PersistTicket};
 use etchd_stdx::types::LogIndex;
 
 /// The slowest assumed disk throughput, in bytes per heartbeat interval. For large entries, a leader waits
@@ -22,23 +22,23 @@ pub enum PersistedRejected {
 
 /// The writes in flight, oldest first.
 #[derive(Debug)]
-pub(super) struct Disk {
-    open: VecDeque<(Ticket, Write)>,
+pub(super) struct PendingWrites {
+    open: VecDeque<(PersistTicket, PendingWrite)>,
     /// The greatest index that was ever submitted.
     last: LogIndex,
-    given: Ticket,
-    done: Ticket,
+    given: PersistTicket,
+    done: PersistTicket,
     /// The tick of the last report.
     reported: u64,
     /// The ticket of the last write that all messages must wait for.
-    promise: Ticket,
+    promise: PersistTicket,
     /// A lower bound on the commit index that a restart would find.
     durable_commit: LogIndex,
 }
 
 /// What is tracked about a write in flight.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Write {
+pub(super) struct PendingWrite {
     /// Index of the last entry once this write completes.
     pub(super) last: LogIndex,
     /// The commit index that this write records.
@@ -57,18 +57,18 @@ pub(super) struct Write {
 
 /// The outcome of a persistence report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Settled {
+pub(super) struct PersistOutcome {
     /// Entries up to this index are durable, and no write in flight overwrites them.
     pub(super) to: LogIndex,
     /// Index of the snapshot that has now become durable.
     pub(super) snapshot: Option<LogIndex>,
 }
 
-impl Disk {
+impl PendingWrites {
     /// Starts with a disk that has the log up to `last`, and this commit index.
-    pub(super) fn new(last: LogIndex, durable_commit: LogIndex) -> Disk {
-        let none = Ticket(0);
-        Disk {
+    pub(super) fn new(last: LogIndex, durable_commit: LogIndex) -> PendingWrites {
+        let none = PersistTicket(0);
+        PendingWrites {
             open: VecDeque::new(),
             last,
             given: none,
@@ -81,8 +81,8 @@ impl Disk {
 
     /// Records a submitted write and returns its ticket. `promises` is true if all messages must wait for it, as
     /// for a new term or vote.
-    pub(super) fn give(&mut self, write: Write, promises: bool) -> Ticket {
-        self.given = Ticket(self.given.0 + 1);
+    pub(super) fn give(&mut self, write: PendingWrite, promises: bool) -> PersistTicket {
+        self.given = PersistTicket(self.given.0 + 1);
         if promises {
             self.promise = self.given;
         }
@@ -93,7 +93,7 @@ impl Disk {
 
     /// Handles a report at the tick `now`. An entry that a write in flight overwrites does not count: the disk is
     /// about to lose it, and a later write may bring back the same index and term.
-    pub(super) fn report(&mut self, persisted: Persisted, now: u64) -> Result<Settled, PersistedRejected> {
+    pub(super) fn report(&mut self, persisted: PersistedPosition, now: u64) -> Result<PersistOutcome, PersistedRejected> {
         if self.given < persisted.ticket || self.last < persisted.index {
             return Err(PersistedRejected::NotHanded);
         }
@@ -110,7 +110,7 @@ impl Disk {
         }
         let overridden = self.open.iter().filter_map(|(_, write)| write.overrides).min();
         let to = overridden.map_or(persisted.index, |first| persisted.index.min(LogIndex(first.0 - 1)));
-        Ok(Settled { to, snapshot })
+        Ok(PersistOutcome { to, snapshot })
     }
 
     pub(super) fn durable_commit(&self) -> LogIndex {
@@ -128,12 +128,12 @@ impl Disk {
     }
 
     /// Returns the ticket that a message has to wait for if it depends on the term and the vote.
-    pub(super) fn promise(&self) -> Option<Ticket> {
+    pub(super) fn promise(&self) -> Option<PersistTicket> {
         (self.done < self.promise).then_some(self.promise)
     }
 
     /// Returns the ticket that a message has to wait for if it depends on the log.
-    pub(super) fn all(&self) -> Option<Ticket> {
+    pub(super) fn all(&self) -> Option<PersistTicket> {
         (self.done < self.given).then_some(self.given)
     }
 

@@ -1,22 +1,22 @@
 //! The effects that the driver has to carry out.
 
 use super::message::{Message, SnapshotMeta};
-use super::types::{Entry, HardState, MemberId, Ticket};
+use super::types::{Entry, HardState, MemberId, PersistTicket};
 use etchd_stdx::types::{LogIndex, Term};
 
 /// One effect. The effects have to be carried out in the order in which they are returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
-pub enum Effect {
+pub enum RaftEffect {
     /// Write this to disk, and report it with [`super::Raft::handle_persisted`].
-    Persist(Persist),
+    Persist(PersistRequest),
     /// Send a message once this ticket is on disk. A message that can't be sent may be dropped; report that
     /// with [`super::Raft::handle_unreachable`].
     Send {
         /// The message to send.
         message: Message,
         /// The ticket that the message waits for. `None` means that it may be sent at once.
-        after: Option<Ticket>,
+        after: Option<PersistTicket>,
     },
     /// Send a snapshot to a member that needs entries from before the start of the log. Any state that has applied
     /// `message.snapshot.index` will do; the message must then carry that state's own index, term and membership.
@@ -25,7 +25,7 @@ pub enum Effect {
         /// The message without the state.
         message: Message,
         /// The ticket that the message waits for. `None` means that it may be sent at once.
-        after: Option<Ticket>,
+        after: Option<PersistTicket>,
     },
     /// Apply these entries in their order, and report it with [`super::Raft::handle_applied`]. They are
     /// committed. They are on this member's disk, unless [`super::Raft::allow_applying_early`] was called for
@@ -58,11 +58,11 @@ pub enum Effect {
 
 /// One write to the WAL. After a crash, any prefix of it may be on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Persist {
+pub struct PersistRequest {
     /// The ticket to pass to [`super::Raft::handle_persisted`].
-    pub ticket: Ticket,
+    pub ticket: PersistTicket,
     /// The leader's snapshot at this index replaces this member's whole state and log. Entries from earlier
-    /// [`Effect::Apply`]s must no longer be applied.
+    /// [`RaftEffect::Apply`]s must no longer be applied.
     pub snapshot: Option<SnapshotMeta>,
     /// This has to be on disk no later than the entries, and before the ticket is reported.
     pub hard_state: HardState,

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use ::raft::eraftpb::{self, MessageType};
 use ::raft::{ProgressState, ReadOnlyOption};
 
-use super::core::{Config, Raft, Role};
-use super::log::Log;
+use super::core::{RaftConfig, Raft, RaftRole};
+use super::log::RaftLog;
 use super::types::MemberId;
 use etchd_stdx::limits::slice::APPEND_BYTES;
 use etchd_stdx::prng::Prng;
@@ -30,7 +30,7 @@ const NEEDED_DISK_ELECTIONS: u64 = 5;
 
 /// The election timer.
 #[derive(Debug)]
-pub(super) struct Elections {
+pub(super) struct ElectionTimer {
     prng: Prng,
     election_ticks: u64,
     /// Ticks since the start.
@@ -50,7 +50,7 @@ pub(super) struct Elections {
 
 /// What a leader knows of another voter.
 #[derive(Clone, Copy, Debug)]
-pub struct Follower {
+pub struct FollowerContact {
     /// The voter's id.
     pub id: MemberId,
     /// True if it has responded to a heartbeat within half an election timeout.
@@ -67,13 +67,13 @@ struct FastElection {
     timeout: u64,
 }
 
-impl Elections {
-    pub(super) fn new(config: &Config) -> Elections {
+impl ElectionTimer {
+    pub(super) fn new(config: &RaftConfig) -> ElectionTimer {
         let election_ticks = u64::from(config.election_ticks.max(2));
         let prng = Prng::new(config.seed);
         let reluctance = if config.avoids_leading { election_ticks } else { 0 };
         let responded = BTreeMap::new();
-        let mut elections = Elections {
+        let mut elections = ElectionTimer {
             prng,
             election_ticks,
             now: 0,
@@ -115,7 +115,7 @@ impl Elections {
 }
 
 /// Creates the engine with etcd's Raft settings.
-pub(super) fn engine(config: &Config, log: Log) -> ::raft::Raft<Log> {
+pub(super) fn engine(config: &RaftConfig, log: RaftLog) -> ::raft::Raft<RaftLog> {
     let never = usize::MAX;
     let settings = ::raft::Config {
         id: config.id.0,
@@ -144,7 +144,7 @@ impl Raft {
             self.elections.led_at = self.elections.now;
         }
         match self.role() {
-            Role::Leader => {
+            RaftRole::Leader => {
                 if self.engine.election_elapsed as u64 + 1 >= self.elections.election_ticks {
                     let active = self.engine.prs().iter().filter(|(_, progress)| progress.recent_active);
                     self.were_active = active.map(|(id, _)| *id).collect();
@@ -156,12 +156,12 @@ impl Raft {
                 }
             }
             // A slow disk is no reason to increment the term again, which would only add more writes.
-            Role::PreCandidate | Role::Candidate if !self.is_quiet() => {}
-            Role::Follower | Role::PreCandidate | Role::Candidate => {
+            RaftRole::PreCandidate | RaftRole::Candidate if !self.is_quiet() => {}
+            RaftRole::Follower | RaftRole::PreCandidate | RaftRole::Candidate => {
                 self.engine.tick();
                 // A candidate without pre-vote resets the engine's election timer with each term. A member with a
                 // longer timeout would then never campaign, even if only its log can win.
-                let Elections { now, led_at, reluctance, timeout, .. } = self.elections;
+                let ElectionTimer { now, led_at, reluctance, timeout, .. } = self.elections;
                 let leaderless = if reluctance > 0 { now - led_at } else { 0 };
                 if leaderless.max(self.engine.election_elapsed as u64) >= timeout {
                     self.campaign();
@@ -175,7 +175,7 @@ impl Raft {
     /// Clears the leader on a member that could not campaign: a learner, or a voter whose disk is behind. Its
     /// clients would otherwise mistake stale data for current.
     fn forget_silent_leader(&mut self) {
-        if self.role() == Role::Follower {
+        if self.role() == RaftRole::Follower {
             self.engine.leader_id = 0;
         }
     }
@@ -218,7 +218,7 @@ impl Raft {
         self.engine.promotable() && self.is_quiet() && knows_unapplied && trusts_members && has_own_log
     }
 
-    /// Returns true while this member's list of voters may be wrong (see [`Config::doubts_members`]).
+    /// Returns true while this member's list of voters may be wrong (see [`RaftConfig::doubts_members`]).
     pub fn doubts_members(&self) -> bool {
         self.config.doubts_members
     }
@@ -243,7 +243,7 @@ impl Raft {
 
     /// Records how fast the other voters' disks are, and expires old heartbeat responses.
     fn tick_disk(&mut self) {
-        let Elections { now, election_ticks, .. } = self.elections;
+        let ElectionTimer { now, election_ticks, .. } = self.elections;
         self.elections.responded.retain(|_, at| now - *at <= election_ticks / 2);
         if let Some(copied) = self.followers().map(|voter| voter.matched).max() {
             self.disk.note_copied(copied, now);
@@ -266,18 +266,18 @@ impl Raft {
         self.leads() && self.disk.is_stuck(self.elections.now, timeout)
     }
 
-    /// Returns true with [`Config::avoids_leading`].
+    /// Returns true with [`RaftConfig::avoids_leading`].
     pub fn avoids_leading(&self) -> bool {
         self.config.avoids_leading
     }
 
     /// Returns the other voters if this member leads, and nothing otherwise.
-    pub fn followers(&self) -> impl Iterator<Item = Follower> {
+    pub fn followers(&self) -> impl Iterator<Item = FollowerContact> {
         let others =
             self.conf_state().voters.iter().filter(|voter| self.leads() && **voter != self.config.id);
         others.filter_map(|id| {
             let progress = self.engine.prs().get(id.0)?;
-            Some(Follower {
+            Some(FollowerContact {
                 id: *id,
                 is_responsive: self.elections.responded.contains_key(id),
                 is_replicating: progress.state == ProgressState::Replicate,

@@ -25,8 +25,8 @@ const SNAPSHOT_PAUSE_ELECTIONS_MAX: u32 = 3;
 
 /// The leader's in-flight data to the other members. Empty on a member that does not lead.
 #[derive(Debug)]
-pub(super) struct Flow {
-    windows: BTreeMap<u64, Window>,
+pub(super) struct FlowControl {
+    windows: BTreeMap<u64, InFlightWindow>,
     /// The entry bytes at which a window is full.
     pub(super) bytes_max: usize,
     /// How many of the engine's outgoing messages have been accounted for.
@@ -35,15 +35,15 @@ pub(super) struct Flow {
     pub(super) is_paused: bool,
 }
 
-impl Default for Flow {
-    fn default() -> Flow {
-        Flow { windows: BTreeMap::new(), bytes_max: INFLIGHT_BYTES_MAX, seen: 0, is_paused: false }
+impl Default for FlowControl {
+    fn default() -> FlowControl {
+        FlowControl { windows: BTreeMap::new(), bytes_max: INFLIGHT_BYTES_MAX, seen: 0, is_paused: false }
     }
 }
 
 /// The leader's in-flight data to one member.
 #[derive(Debug, Default)]
-struct Window {
+struct InFlightWindow {
     /// The last index and the size of each unacknowledged message with entries.
     messages: VecDeque<(u64, usize)>,
     bytes: usize,
@@ -55,7 +55,7 @@ struct Window {
     snapshot_at: Option<u64>,
 }
 
-impl Window {
+impl InFlightWindow {
     /// Frees the messages whose entries end at `index` or earlier.
     fn free_to(&mut self, index: u64) {
         while let Some((_, bytes)) = self.messages.front().filter(|(last, _)| *last <= index) {
@@ -69,7 +69,7 @@ impl Window {
     }
 }
 
-impl Flow {
+impl FlowControl {
     /// Clears the windows, because this member has gained or lost leadership.
     pub(super) fn restart(&mut self) {
         self.windows.clear();
@@ -203,7 +203,7 @@ impl Raft {
         }
     }
 
-    /// Reports whether a snapshot was delivered. Every [`Effect::SendSnapshot`](super::Effect::SendSnapshot) needs
+    /// Reports whether a snapshot was delivered. Every [`Effect::SendSnapshot`](super::RaftEffect::SendSnapshot) needs
     /// such a report. The first failure is retried at once, and further ones with exponential backoff.
     pub fn handle_snapshot_sent(&mut self, member: MemberId, arrived: bool) {
         if !arrived && let Some(window) = self.flow.windows.get_mut(&member.0) {

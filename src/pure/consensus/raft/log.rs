@@ -21,7 +21,7 @@ fn cost(entry: &Entry) -> usize {
 /// The entries submitted to the disk, from the first one that is still needed. The engine holds those not
 /// submitted yet.
 #[derive(Debug)]
-pub(super) struct Log {
+pub(super) struct RaftLog {
     /// Term and index of the entry before the first one in memory.
     before: (Term, LogIndex),
     entries: VecDeque<Entry>,
@@ -35,9 +35,9 @@ pub(super) struct Log {
     hard_state: HardState,
 }
 
-impl Log {
-    pub(super) fn new(before: (Term, LogIndex), hard_state: HardState, conf: ConfState) -> Log {
-        Log {
+impl RaftLog {
+    pub(super) fn new(before: (Term, LogIndex), hard_state: HardState, conf: ConfState) -> RaftLog {
+        RaftLog {
             before,
             entries: VecDeque::new(),
             changes: VecDeque::new(),
@@ -158,7 +158,7 @@ impl Log {
     }
 }
 
-impl Storage for Log {
+impl Storage for RaftLog {
     fn initial_state(&self) -> ::raft::Result<RaftState> {
         Ok(RaftState::new(convert::hard_state(&self.hard_state), convert::conf_state(&self.conf)))
     }

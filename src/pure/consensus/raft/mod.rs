@@ -32,7 +32,7 @@
 //! is its own quorum.
 //!
 //! **The in-memory log** holds the unapplied entries. For members that lag slightly, it also retains
-//! `LOG_BYTES_KEPT` bytes of applied entries, or the last [`Config::catch_up_entries`], both within
+//! `LOG_BYTES_KEPT` bytes of applied entries, or the last [`RaftConfig::catch_up_entries`], both within
 //! [`Raft::set_catch_up_budget`]. The WAL goes back no further, so entries are never read back from disk: a member
 //! that needs older ones gets a snapshot. While a member catches up, with or without a snapshot, the entries that
 //! it still needs stay in memory, up to that number or until the log is full (`LOG_BYTES_MAX`), but never beyond
@@ -70,17 +70,17 @@ pub use check::MessageRejected;
 pub use conf::{ConfChange, ConfChangeKind, ConfState};
 #[cfg(any(test, feature = "testing"))]
 pub use core::RaftBugs;
-pub use core::{Config, NoVoterLeft, Raft, Role, Start, StartRejected, TransferRejected};
+pub use core::{RaftConfig, NoVoterLeft, Raft, RaftRole, StartState, StartRejected, TransferRejected};
 pub use disk::PersistedRejected;
-pub use effects::{Effect, Persist};
-pub use elections::Follower;
+pub use effects::{RaftEffect, PersistRequest};
+pub use elections::FollowerContact;
 pub use message::{Message, MessageKind, SnapshotMeta};
 pub use proposals::ProposeRejected;
 pub use reads::ReadRejected;
-pub use repair::{Floor, Repair};
+pub use repair::{VoteFloor, RepairState};
 pub use sole_voter::LOCAL_PEERS_WAIT;
 pub use status::{MemberProgress, RaftStatus};
-pub use types::{Entry, EntryKind, HardState, MemberId, Persisted, Ticket};
+pub use types::{Entry, EntryKind, HardState, MemberId, PersistedPosition, PersistTicket};
 
 #[cfg(test)]
 mod tests;

@@ -4,11 +4,11 @@ use ::raft::{Progress, ProgressState};
 
 use super::convert;
 use super::core::Raft;
-use super::disk::{PersistedRejected, Write};
-use super::effects::{Effect, Persist};
+use super::disk::{PersistedRejected, PendingWrite};
+use super::effects::{RaftEffect, PersistRequest};
 use super::message::{Message, MessageKind};
 use super::reads;
-use super::types::{Entry, Persisted, Ticket};
+use super::types::{Entry, PersistedPosition, PersistTicket};
 use etchd_stdx::limits::raft::LOG_BYTES_MAX;
 use etchd_stdx::types::LogIndex;
 
@@ -21,7 +21,7 @@ impl Raft {
     ///
     /// # Errors
     /// The report regresses, or covers something that was never submitted. Either is a bug in the driver.
-    pub fn handle_persisted(&mut self, persisted: Persisted) -> Result<(), PersistedRejected> {
+    pub fn handle_persisted(&mut self, persisted: PersistedPosition) -> Result<(), PersistedRejected> {
         if persisted.index.0 < self.engine.raft_log.persisted {
             return Err(PersistedRejected::OutOfOrder);
         }
@@ -84,7 +84,7 @@ impl Raft {
     }
 
     /// Sets the memory budget in bytes for applied entries that are retained for absent members. Beyond
-    /// `LOG_BYTES_KEPT`, only the last [`Config::catch_up_entries`](super::Config::catch_up_entries) are retained.
+    /// `LOG_BYTES_KEPT`, only the last [`Config::catch_up_entries`](super::RaftConfig::catch_up_entries) are retained.
     /// The excess over `LOG_BYTES_KEPT` also raises the size at which the log is full.
     pub fn set_catch_up_budget(&mut self, bytes: usize) {
         self.catch_up_budget = bytes;
@@ -213,7 +213,7 @@ impl Raft {
     }
 
     /// Returns the next effect to carry out.
-    pub fn poll_effect(&mut self) -> Option<Effect> {
+    pub fn poll_effect(&mut self) -> Option<RaftEffect> {
         if self.effects.is_empty() {
             // Disk effects come first, because the others refer to their tickets.
             self.collect_persist();
@@ -257,7 +257,7 @@ impl Raft {
         self.promised = promise;
         self.given = last;
         let (snapshot, overrides) = (self.snapshot.take(), self.overrides.take());
-        let write = Write {
+        let write = PendingWrite {
             last,
             commit: self.committed(),
             overrides,
@@ -268,7 +268,7 @@ impl Raft {
         };
         let ticket = self.disk.give(write, promises);
         let hard_state = self.hard_state();
-        self.effects.push_back(Effect::Persist(Persist { ticket, snapshot, hard_state, entries }));
+        self.effects.push_back(RaftEffect::Persist(PersistRequest { ticket, snapshot, hard_state, entries }));
     }
 
     /// Moves the entries that the engine has appended to the log. For the engine they are stable from then
@@ -316,8 +316,8 @@ impl Raft {
             }
             let after = self.waits_for(&message);
             self.effects.push_back(match message.kind {
-                MessageKind::Snapshot => Effect::SendSnapshot { message, after },
-                _ => Effect::Send { message, after },
+                MessageKind::Snapshot => RaftEffect::SendSnapshot { message, after },
+                _ => RaftEffect::Send { message, after },
             });
         }
     }
@@ -325,7 +325,7 @@ impl Raft {
     /// Returns the ticket that a message must wait for. No message is sent before the term and vote that it
     /// depends on are durable, and one that depends on the log also waits for the log. A heartbeat response does
     /// not, because reads wait for it.
-    fn waits_for(&self, message: &Message) -> Option<Ticket> {
+    fn waits_for(&self, message: &Message) -> Option<PersistTicket> {
         let speaks_for_log = match message.kind {
             MessageKind::AppendResponse => !message.reject && message.index > LogIndex(0),
             MessageKind::Vote | MessageKind::PreVote => true,
@@ -354,7 +354,7 @@ impl Raft {
                 log.store.range(self.applying, to).cloned().collect()
             };
             self.applying = to;
-            self.effects.push_back(Effect::Apply { entries });
+            self.effects.push_back(RaftEffect::Apply { entries });
         }
     }
 }

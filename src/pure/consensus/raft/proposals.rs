@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::check::MessageRejected;
 use super::conf::ConfChange;
 use super::core::Raft;
-use super::effects::Effect;
+use super::effects::RaftEffect;
 use super::message::Message;
 use super::types::{Entry, EntryKind};
 use etchd_stdx::limits::raft::MESSAGE_BYTES_MAX;
@@ -98,7 +98,7 @@ impl Raft {
     /// Forwards a message to the leader. Its sender believed that this member leads.
     pub(super) fn forward(&mut self, mut message: Message) -> Result<(), MessageRejected> {
         message.to = self.leader().ok_or(MessageRejected::NoLeader)?;
-        self.events.push_back(Effect::Send { message, after: None });
+        self.events.push_back(RaftEffect::Send { message, after: None });
         Ok(())
     }
 
@@ -147,7 +147,7 @@ impl Raft {
         for entry in entries {
             if bytes + entry.payload.len() > MESSAGE_BYTES_MAX && !some.is_empty() {
                 let message = Message { entries: std::mem::take(&mut some), ..message.clone() };
-                self.events.push_back(Effect::Send { message, after: None });
+                self.events.push_back(RaftEffect::Send { message, after: None });
                 bytes = 0;
             }
             bytes += entry.payload.len();
@@ -159,7 +159,7 @@ impl Raft {
         }
         if !some.is_empty() {
             self.events
-                .push_back(Effect::Send { message: Message { entries: some, ..message }, after: None });
+                .push_back(RaftEffect::Send { message: Message { entries: some, ..message }, after: None });
         }
         Ok(())
     }

@@ -6,7 +6,7 @@
 //! The leader confirms its leadership with a round of heartbeats, which carry their own context, never the
 //! requester's. etcd retries a request with the same context until it gets a response. A late heartbeat response
 //! for the first attempt could then confirm the second attempt, and with it every earlier read, although another
-//! member leads by now. The leader therefore prefixes the context with a number ([`Reads::number`]), and strips it
+//! member leads by now. The leader therefore prefixes the context with a number ([`PendingReads::number`]), and strips it
 //! from the response.
 
 use std::collections::VecDeque;
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::check::MessageRejected;
 use super::convert;
 use super::core::Raft;
-use super::effects::Effect;
+use super::effects::RaftEffect;
 use super::message::{Message, MessageKind};
 use super::types::Entry;
 use etchd_stdx::limits::raft::READS_WAITING_MAX;
@@ -24,7 +24,7 @@ use etchd_stdx::types::{LogIndex, Term};
 
 /// Reads that wait for their read index.
 #[derive(Debug, Default)]
-pub(super) struct Reads {
+pub(super) struct PendingReads {
     /// Contexts of this member's own reads, oldest first.
     own: VecDeque<u64>,
     /// Reads that arrived before the leader knew the commit index, including those of other members.
@@ -33,10 +33,10 @@ pub(super) struct Reads {
     numbered: u64,
 }
 
-/// Bytes that [`Reads::number`] puts in front of a context: the term and a number, 8 bytes each.
+/// Bytes that [`PendingReads::number`] puts in front of a context: the term and a number, 8 bytes each.
 const NUMBER_BYTES: usize = 16;
 
-impl Reads {
+impl PendingReads {
     /// Makes a read's context unique across all reads of all leaders. A term has only one leader, whose process
     /// counts the reads, and a member that restarts can only lead in a later term.
     fn number(&mut self, term: Term, message: &mut Message) {
@@ -66,7 +66,7 @@ impl Raft {
     }
 
     /// Requests the read index for a linearizable read that has already begun. The result is an
-    /// [`Effect::ReadReady`] or an [`Effect::ReadDropped`]. If a message is lost, there is no result, and the
+    /// [`RaftEffect::ReadReady`] or an [`RaftEffect::ReadDropped`]. If a message is lost, there is no result, and the
     /// caller must retry. `context` must be unique across all reads of all members, because a late response to one
     /// read would count for another.
     ///
@@ -77,7 +77,7 @@ impl Raft {
         if self.reads.own.len() == READS_WAITING_MAX {
             // The oldest read's response was probably lost.
             let oldest = self.reads.own.pop_front();
-            self.events.extend(oldest.map(|context| Effect::ReadDropped { context }));
+            self.events.extend(oldest.map(|context| RaftEffect::ReadDropped { context }));
         }
         self.reads.own.push_back(context);
         let payload = Bytes::copy_from_slice(&context.to_be_bytes());
@@ -88,7 +88,7 @@ impl Raft {
             // If the queue is full, this is like a lost message.
             _ = self.handle_read(message);
         } else {
-            self.events.push_back(Effect::Send { message, after: None });
+            self.events.push_back(RaftEffect::Send { message, after: None });
         }
         Ok(())
     }
@@ -122,7 +122,7 @@ impl Raft {
             if let Some(place) = place {
                 let context = self.reads.own.remove(place);
                 let index = LogIndex(response.index);
-                self.events.extend(context.map(|context| Effect::ReadReady { context, index }));
+                self.events.extend(context.map(|context| RaftEffect::ReadReady { context, index }));
             }
         }
     }
@@ -130,7 +130,7 @@ impl Raft {
     /// Drops all waiting reads because the leader has changed.
     pub(super) fn drop_reads(&mut self) {
         self.reads.early.clear();
-        let dropped = self.reads.own.drain(..).map(|context| Effect::ReadDropped { context });
+        let dropped = self.reads.own.drain(..).map(|context| RaftEffect::ReadDropped { context });
         self.events.extend(dropped);
     }
 }

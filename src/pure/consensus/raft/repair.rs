@@ -1,14 +1,14 @@
 //! Keeps a member that has discarded corrupt data from breaking the promises that it made with its old log.
 //!
 //! Its empty log would grant any vote, and could elect a leader that lacks acknowledged entries. So it has a
-//! [`Floor`], which stands in for the old log until the new one is at least as up to date. Decision 0036 has the
+//! [`VoteFloor`], which stands in for the old log until the new one is at least as up to date. Decision 0036 has the
 //! reasoning.
 
 use std::collections::BTreeMap;
 
 use super::check::MessageRejected;
 use super::core::Raft;
-use super::effects::Effect;
+use super::effects::RaftEffect;
 use super::message::{Message, MessageKind};
 use super::types::MemberId;
 use etchd_stdx::types::{LogIndex, Term};
@@ -18,23 +18,23 @@ const PROBE_TERM: Term = Term(1);
 
 /// An upper bound on what a member has promised with the data that it has lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Floor {
+pub struct VoteFloor {
     /// It may have voted and acknowledged entries in terms up to this one.
     pub term: Term,
     /// It votes only for candidates whose last entry is at least this one.
     pub last: (Term, LogIndex),
 }
 
-impl Floor {
+impl VoteFloor {
     /// The floor of a member that knows its last term but not its last entry.
-    pub fn above(term: Term) -> Floor {
-        Floor { term, last: (Term(term.0.saturating_add(1)), LogIndex(0)) }
+    pub fn above(term: Term) -> VoteFloor {
+        VoteFloor { term, last: (Term(term.0.saturating_add(1)), LogIndex(0)) }
     }
 
     /// The floor that covers both.
     #[must_use]
-    pub fn and(self, other: Floor) -> Floor {
-        Floor { term: self.term.max(other.term), last: self.last.max(other.last) }
+    pub fn and(self, other: VoteFloor) -> VoteFloor {
+        VoteFloor { term: self.term.max(other.term), last: self.last.max(other.last) }
     }
 
     /// True if the floor may be above every existing log, so the others have to elect a leader without this
@@ -46,23 +46,23 @@ impl Floor {
 
 /// A repair in progress.
 #[derive(Clone, Debug)]
-pub struct Repair {
+pub struct RepairState {
     /// `None` until all other voters have reported their terms.
-    floor: Option<Floor>,
+    floor: Option<VoteFloor>,
     /// The other voters, and the terms that they have reported.
     voters: BTreeMap<MemberId, Option<Term>>,
     /// The tick at which this member first heard from a leader that may still count its lost entries.
     outdated_leader_since: Option<u64>,
 }
 
-impl Repair {
+impl RepairState {
     /// `voters` are all other voters, as the peers list them now.
-    pub fn new(floor: Option<Floor>, voters: impl Iterator<Item = MemberId>) -> Repair {
-        Repair { floor, voters: voters.map(|id| (id, None)).collect(), outdated_leader_since: None }
+    pub fn new(floor: Option<VoteFloor>, voters: impl Iterator<Item = MemberId>) -> RepairState {
+        RepairState { floor, voters: voters.map(|id| (id, None)).collect(), outdated_leader_since: None }
     }
 
     /// The floor, once it is known.
-    pub fn floor(&self) -> Option<Floor> {
+    pub fn floor(&self) -> Option<VoteFloor> {
         self.floor
     }
 
@@ -79,13 +79,13 @@ pub(super) fn is_probe(message: &Message) -> bool {
 
 impl Raft {
     /// The repair, until the durable log has reached its floor.
-    pub fn repair(&self) -> Option<&Repair> {
+    pub fn repair(&self) -> Option<&RepairState> {
         self.config.repair.as_ref()
     }
 
     /// The floor that would stand in for this member's current log. `None` while it does not know its term.
-    pub fn present_floor(&self) -> Option<Floor> {
-        let own = Floor { term: self.term(), last: self.engine.raft_log.store.last() };
+    pub fn present_floor(&self) -> Option<VoteFloor> {
+        let own = VoteFloor { term: self.term(), last: self.engine.raft_log.store.last() };
         self.repair().map_or(Some(own), |repair| Some(repair.floor?.and(own)))
     }
 
@@ -100,7 +100,7 @@ impl Raft {
     /// The engine must not get the message.
     pub(super) fn screen_for_repair(&mut self, message: &Message) -> Result<(), MessageRejected> {
         use MessageKind::{Append, Heartbeat, PreVote, PreVoteResponse, Snapshot, Vote};
-        let Some(Repair { floor, .. }) = self.config.repair else { return Ok(()) };
+        let Some(RepairState { floor, .. }) = self.config.repair else { return Ok(()) };
         let is_dropped = match (message.kind, floor) {
             (PreVoteResponse, _) => {
                 self.note_term(message.from, message.term);
@@ -115,7 +115,7 @@ impl Raft {
                 let (from, to, term) = (self.config.id, message.from, floor.term);
                 let message =
                     Message { kind: PreVoteResponse, from, to, term, reject: true, ..Message::default() };
-                self.events.push_back(Effect::Send { message, after: None });
+                self.events.push_back(RaftEffect::Send { message, after: None });
                 true
             }
             (Vote | PreVote, Some(floor)) => {
@@ -141,7 +141,7 @@ impl Raft {
         let silent_max = if settles_for_majority { repair.voters.len() / 2 } else { 0 };
         if repair.floor.is_none() && repair.silent_voters().count() <= silent_max {
             let highest = repair.voters.values().copied().flatten().max();
-            repair.floor = highest.map(|term| Floor::above(term.max(Term(self.engine.term))));
+            repair.floor = highest.map(|term| VoteFloor::above(term.max(Term(self.engine.term))));
             self.settle();
         }
     }
@@ -161,24 +161,24 @@ impl Raft {
         if let Some((successor, _)) = successors.find(|(_, term)| term.is_some()) {
             let (kind, from, to) = (MessageKind::TransferLeader, *successor, leader.from);
             let message = Message { kind, from, to, term: leader.term, ..Message::default() };
-            self.events.push_back(Effect::Send { message, after: None });
+            self.events.push_back(RaftEffect::Send { message, after: None });
         }
     }
 
     /// Requests the terms of the other voters. With a known floor, the responses only show which are running.
     pub(super) fn probe_voters(&mut self) {
         let term = self.term();
-        let is_needed = |repair: &&Repair| repair.floor.is_none_or(|floor| term <= floor.term);
-        for to in self.config.repair.iter().filter(is_needed).flat_map(Repair::silent_voters) {
+        let is_needed = |repair: &&RepairState| repair.floor.is_none_or(|floor| term <= floor.term);
+        for to in self.config.repair.iter().filter(is_needed).flat_map(RepairState::silent_voters) {
             let (kind, from) = (MessageKind::PreVote, self.config.id);
             let message = Message { kind, from, to, term: PROBE_TERM, ..Message::default() };
-            self.events.push_back(Effect::Send { message, after: None });
+            self.events.push_back(RaftEffect::Send { message, after: None });
         }
     }
 
     /// Enters the floor's term, and ends the repair once the durable state alone keeps the old promises.
     pub(super) fn settle_repair(&mut self) {
-        let Some(floor) = self.repair().and_then(Repair::floor) else { return };
+        let Some(floor) = self.repair().and_then(RepairState::floor) else { return };
         if self.term() < floor.term {
             self.engine.become_follower(floor.term.0, 0);
         }

@@ -61,15 +61,15 @@ pub struct HardState {
     pub commit: LogIndex,
 }
 
-/// The sequence number of a [`super::Persist`]. The WAL reports it once that write is durable.
+/// The sequence number of a [`super::PersistRequest`]. The WAL reports it once that write is durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket(pub u64);
+pub struct PersistTicket(pub u64);
 
 /// How far this member's WAL is durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Persisted {
+pub struct PersistedPosition {
     /// This ticket and all before it are fully durable.
-    pub ticket: Ticket,
+    pub ticket: PersistTicket,
     /// Term of the last entry on disk.
     pub term: Term,
     /// Index of the last entry on disk.

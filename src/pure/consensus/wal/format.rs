@@ -24,7 +24,7 @@ impl Lsn {
 
 /// The cluster and the member that a WAL belongs to. The first frame of every segment holds them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct WalIdentity {
     /// The cluster's id.
     pub cluster_id: u64,
     /// This member's id.
@@ -284,7 +284,7 @@ impl FrameKind {
 
 /// A frame that borrows its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Frame<'a> {
+pub(crate) struct WalFrame<'a> {
     /// The frame's kind.
     pub kind: FrameKind,
     /// The raftpb.EntryType of an entry, and 0 for other frames.
@@ -297,10 +297,10 @@ pub(crate) struct Frame<'a> {
     pub payload: &'a [u8],
 }
 
-impl<'a> Frame<'a> {
+impl<'a> WalFrame<'a> {
     /// Builds the frame of an entry.
-    pub(crate) fn of_entry(entry: &'a Entry) -> Frame<'a> {
-        Frame {
+    pub(crate) fn of_entry(entry: &'a Entry) -> WalFrame<'a> {
+        WalFrame {
             kind: FrameKind::Entry,
             entry_kind: entry.kind,
             term: entry.term,
@@ -310,8 +310,8 @@ impl<'a> Frame<'a> {
     }
 
     /// Builds a frame of any kind except an entry.
-    pub(crate) fn other(kind: FrameKind, term: Term, index: LogIndex, payload: &'a [u8]) -> Frame<'a> {
-        Frame { kind, entry_kind: EntryKind::Normal, term, index, payload }
+    pub(crate) fn other(kind: FrameKind, term: Term, index: LogIndex, payload: &'a [u8]) -> WalFrame<'a> {
+        WalFrame { kind, entry_kind: EntryKind::Normal, term, index, payload }
     }
 
     /// Reads the hard state from a frame of that kind. Returns `None` if the payload has another length.
@@ -321,9 +321,9 @@ impl<'a> Frame<'a> {
     }
 
     /// Reads the identity from a frame of that kind. Returns `None` if the payload has another length.
-    pub(crate) fn identity(&self) -> Option<Identity> {
+    pub(crate) fn identity(&self) -> Option<WalIdentity> {
         (self.payload.len() == 16)
-            .then(|| Identity { cluster_id: u64_at(self.payload, 0), member_id: u64_at(self.payload, 8) })
+            .then(|| WalIdentity { cluster_id: u64_at(self.payload, 0), member_id: u64_at(self.payload, 8) })
     }
 }
 
@@ -350,7 +350,7 @@ impl<'a> BatchEncoder<'a> {
     }
 
     /// Appends a frame. The caller has made sure that it fits.
-    pub(crate) fn push(&mut self, frame: &Frame<'_>) {
+    pub(crate) fn push(&mut self, frame: &WalFrame<'_>) {
         assert!(frame.payload.len() <= ENTRY_BYTES_MAX, "the payload fits the format");
         let end = FRAME_HEADER_BYTES + frame.payload.len();
         let padded = frame_bytes(frame.payload.len());
@@ -381,11 +381,11 @@ impl<'a> BatchEncoder<'a> {
 
 /// Reads a frame, without its padding, whose checksum has been verified. `None` if this version does not know its
 /// kind.
-pub(super) fn read_frame(frame: &[u8]) -> Option<Frame<'_>> {
+pub(super) fn read_frame(frame: &[u8]) -> Option<WalFrame<'_>> {
     let (head, payload) = frame.split_at_checked(FRAME_HEADER_BYTES)?;
     let (kind, entry_kind) = FrameKind::from_u8(head[8]).zip(EntryKind::from_u64(u64::from(head[9])))?;
     let (term, index) = (Term(u64_at(head, 16)), LogIndex(u64_at(head, 24)));
-    is_zero(&head[10..16]).then_some(Frame { kind, entry_kind, term, index, payload })
+    is_zero(&head[10..16]).then_some(WalFrame { kind, entry_kind, term, index, payload })
 }
 
 /// The checksum of a frame at this position. It covers everything after the checksum itself.
@@ -406,7 +406,7 @@ pub(crate) struct BrokenAt(pub u64);
 pub(crate) fn decode_frames<'a>(
     header: &BatchHeader,
     batch: &'a [u8],
-    each: impl FnMut(Frame<'a>, usize),
+    each: impl FnMut(WalFrame<'a>, usize),
 ) -> Result<(), BrokenAt> {
     walk_frames(header, batch, true, each)
 }
@@ -416,7 +416,7 @@ pub(super) fn walk_frames<'a>(
     header: &BatchHeader,
     batch: &'a [u8],
     checked: bool,
-    mut each: impl FnMut(Frame<'a>, usize),
+    mut each: impl FnMut(WalFrame<'a>, usize),
 ) -> Result<(), BrokenAt> {
     assert_eq!(batch.len(), header.bytes as usize, "the caller cuts the batch out");
     let seed = frame_seed(header.salt, header.segment);

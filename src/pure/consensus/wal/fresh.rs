@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::format::{
-    BATCH_EARLY, BATCH_HEADER_BYTES, BatchEncoder, BatchHeader, Frame, FrameKind, HARD_STATE_FRAME_BYTES,
-    IDENTITY_FRAME_BYTES, Identity, Lsn, SEGMENT_HEADER_BYTES, SegmentHeader, block_aligned, decode_frames,
+    BATCH_EARLY, BATCH_HEADER_BYTES, BatchEncoder, BatchHeader, WalFrame, FrameKind, HARD_STATE_FRAME_BYTES,
+    IDENTITY_FRAME_BYTES, WalIdentity, Lsn, SEGMENT_HEADER_BYTES, SegmentHeader, block_aligned, decode_frames,
     frame_bytes,
 };
-use super::{Config, RecoveryStart, Resume};
+use super::{WalConfig, RecoveryStart, ResumePoint};
 use crate::raft::{Entry, HardState};
 use etchd_stdx::types::{LogIndex, Term};
 
@@ -48,7 +48,7 @@ pub(super) struct TailBatch {
 pub(super) struct FreshSpec {
     pub(super) number: u64,
     pub(super) salt: u64,
-    pub(super) identity: Identity,
+    pub(super) identity: WalIdentity,
     pub(super) first_lsn: Lsn,
     /// Term and index of the entry before the first one.
     pub(super) before: (Term, LogIndex),
@@ -63,10 +63,10 @@ pub(super) struct FreshSpec {
 /// Builds one batch from each group of frames. The identity and the hard state precede the first group's frames.
 /// If there is no group, one batch holds only these two.
 pub(super) fn frame_fresh(
-    config: &Config,
+    config: &WalConfig,
     spec: &FreshSpec,
-    mut groups: Vec<Vec<Frame<'_>>>,
-) -> (FreshSegment, Resume) {
+    mut groups: Vec<Vec<WalFrame<'_>>>,
+) -> (FreshSegment, ResumePoint) {
     if groups.is_empty() {
         groups.push(Vec::new());
     }
@@ -119,7 +119,7 @@ pub(super) fn frame_fresh(
         file_bytes: segment_bytes,
     }
     .encode(&mut header);
-    let resume = Resume {
+    let resume = ResumePoint {
         salt: spec.salt,
         identity: spec.identity,
         segment: spec.number,
@@ -144,15 +144,15 @@ pub(super) fn frame_fresh(
 }
 
 /// Splits entries into groups of at most one batch's size.
-pub(super) fn grouped<'a>(config: &Config, entries: &'a [Entry]) -> Vec<Vec<Frame<'a>>> {
-    let mut groups: Vec<Vec<Frame<'_>>> = Vec::new();
+pub(super) fn grouped<'a>(config: &WalConfig, entries: &'a [Entry]) -> Vec<Vec<WalFrame<'a>>> {
+    let mut groups: Vec<Vec<WalFrame<'_>>> = Vec::new();
     let mut payload_bytes = 0;
     for entry in entries {
         payload_bytes += entry.payload.len();
         match groups.last_mut().filter(|_| payload_bytes <= config.batch_bytes_max) {
-            Some(group) => group.push(Frame::of_entry(entry)),
+            Some(group) => group.push(WalFrame::of_entry(entry)),
             None => {
-                groups.push(vec![Frame::of_entry(entry)]);
+                groups.push(vec![WalFrame::of_entry(entry)]);
                 payload_bytes = entry.payload.len();
             }
         }
@@ -162,7 +162,7 @@ pub(super) fn grouped<'a>(config: &Config, entries: &'a [Entry]) -> Vec<Vec<Fram
 
 /// Returns the frames to copy from a batch. The identity and the hard state are omitted, because they are
 /// rewritten.
-pub(super) fn kept_frames(batch: &TailBatch) -> Vec<Frame<'_>> {
+pub(super) fn kept_frames(batch: &TailBatch) -> Vec<WalFrame<'_>> {
     let mut frames = Vec::new();
     decode_frames(&batch.header, &batch.bytes, |frame, _| match frame.kind {
         FrameKind::Entry | FrameKind::SnapshotMarker | FrameKind::ConfState => frames.push(frame),
@@ -172,14 +172,14 @@ pub(super) fn kept_frames(batch: &TailBatch) -> Vec<Frame<'_>> {
     frames
 }
 
-pub(super) fn push_identity(encoder: &mut BatchEncoder<'_>, identity: &Identity) {
+pub(super) fn push_identity(encoder: &mut BatchEncoder<'_>, identity: &WalIdentity) {
     let mut payload = [0; 16];
     payload[..8].copy_from_slice(&identity.cluster_id.to_le_bytes());
     payload[8..].copy_from_slice(&identity.member_id.to_le_bytes());
-    encoder.push(&Frame::other(FrameKind::Identity, Term(0), LogIndex(0), &payload));
+    encoder.push(&WalFrame::other(FrameKind::Identity, Term(0), LogIndex(0), &payload));
 }
 
 pub(super) fn push_hard_state(encoder: &mut BatchEncoder<'_>, state: &HardState) {
     let vote = state.vote.0.to_le_bytes();
-    encoder.push(&Frame::other(FrameKind::HardState, state.term, state.commit, &vote));
+    encoder.push(&WalFrame::other(FrameKind::HardState, state.term, state.commit, &vote));
 }

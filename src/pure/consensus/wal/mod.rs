@@ -24,16 +24,16 @@ mod tests;
 
 pub use end_mark::{END_MARK_FILE, EndMark};
 pub use format::{
-    FORMAT_VERSION, Identity, Lsn, REPAIR_SEGMENT, SEGMENT_HEADER_BYTES, contents, repair_header,
+    FORMAT_VERSION, WalIdentity, Lsn, REPAIR_SEGMENT, SEGMENT_HEADER_BYTES, contents, repair_header,
 };
 pub use fresh::FreshSegment;
 pub use injected_bugs::WalBugs;
 pub use recovery::{
-    Corrupt, End, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Rejected, SegmentBlock, WalCorruption,
+    CorruptionSite, WalEnd, NoLog, RecoveryOutcome, RecoveredWal, WalRecovery, RecoveryStart, WalError, SegmentBlock, WalCorruption,
 };
 pub use salvage::{SalvagedLog, salvage};
-pub use verify::{Remains, verify};
-pub use writer::{BatchBuffer, NeedSegment, Poisoned, WriteBatch, Writer};
+pub use verify::{IntactWalState, verify};
+pub use writer::{BatchBuffer, NeedSegment, WalPoisoned, WriteBatch, WalWriter};
 
 use crate::raft::HardState;
 use etchd_stdx::limits;
@@ -44,7 +44,7 @@ const NEXT_SEGMENT_DIVISOR: u64 = 8;
 
 /// The WAL's sizes. Tests make them small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Config {
+pub struct WalConfig {
     /// Bytes of the segment that is created at startup, a multiple of the block size.
     pub segment_bytes_first: u64,
     /// Bytes of every later segment, a multiple of the block size.
@@ -55,10 +55,10 @@ pub struct Config {
     pub injected_bugs: WalBugs,
 }
 
-impl Config {
+impl WalConfig {
     /// Returns the sizes of `limits::log`.
-    pub fn standard() -> Config {
-        Config {
+    pub fn standard() -> WalConfig {
+        WalConfig {
             segment_bytes_first: limits::log::SEGMENT_BYTES_FIRST,
             segment_bytes: limits::log::SEGMENT_BYTES,
             batch_bytes_max: limits::log::BATCH_BYTES_MAX,
@@ -78,12 +78,12 @@ pub struct SegmentSpan {
     pub start: RecoveryStart,
 }
 
-/// Where a [`Writer`] continues: at the end of a [`FreshSegment`], or at the end of the WAL as it was found.
+/// Where a [`WalWriter`] continues: at the end of a [`FreshSegment`], or at the end of the WAL as it was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
-pub struct Resume {
+pub struct ResumePoint {
     salt: u64,
-    identity: Identity,
+    identity: WalIdentity,
     segment: u64,
     segment_bytes: u64,
     offset: u64,
@@ -103,7 +103,7 @@ pub struct Resume {
     highest: u64,
 }
 
-impl Resume {
+impl ResumePoint {
     /// Term and index of the last entry in the WAL, or (0, 0) if there is none.
     #[cfg(any(test, feature = "internals"))]
     pub fn last(&self) -> (Term, LogIndex) {

@@ -21,12 +21,12 @@ use std::fmt;
 use bytes::{Bytes, BytesMut};
 
 use super::format::{
-    BATCH_EARLY, BATCH_HEADER_BYTES, BatchHeader, FORMAT_VERSION, Frame, FrameKind, Identity, Lsn,
+    BATCH_EARLY, BATCH_HEADER_BYTES, BatchHeader, FORMAT_VERSION, WalFrame, FrameKind, WalIdentity, Lsn,
     SEGMENT_HEADER_BYTES, SegmentHead, SegmentHeader, is_corrupt_header, is_corrupt_in_first_sector, is_zero,
     walk_frames,
 };
 use super::fresh::{FreshSegment, FreshSpec, TailBatch, frame_fresh, grouped, kept_frames};
-use super::{Config, EndMark, NEXT_SEGMENT_DIVISOR, Resume, SegmentSpan};
+use super::{WalConfig, EndMark, NEXT_SEGMENT_DIVISOR, ResumePoint, SegmentSpan};
 use crate::raft::{Entry, HardState};
 use etchd_stdx::limits::log::{BLOCK_BYTES, REPLAY_BLOCK_BYTES};
 use etchd_stdx::types::{LogIndex, Term};
@@ -71,9 +71,9 @@ impl RecoveryStart {
 /// Why a WAL is rejected. The member must not start with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
-pub enum Rejected {
+pub enum WalError {
     /// Something that was durable is missing.
-    Corrupt(Corrupt),
+    Corrupt(CorruptionSite),
     /// The WAL was written in another format version.
     OtherVersion {
         /// The segment whose header has that version.
@@ -87,7 +87,7 @@ pub enum Rejected {
 
 /// A corruption and its location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Corrupt {
+pub struct CorruptionSite {
     /// Number of the corrupt segment.
     pub segment: u64,
     /// Offset in the segment's file, in bytes.
@@ -100,9 +100,9 @@ pub struct Corrupt {
     pub corruption: WalCorruption,
 }
 
-impl fmt::Display for Corrupt {
+impl fmt::Display for CorruptionSite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Corrupt { lsn, durable_to, corruption, .. } = self;
+        let CorruptionSite { lsn, durable_to, corruption, .. } = self;
         if durable_to <= lsn {
             return write!(
                 f,
@@ -159,7 +159,7 @@ const OUTDATED_COPY: &str = "this is a copy of a data directory, and its WAL lac
 
 /// How the WAL ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
+pub enum WalEnd {
     /// Nothing follows the last batch.
     Clean,
     /// The WAL ends before its [`EndMark`], which is a copy.
@@ -174,13 +174,13 @@ pub enum End {
     },
 }
 
-impl End {
+impl WalEnd {
     /// Returns the warning for the operator if the WAL may lack writes.
     pub fn warning(&self) -> Option<String> {
         let (segment, offset) = match self {
-            End::Clean => return None,
-            End::OutdatedCopy => return Some(OUTDATED_COPY.to_owned()),
-            End::Torn { segment, offset } => (segment, offset),
+            WalEnd::Clean => return None,
+            WalEnd::OutdatedCopy => return Some(OUTDATED_COPY.to_owned()),
+            WalEnd::Torn { segment, offset } => (segment, offset),
         };
         Some(format!(
             "the WAL ends with a torn write in {segment:016x}.log at byte {offset}, which is discarded. This is \
@@ -211,8 +211,8 @@ impl NoLog {
     }
 
     /// Creates the WAL of a new member. `salt` is random, which keeps a client's payload from looking like a
-    /// batch. Pass the second value to [`Writer::resume`](super::Writer::resume) once the first is on disk.
-    pub fn create(&self, config: &Config, salt: u64, identity: Identity) -> (FreshSegment, Resume) {
+    /// batch. Pass the second value to [`Writer::resume`](super::WalWriter::resume) once the first is on disk.
+    pub fn create(&self, config: &WalConfig, salt: u64, identity: WalIdentity) -> (FreshSegment, ResumePoint) {
         self.create_after(config, salt, identity, HardState::default(), Default::default(), &[])
     }
 
@@ -220,13 +220,13 @@ impl NoLog {
     /// checkpoint must cover everything up to `applied`, and must start recovery at [`RecoveryStart::after`].
     pub fn create_after(
         &self,
-        config: &Config,
+        config: &WalConfig,
         salt: u64,
-        identity: Identity,
+        identity: WalIdentity,
         hard_state: HardState,
         applied: (Term, LogIndex),
         entries: &[Entry],
-    ) -> (FreshSegment, Resume) {
+    ) -> (FreshSegment, ResumePoint) {
         let spec = FreshSpec {
             number: self.number,
             salt,
@@ -247,12 +247,12 @@ impl NoLog {
 /// The content of a WAL.
 #[derive(Debug)]
 #[must_use]
-pub struct Recovered {
+pub struct RecoveredWal {
     /// The cluster and the member that the WAL belongs to.
-    pub identity: Identity,
+    pub identity: WalIdentity,
     /// The last hard state. Its commit index is at most the last entry's index.
     pub hard_state: HardState,
-    /// The entries that `Recovery::drain_committed` has not handed out, ascending and without gaps.
+    /// The entries that `WalRecovery::drain_committed` has not handed out, ascending and without gaps.
     pub entries: Vec<Entry>,
     /// Term and index of the last entry, or (0, 0) if there is none.
     pub last: (Term, LogIndex),
@@ -263,28 +263,28 @@ pub struct Recovered {
     #[allow(dead_code, reason = "tests compare it with what was written")]
     pub durable_to: Lsn,
     /// How the WAL ended.
-    pub verdict: End,
+    pub verdict: WalEnd,
     /// True if the WAL may have lost its tail: it looks torn or truncated, or the next segment seems to be
     /// missing. This is no proof, but if a leader proves a loss, it distinguishes corruption from an old copy.
     pub has_suspect_end: bool,
     /// The writes to carry out before a message is sent or an entry counts as persisted.
     pub fresh: FreshSegment,
-    /// The value for [`Writer::resume`](super::Writer::resume) after those writes.
-    pub resume: Resume,
-    /// The value for [`Writer::resume`](super::Writer::resume) if the disk has no space for a fresh segment. The
+    /// The value for [`Writer::resume`](super::WalWriter::resume) after those writes.
+    pub resume: ResumePoint,
+    /// The value for [`Writer::resume`](super::WalWriter::resume) if the disk has no space for a fresh segment. The
     /// WAL then continues in the segment in which it ended. This is allowed only if everything that was read is
     /// known to be durable.
-    pub in_place: Resume,
+    pub in_place: ResumePoint,
 }
 
 /// The result of a successful recovery.
 #[derive(Debug)]
 #[must_use]
-pub enum Outcome {
+pub enum RecoveryOutcome {
     /// The directory has no WAL.
     NoLog(NoLog),
     /// The directory has a WAL, with this content.
-    Log(Box<Recovered>),
+    Log(Box<RecoveredWal>),
 }
 
 /// A recovery in progress. Segments are read one at a time:
@@ -301,9 +301,9 @@ pub enum Outcome {
 ///
 /// Entries are not final until `finish` has succeeded. If it rejects the WAL, drop everything built from them.
 #[derive(Debug)]
-pub struct Recovery {
-    config: Config,
-    segments: Vec<Segment>,
+pub struct WalRecovery {
+    config: WalConfig,
+    segments: Vec<ScannedWalSegment>,
     /// Index of the segment that is read next.
     at: usize,
     salt: Option<u64>,
@@ -314,10 +314,10 @@ pub struct Recovery {
     /// The current position, and finally the one at which reading stopped.
     lsn: Lsn,
     batch_number: u64,
-    stop: Option<Stop>,
+    stop: Option<ScanStop>,
     /// A segment without a header whose batches begin at the current position.
     suspect: Option<u64>,
-    state: State,
+    state: FrameState,
     /// The last batches that were read. At the end they include at least all from M on.
     tail: VecDeque<TailBatch>,
     /// First position of the segment that is being read.
@@ -327,7 +327,7 @@ pub struct Recovery {
 }
 
 #[derive(Debug)]
-struct Segment {
+struct ScannedWalSegment {
     number: u64,
     header: Option<SegmentHeader>,
     /// First position that a later segment overrides.
@@ -341,7 +341,7 @@ struct Segment {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Stop {
+struct ScanStop {
     segment: u64,
     offset: u64,
     corruption: WalCorruption,
@@ -353,8 +353,8 @@ struct Stop {
 
 /// The state that results from the frames.
 #[derive(Debug, Default)]
-struct State {
-    identity: Option<Identity>,
+struct FrameState {
+    identity: Option<WalIdentity>,
     hard_state: HardState,
     entries: VecDeque<Entry>,
     last: (Term, LogIndex),
@@ -370,16 +370,16 @@ struct State {
     block_bytes: usize,
 }
 
-impl Recovery {
+impl WalRecovery {
     /// Begins with the first block of every segment file in the directory, in any order.
     ///
     /// # Errors
     /// A segment has another format version or belongs to another data directory.
     pub fn new(
-        config: Config,
+        config: WalConfig,
         start: RecoveryStart,
         mut blocks: Vec<SegmentBlock>,
-    ) -> Result<Recovery, Rejected> {
+    ) -> Result<WalRecovery, WalError> {
         blocks.sort_unstable_by_key(|block| block.number);
         let mut segments = Vec::with_capacity(blocks.len());
         let (mut salt, mut durable_to) = (None, start.durable_to);
@@ -387,7 +387,7 @@ impl Recovery {
             let header = match SegmentHeader::decode(&bytes) {
                 SegmentHead::Header(header) => Some(header).filter(|header| header.number == number),
                 SegmentHead::OtherVersion(found) => {
-                    return Err(Rejected::OtherVersion { segment: number, found, known: FORMAT_VERSION });
+                    return Err(WalError::OtherVersion { segment: number, found, known: FORMAT_VERSION });
                 }
                 SegmentHead::None => None,
             };
@@ -395,7 +395,7 @@ impl Recovery {
                 if *salt.get_or_insert(header.salt) != header.salt {
                     let corruption = WalCorruption::ForeignSegment;
                     let lsn = header.first_lsn;
-                    return Err(Rejected::Corrupt(Corrupt {
+                    return Err(WalError::Corrupt(CorruptionSite {
                         segment: number,
                         offset: 0,
                         lsn,
@@ -406,7 +406,7 @@ impl Recovery {
                 durable_to = durable_to.max(header.durable_to);
             }
             let headless = header.is_none() && !is_zero(&bytes);
-            segments.push(Segment { number, header, end: Lsn(u64::MAX), headless, bytes: 0, used: None });
+            segments.push(ScannedWalSegment { number, header, end: Lsn(u64::MAX), headless, bytes: 0, used: None });
         }
         let mut end = Lsn(u64::MAX);
         for segment in segments.iter_mut().rev() {
@@ -414,7 +414,7 @@ impl Recovery {
             end = segment.header.map_or(end, |header| end.min(header.first_lsn));
         }
         let (term, index) = start.before;
-        let state = State {
+        let state = FrameState {
             last: start.before,
             handed_out: index,
             settled: LogIndex(0),
@@ -422,10 +422,10 @@ impl Recovery {
             // The commit index on disk may be older than the entries there. A checkpoint may know a newer
             // one.
             hard_state: HardState { term, ..HardState::default() },
-            ..State::default()
+            ..FrameState::default()
         };
         let (lsn, batch_number) = (start.first_lsn, start.batch_number);
-        Ok(Recovery {
+        Ok(WalRecovery {
             config,
             segments,
             at: 0,
@@ -448,7 +448,7 @@ impl Recovery {
         self.segments.get(self.at).map(|segment| segment.number)
     }
 
-    /// Skips the segment that [`Recovery::poll_segment`] returned, if it ends before the position where reading
+    /// Skips the segment that [`WalRecovery::poll_segment`] returned, if it ends before the position where reading
     /// begins. `bytes` is the size of its file. Returns false if the segment has to be read.
     pub fn skip_segment(&mut self, bytes: u64) -> bool {
         let segment = &mut self.segments[self.at];
@@ -460,12 +460,12 @@ impl Recovery {
         is_covered
     }
 
-    /// Processes the whole file of the segment that [`Recovery::poll_segment`] returned. No reference to the image
+    /// Processes the whole file of the segment that [`WalRecovery::poll_segment`] returned. No reference to the image
     /// is kept, so startup holds only one in memory at a time.
     ///
     /// # Errors
     /// The WAL is certainly corrupt.
-    pub fn handle_segment(&mut self, number: u64, image: Bytes) -> Result<(), Rejected> {
+    pub fn handle_segment(&mut self, number: u64, image: Bytes) -> Result<(), WalError> {
         assert_eq!(self.poll_segment(), Some(number), "segments are read in the order that is asked for");
         let segment = &self.segments[self.at];
         let (header, end) = (segment.header, segment.end);
@@ -517,13 +517,13 @@ impl Recovery {
     ///
     /// # Errors
     /// The WAL is corrupt at a position that was durable.
-    pub fn finish(mut self, mark: Option<EndMark>) -> Result<Outcome, Rejected> {
+    pub fn finish(mut self, mark: Option<EndMark>) -> Result<RecoveryOutcome, WalError> {
         assert_eq!(self.poll_segment(), None, "all segments were read");
         let highest = self.segments.last().map_or(0, |segment| segment.number);
         let number =
             highest.checked_add(1).ok_or_else(|| self.corrupt(highest, 0, WalCorruption::ForeignSegment))?;
         let stop = self.stop.unwrap_or_else(|| self.stop_at_gap(highest));
-        let blamed = self.suspect.filter(|_| stop.clean).map_or(stop, |segment| Stop {
+        let blamed = self.suspect.filter(|_| stop.clean).map_or(stop, |segment| ScanStop {
             segment,
             offset: 0,
             corruption: WalCorruption::SegmentHeader,
@@ -543,7 +543,7 @@ impl Recovery {
                 return Err(self.corrupt(stop.segment, stop.offset, WalCorruption::Content));
             }
             let unused = sizes_of(&self.segments, |segment| segment.used.is_none());
-            return Ok(Outcome::NoLog(NoLog { number, unused }));
+            return Ok(RecoveryOutcome::NoLog(NoLog { number, unused }));
         };
         if self.state.hard_state.commit > self.state.last.1 {
             return Err(self.corrupt(stop.segment, stop.offset, WalCorruption::Content));
@@ -574,19 +574,19 @@ impl Recovery {
         // A segment whose batches are being moved is never recycled: until the fresh segment has its header, it
         // holds their only copy. Nor is a segment that is overridden only by a header that may never have been
         // synced.
-        let may_count_again = |segment: &Segment| {
+        let may_count_again = |segment: &ScannedWalSegment| {
             !self.segment_header_is_durable
                 && segment.header.is_some()
                 && segment.end >= self.segment_first_lsn
         };
-        let is_spare = |segment: &&Segment| {
+        let is_spare = |segment: &&ScannedWalSegment| {
             segment.used.is_none() && !may_count_again(segment) && segment.bytes >= fresh.segment_bytes
         };
         let spare = self.segments.iter().filter(is_spare).min_by_key(|segment| segment.bytes);
         let spare = spare.map(|segment| (segment.number, segment.bytes));
         // A segment that was moved as a whole is not needed any more either.
-        let former = |segment: &Segment| segment.used.filter(|start| start.first_lsn < first_lsn);
-        let span = |s: &Segment| Some(SegmentSpan { number: s.number, bytes: s.bytes, start: former(s)? });
+        let former = |segment: &ScannedWalSegment| segment.used.filter(|start| start.first_lsn < first_lsn);
+        let span = |s: &ScannedWalSegment| Some(SegmentSpan { number: s.number, bytes: s.bytes, start: former(s)? });
         resume.former = self.segments.iter().filter_map(span).collect();
         resume.unused = sizes_of(&self.segments, |segment| former(segment).is_none());
         if let Some((number, bytes)) = spare {
@@ -597,12 +597,12 @@ impl Recovery {
         }
         let in_place = self.in_place(salt, identity, highest);
         let verdict = match unreached {
-            Some(_) => End::OutdatedCopy,
-            None if stop.clean => End::Clean,
-            None => End::Torn { segment: stop.segment, offset: stop.offset },
+            Some(_) => WalEnd::OutdatedCopy,
+            None if stop.clean => WalEnd::Clean,
+            None => WalEnd::Torn { segment: stop.segment, offset: stop.offset },
         };
         let has_suspect_end = unreached.is_some() || self.is_suspect_end(stop);
-        Ok(Outcome::Log(Box::new(Recovered {
+        Ok(RecoveryOutcome::Log(Box::new(RecoveredWal {
             identity,
             hard_state: self.state.hard_state,
             entries: self.state.entries.into(),
@@ -623,7 +623,7 @@ impl Recovery {
         self.salt.map_or(!self.segments.is_empty(), |salt| mark.is_past(salt, self.batch_number - 1))
     }
 
-    fn is_suspect_end(&self, stop: Stop) -> bool {
+    fn is_suspect_end(&self, stop: ScanStop) -> bool {
         let size_of = |number| self.segments.iter().find(|it| it.number == number).map(|it| it.bytes);
         let bytes = size_of(stop.segment).unwrap_or(0);
         let has_next = size_of(stop.segment + 1) > Some(SEGMENT_HEADER_BYTES as u64);
@@ -632,9 +632,9 @@ impl Recovery {
     }
 
     /// Returns the value for a writer that continues in the segment where the WAL ended.
-    fn in_place(&self, salt: u64, identity: Identity, highest: u64) -> Resume {
+    fn in_place(&self, salt: u64, identity: WalIdentity, highest: u64) -> ResumePoint {
         let is_last =
-            |segment: &&Segment| segment.header.is_some_and(|h| h.first_lsn == self.segment_first_lsn);
+            |segment: &&ScannedWalSegment| segment.header.is_some_and(|h| h.first_lsn == self.segment_first_lsn);
         let last = self.segments.iter().rfind(is_last).expect("the walk was in it");
         // That segment may have no batch yet.
         let here = RecoveryStart {
@@ -644,8 +644,8 @@ impl Recovery {
             before: self.state.last,
         };
         let others = || self.segments.iter().filter(|segment| segment.number != last.number);
-        let span = |s: &Segment| Some(SegmentSpan { number: s.number, bytes: s.bytes, start: s.used? });
-        Resume {
+        let span = |s: &ScannedWalSegment| Some(SegmentSpan { number: s.number, bytes: s.bytes, start: s.used? });
+        ResumePoint {
             salt,
             identity,
             segment: last.number,
@@ -665,7 +665,7 @@ impl Recovery {
 
     /// Reads the batches of one segment and returns the offset at which it stopped. Sets `stop` unless the
     /// segment's part of the WAL was read to its end.
-    fn walk(&mut self, header: &SegmentHeader, end: Lsn, image: &Bytes) -> Result<u64, Rejected> {
+    fn walk(&mut self, header: &SegmentHeader, end: Lsn, image: &Bytes) -> Result<u64, WalError> {
         let mut offset = SEGMENT_HEADER_BYTES as u64;
         self.segment_first_lsn = header.first_lsn;
         self.segment_header_is_durable = false;
@@ -701,8 +701,8 @@ impl Recovery {
         end: Lsn,
         image: &'a [u8],
         offset: u64,
-    ) -> Result<(BatchHeader, Vec<Frame<'a>>), Stop> {
-        let stop = |at, corruption, was_whole| Stop {
+    ) -> Result<(BatchHeader, Vec<WalFrame<'a>>), ScanStop> {
+        let stop = |at, corruption, was_whole| ScanStop {
             segment: header.number,
             offset: at,
             corruption,
@@ -726,7 +726,7 @@ impl Recovery {
         let Some(batch) = found else {
             let was_whole = is_corrupt_header(head, &self.expected_header(header));
             let clean = !was_whole && is_clean_end(header.number, rest);
-            return Err(Stop { clean, ..stop(offset, WalCorruption::BatchHeader, was_whole) });
+            return Err(ScanStop { clean, ..stop(offset, WalCorruption::BatchHeader, was_whole) });
         };
         let Some(bytes) = rest.get(..batch.bytes as usize) else {
             // The writer never writes past the end of a file, so the file was longer.
@@ -760,10 +760,10 @@ impl Recovery {
     fn accept(
         &mut self,
         batch: &BatchHeader,
-        frames: &[Frame<'_>],
+        frames: &[WalFrame<'_>],
         image: &Bytes,
         offset: u64,
-    ) -> Result<(), Rejected> {
+    ) -> Result<(), WalError> {
         let before = self.state.last;
         for frame in frames {
             if !self.state.accept(frame) {
@@ -810,7 +810,7 @@ impl Recovery {
 
     /// Scans a segment without a header. Such a segment was never part of the WAL, unless it holds a batch that
     /// was written after its header was durable. Either way, its batches' durability claims are true.
-    fn scan_without_header(&mut self, number: u64, image: &[u8]) -> Result<(), Rejected> {
+    fn scan_without_header(&mut self, number: u64, image: &[u8]) -> Result<(), WalError> {
         for offset in (SEGMENT_HEADER_BYTES..image.len()).step_by(BLOCK_BYTES) {
             let found = BatchHeader::decode(&image[offset..]).filter(|batch| {
                 // Other batches are left over from before the file was recycled, or a checkpoint covers them.
@@ -834,7 +834,7 @@ impl Recovery {
     }
 
     /// Decides from the durability claims so far whether the stop is a corruption.
-    fn evaluate(&self, stop: Stop) -> Result<(), Rejected> {
+    fn evaluate(&self, stop: ScanStop) -> Result<(), WalError> {
         let is_corruption = self.lsn < self.durable_to || stop.was_whole;
         if is_corruption && !self.config.injected_bugs.cuts_at_corruption() {
             return Err(self.corrupt(stop.segment, stop.offset, stop.corruption));
@@ -843,24 +843,24 @@ impl Recovery {
     }
 
     /// Finds the segment to blame when the WAL continues neither in `segment` nor before it.
-    fn stop_at_gap(&self, segment: u64) -> Stop {
+    fn stop_at_gap(&self, segment: u64) -> ScanStop {
         let read = &self.segments[..self.at];
         let headless = read.iter().rev().take_while(|s| s.used.is_none()).find(|s| s.headless);
         let (segment, corruption) = headless
             .map_or((segment, WalCorruption::MissingSegment), |s| (s.number, WalCorruption::SegmentHeader));
-        Stop { segment, offset: 0, corruption, clean: self.segments.is_empty(), was_whole: false }
+        ScanStop { segment, offset: 0, corruption, clean: self.segments.is_empty(), was_whole: false }
     }
 
-    fn corrupt(&self, segment: u64, offset: u64, corruption: WalCorruption) -> Rejected {
+    fn corrupt(&self, segment: u64, offset: u64, corruption: WalCorruption) -> WalError {
         let (lsn, durable_to) = (self.lsn, self.durable_to);
-        Rejected::Corrupt(Corrupt { segment, offset, lsn, durable_to, corruption })
+        WalError::Corrupt(CorruptionSite { segment, offset, lsn, durable_to, corruption })
     }
 }
 
 /// Returns the numbers and sizes of the segments that `which` selects.
 fn sizes_of<'a>(
-    segments: impl IntoIterator<Item = &'a Segment>,
-    which: impl Fn(&Segment) -> bool,
+    segments: impl IntoIterator<Item = &'a ScannedWalSegment>,
+    which: impl Fn(&ScannedWalSegment) -> bool,
 ) -> Vec<(u64, u64)> {
     segments
         .into_iter()
@@ -885,9 +885,9 @@ fn claim_is_possible(batch: &BatchHeader) -> bool {
     is_early(batch) || batch.durable_to <= batch.lsn
 }
 
-impl State {
+impl FrameState {
     /// Applies one frame. Returns false if the frame is impossible at this position.
-    fn accept(&mut self, frame: &Frame<'_>) -> bool {
+    fn accept(&mut self, frame: &WalFrame<'_>) -> bool {
         match frame.kind {
             FrameKind::Identity => {
                 let Some(identity) = frame.identity() else { return false };
@@ -908,7 +908,7 @@ impl State {
 
     /// Applies an entry. An entry whose index is already there overrides all from that index on, but never a
     /// committed one.
-    fn accept_entry(&mut self, frame: &Frame<'_>) -> bool {
+    fn accept_entry(&mut self, frame: &WalFrame<'_>) -> bool {
         let index = frame.index;
         if index > self.last.1.next() || index <= self.settled {
             return false;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, btree_map};
 use bytes::Bytes;
 
 use super::format::{
-    BATCH_HEADER_BYTES, BatchHeader, FRAME_HEADER_BYTES, Frame, FrameKind, Identity, Lsn,
+    BATCH_HEADER_BYTES, BatchHeader, FRAME_HEADER_BYTES, WalFrame, FrameKind, WalIdentity, Lsn,
     SEGMENT_HEADER_BYTES, SegmentHead, SegmentHeader, block_aligned, frame_bytes, frame_crc, frame_seed,
     is_zero, read_frame,
 };
@@ -22,7 +22,7 @@ use etchd_stdx::types::LogIndex;
 #[derive(Debug, Default)]
 pub struct SalvagedLog {
     /// The cluster and the member that the WAL belongs to.
-    pub identity: Option<Identity>,
+    pub identity: Option<WalIdentity>,
     /// The newest hard state that can be read.
     pub hard_state: HardState,
     /// The entries by their indexes. Some may be missing.
@@ -34,7 +34,7 @@ pub struct SalvagedLog {
 }
 
 /// A segment of the WAL.
-struct Segment {
+struct SalvagedWalSegment {
     number: u64,
     image: Bytes,
     /// The position of its first batch, if known from its header or from a batch.
@@ -44,9 +44,9 @@ struct Segment {
 /// Reads the entries from `start` on. The segments are those of a directory, each with the whole content of
 /// its file.
 pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<EndMark>) -> SalvagedLog {
-    let mut segments: Vec<Segment> = segments
+    let mut segments: Vec<SalvagedWalSegment> = segments
         .into_iter()
-        .map(|SegmentBlock { number, bytes }| Segment { number, image: bytes.into(), first_lsn: None })
+        .map(|SegmentBlock { number, bytes }| SalvagedWalSegment { number, image: bytes.into(), first_lsn: None })
         .collect();
     segments.sort_unstable_by_key(|segment| segment.number);
     let mut log = SalvagedLog::default();
@@ -90,13 +90,13 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<E
             if end <= lsn {
                 break;
             }
-            let place = Place { salt, segment: segment.number, lsn, image: segment.image.slice(offset..) };
+            let place = BatchPosition { salt, segment: segment.number, lsn, image: segment.image.slice(offset..) };
             let was_cut = log.is_cut;
             log.is_cut |= read_to < lsn;
             let (bytes, is_read) = match place.header(&mut log.repaired) {
                 _ if lsn < start.first_lsn => (BLOCK_BYTES, false),
-                Head::Other => (BLOCK_BYTES, false),
-                Head::Batch(header) => {
+                BatchHead::Other => (BLOCK_BYTES, false),
+                BatchHead::Batch(header) => {
                     let read = place.read(header.used_bytes as usize, true, &mut log);
                     last_batch = header.batch_number;
                     log.is_cut |= read < header.used_bytes as usize;
@@ -104,7 +104,7 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<E
                     (header.bytes as usize, true)
                 }
                 // The frames may be intact although the header is not.
-                Head::Corrupt => {
+                BatchHead::Corrupt => {
                     let read = place.read(usize::MAX, false, &mut log);
                     last_batch = last_batch.saturating_add(u64::from(read > 0));
                     (block_aligned(read).max(BLOCK_BYTES), read > 0)
@@ -124,7 +124,7 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<E
 }
 
 /// A position in a segment where a batch may begin.
-struct Place {
+struct BatchPosition {
     salt: u64,
     segment: u64,
     lsn: Lsn,
@@ -133,7 +133,7 @@ struct Place {
 }
 
 /// What is found where a batch may begin.
-enum Head {
+enum BatchHead {
     /// The header of a batch.
     Batch(BatchHeader),
     /// Something that can't be read.
@@ -142,16 +142,16 @@ enum Head {
     Other,
 }
 
-impl Place {
-    fn header(&self, repaired: &mut usize) -> Head {
+impl BatchPosition {
+    fn header(&self, repaired: &mut usize) -> BatchHead {
         let is_own = |header: &BatchHeader| {
             (header.segment, header.salt, header.lsn) == (self.segment, self.salt, self.lsn)
         };
         let Some(head) = self.image.get(..BATCH_HEADER_BYTES).filter(|head| !is_zero(head)) else {
-            return Head::Other;
+            return BatchHead::Other;
         };
         if let Some(header) = BatchHeader::decode(head) {
-            return if is_own(&header) { Head::Batch(header) } else { Head::Other };
+            return if is_own(&header) { BatchHead::Batch(header) } else { BatchHead::Other };
         }
         let mut head = head.to_vec();
         let (stored, covered) = head.split_at_mut(4);
@@ -161,9 +161,9 @@ impl Place {
         match BatchHeader::decode(&head).filter(|header| is_repaired && is_own(header)) {
             Some(header) => {
                 *repaired += 1;
-                Head::Batch(header)
+                BatchHead::Batch(header)
             }
-            None => Head::Corrupt,
+            None => BatchHead::Corrupt,
         }
     }
 
@@ -231,7 +231,7 @@ fn repaired_frame(rest: &Bytes, checksum: impl Fn(&[u8]) -> u32) -> Option<Bytes
 }
 
 impl SalvagedLog {
-    fn take(&mut self, frame: &Frame<'_>) {
+    fn take(&mut self, frame: &WalFrame<'_>) {
         match frame.kind {
             FrameKind::Identity => self.identity = frame.identity().or(self.identity),
             FrameKind::HardState => self.hard_state = frame.hard_state().unwrap_or(self.hard_state),
@@ -271,8 +271,8 @@ impl SalvagedLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{EntryKind, MemberId, Ticket};
-    use crate::wal::{Config, NoLog, Writer};
+    use crate::raft::{EntryKind, MemberId, PersistTicket};
+    use crate::wal::{WalConfig, NoLog, WalWriter};
     use etchd_stdx::types::Term;
 
     const ENTRIES: u64 = 9;
@@ -284,20 +284,20 @@ mod tests {
 
     /// Like [`segment`], but the batches after the entry `last` hold only a new term.
     fn segment_with(last: u64) -> (Vec<u8>, std::ops::Range<usize>) {
-        let identity = Identity { cluster_id: 1, member_id: 2 };
-        let (fresh, resume) = NoLog::EMPTY.create(&Config::standard(), 77, identity);
+        let identity = WalIdentity { cluster_id: 1, member_id: 2 };
+        let (fresh, resume) = NoLog::EMPTY.create(&WalConfig::standard(), 77, identity);
         let mut image = [fresh.header, fresh.batches].concat();
-        let mut writer = Writer::resume(Config::standard(), resume);
+        let mut writer = WalWriter::resume(WalConfig::standard(), resume);
         let mut place = 0..0;
         for index in 1..=ENTRIES {
             let payload = Bytes::from(vec![index as u8; 20]);
             let entry = Entry { term: Term(3), index: LogIndex(index), kind: EntryKind::Normal, payload };
             let state = HardState { term: Term(3), vote: MemberId(2), commit: LogIndex(index - 1) };
             match index <= last {
-                true => writer.append(Ticket(index), Some(state), vec![entry]),
+                true => writer.append(PersistTicket(index), Some(state), vec![entry]),
                 false => {
                     let state = HardState { term: Term(index), commit: LogIndex(last - 1), ..state };
-                    writer.append(Ticket(index), Some(state), Vec::new());
+                    writer.append(PersistTicket(index), Some(state), Vec::new());
                 }
             }
             let mut batch = Vec::new();
@@ -326,7 +326,7 @@ mod tests {
         let (image, place) = segment();
         let (whole, all) = read(&image);
         assert_eq!((all.len() as u64, whole.repaired, whole.is_cut), (ENTRIES, 0, false));
-        assert_eq!(whole.identity, Some(Identity { cluster_id: 1, member_id: 2 }));
+        assert_eq!(whole.identity, Some(WalIdentity { cluster_id: 1, member_id: 2 }));
         for bit in 8 * place.start..8 * place.end {
             let mut corrupt = image.clone();
             corrupt[bit / 8] ^= 1 << (bit % 8);

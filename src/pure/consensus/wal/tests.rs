@@ -10,17 +10,17 @@ use bytes::Bytes;
 use super::format::*;
 use super::*;
 use crate::raft::{
-    self, ConfState, Effect, Entry, EntryKind, MemberId, Persist, Persisted, Raft, Start, Ticket,
+    self, ConfState, RaftEffect, Entry, EntryKind, MemberId, PersistRequest, PersistedPosition, Raft, StartState, PersistTicket,
 };
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::prng::Prng;
-use etchd_stdx::simulated_disk::{DiskError, Faults, SECTOR_BYTES, SimDisk, Survival, VolatileSector};
+use etchd_stdx::simulated_disk::{DiskError, DiskFaults, SECTOR_BYTES, SimDisk, SectorSurvival, VolatileSector};
 
 const SALT: u64 = 0x5A17_5A17_5A17_5A17;
-const IDENTITY: Identity = Identity { cluster_id: 0xC1, member_id: 0x3E };
+const IDENTITY: WalIdentity = WalIdentity { cluster_id: 0xC1, member_id: 0x3E };
 
-fn small() -> Config {
-    Config {
+fn small() -> WalConfig {
+    WalConfig {
         segment_bytes_first: 32 << 10,
         segment_bytes: 24 << 10,
         batch_bytes_max: 6 << 10,
@@ -60,27 +60,27 @@ fn first_blocks(images: &Images) -> Vec<SegmentBlock> {
 }
 
 /// Recovers a directory as `edge` does.
-fn recover(config: Config, images: &Images, drain: bool) -> Result<(Outcome, Vec<Entry>), Rejected> {
+fn recover(config: WalConfig, images: &Images, drain: bool) -> Result<(RecoveryOutcome, Vec<Entry>), WalError> {
     recover_from(config, RecoveryStart::WHOLE, images, drain)
 }
 
 fn recover_from(
-    config: Config,
+    config: WalConfig,
     start: RecoveryStart,
     images: &Images,
     drain: bool,
-) -> Result<(Outcome, Vec<Entry>), Rejected> {
+) -> Result<(RecoveryOutcome, Vec<Entry>), WalError> {
     recover_marked(config, start, images, drain, None)
 }
 
 fn recover_marked(
-    config: Config,
+    config: WalConfig,
     start: RecoveryStart,
     images: &Images,
     drain: bool,
     mark: Option<EndMark>,
-) -> Result<(Outcome, Vec<Entry>), Rejected> {
-    let mut recovery = Recovery::new(config, start, first_blocks(images))?;
+) -> Result<(RecoveryOutcome, Vec<Entry>), WalError> {
+    let mut recovery = WalRecovery::new(config, start, first_blocks(images))?;
     let mut committed = Vec::new();
     while let Some(number) = recovery.poll_segment() {
         let found = images.iter().find(|(n, _)| *n == number).expect("it was listed");
@@ -99,7 +99,7 @@ struct Cuts {
     outcomes: [Images; 3],
 }
 
-const CHOICES: [Survival; 3] = [Survival::Old, Survival::New, Survival::Garbage];
+const CHOICES: [SectorSurvival; 3] = [SectorSurvival::Old, SectorSurvival::New, SectorSurvival::Garbage];
 
 impl Cuts {
     fn new(disk: &SimDisk, names_kept: usize) -> Cuts {
@@ -140,10 +140,10 @@ struct Known {
     hard_state: HardState,
 }
 
-fn known(outcome: &Outcome, committed: Vec<Entry>) -> Option<Known> {
+fn known(outcome: &RecoveryOutcome, committed: Vec<Entry>) -> Option<Known> {
     match outcome {
-        Outcome::NoLog(_) => None,
-        Outcome::Log(log) => {
+        RecoveryOutcome::NoLog(_) => None,
+        RecoveryOutcome::Log(log) => {
             let mut entries = committed;
             entries.extend(log.entries.iter().cloned());
             assert_eq!(log.identity, IDENTITY);
@@ -155,10 +155,10 @@ fn known(outcome: &Outcome, committed: Vec<Entry>) -> Option<Known> {
 
 /// One member's WAL on a simulated disk, with the test's model of it.
 struct World {
-    config: Config,
+    config: WalConfig,
     disk: SimDisk,
     prng: Prng,
-    writer: Option<Writer>,
+    writer: Option<WalWriter>,
     buffer: Vec<u8>,
     /// The byte count that the last write returned.
     written: usize,
@@ -181,7 +181,7 @@ struct World {
 type Check = Result<(), String>;
 
 impl World {
-    fn new(seed: u64, config: Config, try_cuts: bool) -> World {
+    fn new(seed: u64, config: WalConfig, try_cuts: bool) -> World {
         World {
             config,
             disk: SimDisk::default(),
@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    fn writer(&mut self) -> &mut Writer {
+    fn writer(&mut self) -> &mut WalWriter {
         self.writer.as_mut().expect("the member runs")
     }
 
@@ -217,9 +217,9 @@ impl World {
         let (outcome, committed) = read.map_err(|r| format!("start refused: {r:?}"))?;
         let found = self.evaluate(&known(&outcome, committed))?;
         let (fresh, resume) = match outcome {
-            Outcome::NoLog(none) => none.create(&self.config, SALT, IDENTITY),
-            Outcome::Log(log) if in_place => (log.fresh, log.in_place),
-            Outcome::Log(log) => (log.fresh, log.resume),
+            RecoveryOutcome::NoLog(none) => none.create(&self.config, SALT, IDENTITY),
+            RecoveryOutcome::Log(log) if in_place => (log.fresh, log.in_place),
+            RecoveryOutcome::Log(log) => (log.fresh, log.resume),
         };
         if !in_place || found.is_none() {
             let mut disk = std::mem::take(&mut self.disk);
@@ -239,7 +239,7 @@ impl World {
             self.disk.remove(&file_name(*number)).expect("it is there");
         }
         self.check_cuts(&self.disk.clone())?;
-        self.writer = Some(Writer::resume(self.config, resume));
+        self.writer = Some(WalWriter::resume(self.config, resume));
         self.durable = Some(truth);
         Ok(())
     }
@@ -287,8 +287,8 @@ impl World {
         }
         // The power fails again in the middle of the writes of recovery.
         let fresh = match outcome {
-            Outcome::NoLog(none) => none.create(&self.config, SALT, IDENTITY).0,
-            Outcome::Log(log) => log.fresh,
+            RecoveryOutcome::NoLog(none) => none.create(&self.config, SALT, IDENTITY).0,
+            RecoveryOutcome::Log(log) => log.fresh,
         };
         let mut cut = disk.clone();
         cut.power_cut(names_kept, |place| {
@@ -350,7 +350,7 @@ impl World {
         self.hard_state = state;
         self.queue.extend(entries.iter().cloned());
         self.ticket += 1;
-        let ticket = Ticket(self.ticket);
+        let ticket = PersistTicket(self.ticket);
         self.writer().append(ticket, Some(state), entries);
     }
 
@@ -399,7 +399,7 @@ impl World {
     }
 
     /// Carries out one write from its beginning to its end.
-    fn write(&mut self) -> Result<Option<Persisted>, String> {
+    fn write(&mut self) -> Result<Option<PersistedPosition>, String> {
         let Some(begun) = self.begin_write() else { return Ok(None) };
         self.check_cuts(&self.disk.clone())?;
         let synced = begun.and_then(|write| {
@@ -439,9 +439,9 @@ impl World {
         if power {
             let (kept, mut prng) = (self.prng.below(2) as usize, self.prng.clone());
             self.disk.power_cut(kept, |_| match prng.below(5) {
-                0 | 1 => Survival::Old,
-                2 | 3 => Survival::New,
-                _ => Survival::Garbage,
+                0 | 1 => SectorSurvival::Old,
+                2 | 3 => SectorSurvival::New,
+                _ => SectorSurvival::Garbage,
             });
             self.prng.next_u64();
         }
@@ -533,10 +533,10 @@ fn every_cut_keeps_what_was_acknowledged() {
 fn an_injected_bug_is_found() {
     let found = |injected_bugs: WalBugs, faults: bool| {
         (0..20).any(|seed| {
-            let mut world = World::new(seed, Config { injected_bugs, ..small() }, true);
+            let mut world = World::new(seed, WalConfig { injected_bugs, ..small() }, true);
             world.samples = 16;
             if faults {
-                world.disk.set_faults(Faults { fail_sync: Some(20 + seed), ..Faults::default() });
+                world.disk.set_faults(DiskFaults { fail_sync: Some(20 + seed), ..DiskFaults::default() });
             }
             world.run(60).is_err()
         })
@@ -575,7 +575,7 @@ fn every_flipped_bit_below_the_mark_is_found() {
         world.run(120).unwrap();
         let clean = images(&world.disk);
         let (outcome, _) = recover(world.config, &clean, false).unwrap();
-        let Outcome::Log(log) = outcome else { panic!("there is a log") };
+        let RecoveryOutcome::Log(log) = outcome else { panic!("there is a log") };
         let mut places: Vec<(u64, usize, usize)> = batches_of(&clean)
             .into_iter()
             .filter(|(_, _, _, lsn)| *lsn < log.durable_to)
@@ -585,7 +585,7 @@ fn every_flipped_bit_below_the_mark_is_found() {
         assert!(segments.iter().any(|segment| *segment != segments[0]), "more than one segment");
         places
             .extend(clean.iter().filter(|s| segments.contains(&s.0)).map(|s| (s.0, 0, SEGMENT_HEADER_BYTES)));
-        let m16 = Config {
+        let m16 = WalConfig {
             injected_bugs: WalBugs { cut_at_corruption: true, ..WalBugs::default() },
             ..world.config
         };
@@ -604,8 +604,8 @@ fn every_flipped_bit_below_the_mark_is_found() {
             match recover(world.config, &flipped, world.prng.chance(1, 2)) {
                 // If the header of a segment created by recovery is unreadable, recovery may follow the batches
                 // that this segment overrode to their end in the previous segment, and stop there.
-                Err(Rejected::Corrupt(c)) if offset == 0 && c.segment < segment => elsewhere += 1,
-                Err(Rejected::Corrupt(c)) => {
+                Err(WalError::Corrupt(c)) if offset == 0 && c.segment < segment => elsewhere += 1,
+                Err(WalError::Corrupt(c)) => {
                     assert_eq!(c.segment, segment, "byte {byte}: {c:?}");
                     let at = c.offset as usize;
                     assert!(offset <= at && at < offset + bytes, "byte {byte} of batch at {offset}: {c:?}");
@@ -634,7 +634,7 @@ fn log_that_ends_with(payload_bytes: usize) -> (Images, (u64, usize, usize)) {
         let new = entry(1, index, &vec![b'v'; bytes]);
         world.ticket += 1;
         world.queue.push_back(new.clone());
-        let ticket = Ticket(world.ticket);
+        let ticket = PersistTicket(world.ticket);
         world.writer().append(ticket, None, vec![new]);
         world.write().unwrap().expect("there is something to write");
     }
@@ -654,16 +654,16 @@ fn a_corrupt_last_write_is_distinguished_from_a_torn_one() {
         change(&mut content);
         image.1 = Bytes::from(content);
         recover(small(), &images, false).map(|(outcome, _)| {
-            let Outcome::Log(log) = outcome else { panic!("there is a log") };
+            let RecoveryOutcome::Log(log) = outcome else { panic!("there is a log") };
             (log.verdict, log.last.1.0)
         })
     };
     let (images, (segment, at, _)) = log_that_ends_with(100);
     let at_end = |images: &Images, change: &dyn Fn(&mut [u8])| changed(images, segment, change);
-    assert_eq!(at_end(&images, &|_| ()), Ok((End::Clean, 3)));
+    assert_eq!(at_end(&images, &|_| ()), Ok((WalEnd::Clean, 3)));
     for byte in 0..SECTOR_BYTES {
         match at_end(&images, &|image| image[at + byte] ^= 0x10) {
-            Err(Rejected::Corrupt(corrupt)) => {
+            Err(WalError::Corrupt(corrupt)) => {
                 assert!(
                     corrupt.segment == segment
                         && corrupt.to_string().contains("a power failure cannot cause this"),
@@ -673,7 +673,7 @@ fn a_corrupt_last_write_is_distinguished_from_a_torn_one() {
             other => panic!("byte {byte} is flipped: {other:?}"),
         }
     }
-    let torn = |offset: usize| Ok((End::Torn { segment, offset: offset as u64 }, 2));
+    let torn = |offset: usize| Ok((WalEnd::Torn { segment, offset: offset as u64 }, 2));
     let first_frame = at + BATCH_HEADER_BYTES;
 
     let (images, (_, at, bytes)) = log_that_ends_with(2 * BLOCK_BYTES);
@@ -684,16 +684,16 @@ fn a_corrupt_last_write_is_distinguished_from_a_torn_one() {
     }
     // This could also be corruption. There is no way to know, so the warning says so.
     assert_eq!(at_end(&images, &|image| image[at + 5_000] ^= 1), torn(first_frame));
-    assert!(End::Torn { segment, offset: 0 }.warning().is_some_and(|text| text.contains("may be lost")));
+    assert!(WalEnd::Torn { segment, offset: 0 }.warning().is_some_and(|text| text.contains("may be lost")));
     // Nothing has reached the disk: the blocks hold zeros, or data from before the file was recycled.
-    assert_eq!(at_end(&images, &|image| image[at..].fill(0)), Ok((End::Clean, 2)));
+    assert_eq!(at_end(&images, &|image| image[at..].fill(0)), Ok((WalEnd::Clean, 2)));
     let former = |image: &mut [u8]| {
         image[at..at + BLOCK_BYTES].fill(b'f');
         let mut header = BatchHeader::decode(&image[at - BLOCK_BYTES..]).expect("the batch before");
         header.segment -= 1;
         header.encode(&mut image[at + BLOCK_BYTES..]);
     };
-    assert_eq!(at_end(&images, &former), Ok((End::Clean, 2)));
+    assert_eq!(at_end(&images, &former), Ok((WalEnd::Clean, 2)));
     assert_eq!(at_end(&images, &|image| image[at..at + BLOCK_BYTES].fill(b'g')), torn(at));
 }
 
@@ -701,14 +701,14 @@ fn a_corrupt_last_write_is_distinguished_from_a_torn_one() {
 #[test]
 fn nothing_is_acknowledged_after_an_error() {
     for seed in 0..30 {
-        let mut world = World::new(seed, Config { segment_bytes_first: 1 << 20, ..small() }, false);
+        let mut world = World::new(seed, WalConfig { segment_bytes_first: 1 << 20, ..small() }, false);
         world.start().unwrap();
         let (writes, syncs) = world.disk.counts();
         let nth = 1 + seed / 3;
         world.disk.set_faults(match seed % 3 {
-            0 => Faults { fail_write: Some(writes + nth), ..Faults::default() },
-            1 => Faults { short_write: Some(writes + nth), ..Faults::default() },
-            _ => Faults { fail_sync: Some(syncs + nth), ..Faults::default() },
+            0 => DiskFaults { fail_write: Some(writes + nth), ..DiskFaults::default() },
+            1 => DiskFaults { short_write: Some(writes + nth), ..DiskFaults::default() },
+            _ => DiskFaults { fail_sync: Some(syncs + nth), ..DiskFaults::default() },
         });
         let mut acknowledged = 0;
         while !world.writer().is_poisoned() {
@@ -716,13 +716,13 @@ fn nothing_is_acknowledged_after_an_error() {
             assert!(acknowledged <= nth, "seed {seed}: the error was not noticed");
             world.ticket += 1;
             let next = world.durable.as_ref().map_or(0, |k| k.entries.len()) as u64 + 1;
-            let (ticket, new) = (Ticket(world.ticket), entry(1, next, b"x"));
+            let (ticket, new) = (PersistTicket(world.ticket), entry(1, next, b"x"));
             world.queue.push_back(new.clone());
             world.writer().append(ticket, None, vec![new]);
             world.write().unwrap();
         }
         assert_eq!(acknowledged, nth, "seed {seed}: the one before the error was the last");
-        assert_eq!(world.writer().handle_written(0, 4_096), Err(Poisoned));
+        assert_eq!(world.writer().handle_written(0, 4_096), Err(WalPoisoned));
         assert_eq!(world.writer().poll_write(&mut Vec::new()), None);
         // What was acknowledged is still there after a crash and after a power failure.
         world.crash(seed % 2 == 0);
@@ -736,12 +736,12 @@ fn nothing_is_acknowledged_after_an_error() {
 fn a_fresh_header_that_was_never_synced_is_not_relied_on() {
     let config = small();
     let mut disk = SimDisk::default();
-    let Outcome::NoLog(none) = recover(config, &images(&disk), false).unwrap().0 else { panic!("no files") };
+    let RecoveryOutcome::NoLog(none) = recover(config, &images(&disk), false).unwrap().0 else { panic!("no files") };
     let (fresh, resume) = none.create(&config, SALT, IDENTITY);
     carry_out(&fresh, &mut disk, |_| Ok(())).unwrap();
-    let mut writer = Writer::resume(config, resume);
+    let mut writer = WalWriter::resume(config, resume);
     for index in 1..=2 {
-        writer.append(Ticket(index), None, vec![entry(1, index, &[b'x'; 5_000])]);
+        writer.append(PersistTicket(index), None, vec![entry(1, index, &[b'x'; 5_000])]);
         let mut buffer = Vec::new();
         let write = writer.poll_write(&mut buffer).expect("there is an entry");
         let name = file_name(write.segment);
@@ -752,8 +752,8 @@ fn a_fresh_header_that_was_never_synced_is_not_relied_on() {
         }
     }
     let fresh_of = |disk: &SimDisk| match recover(config, &images(disk), false).unwrap().0 {
-        Outcome::Log(recovered) => (recovered.fresh.clone(), recovered.entries.len()),
-        Outcome::NoLog(_) => panic!("there is a log"),
+        RecoveryOutcome::Log(recovered) => (recovered.fresh.clone(), recovered.entries.len()),
+        RecoveryOutcome::NoLog(_) => panic!("there is a log"),
     };
     let (fresh, entries) = fresh_of(&disk);
     assert_eq!(entries, 2, "the second one is in the cache");
@@ -761,18 +761,18 @@ fn a_fresh_header_that_was_never_synced_is_not_relied_on() {
     // The process dies here.
     let (fresh, _) = fresh_of(&disk);
     carry_out(&fresh, &mut disk, |_| Ok(())).unwrap();
-    disk.power_cut(0, |_| Survival::Old);
+    disk.power_cut(0, |_| SectorSurvival::Old);
     assert_eq!(fresh_of(&disk).1, 2, "the second start has taken both over");
 }
 
 /// A short WAL is moved as a whole. Its old segment counts again if the new header is lost.
 #[test]
 fn a_segment_is_not_reused_while_only_an_unsynced_header_overrides_it() {
-    let (config, mut disk) = (Config { segment_bytes_first: 1 << 16, ..small() }, SimDisk::default());
+    let (config, mut disk) = (WalConfig { segment_bytes_first: 1 << 16, ..small() }, SimDisk::default());
     carry_out(&NoLog::EMPTY.create(&config, SALT, IDENTITY).0, &mut disk, |_| Ok(())).unwrap();
     let fresh_of = |disk: &SimDisk| match recover(config, &images(disk), false).unwrap().0 {
-        Outcome::Log(recovered) => recovered.fresh.clone(),
-        Outcome::NoLog(_) => panic!("there is a log"),
+        RecoveryOutcome::Log(recovered) => recovered.fresh.clone(),
+        RecoveryOutcome::NoLog(_) => panic!("there is a log"),
     };
     carry_out_but_last_sync(&fresh_of(&disk), &mut disk, |_| Ok(())).unwrap();
     assert_eq!(fresh_of(&disk).recycled, None);
@@ -785,10 +785,10 @@ fn what_a_header_claims_that_was_never_synced_is_not_missed() {
     let (config, mut disk) = (small(), SimDisk::default());
     let (fresh, _) = NoLog::EMPTY.create(&config, SALT, IDENTITY);
     carry_out_but_last_sync(&fresh, &mut disk, |_| Ok(())).unwrap();
-    let Outcome::Log(found) = recover(config, &images(&disk), false).unwrap().0 else { panic!("is there") };
+    let RecoveryOutcome::Log(found) = recover(config, &images(&disk), false).unwrap().0 else { panic!("is there") };
     carry_out_but_last_sync(&found.fresh, &mut disk, |_| Ok(())).unwrap();
-    disk.power_cut(0, |_| Survival::Old);
-    assert!(matches!(recover(config, &images(&disk), false).unwrap().0, Outcome::NoLog(_)));
+    disk.power_cut(0, |_| SectorSurvival::Old);
+    assert!(matches!(recover(config, &images(&disk), false).unwrap().0, RecoveryOutcome::NoLog(_)));
 }
 
 /// An import creates such a WAL: the state comes from elsewhere, and some entries of its log are still to be
@@ -806,7 +806,7 @@ fn a_log_may_begin_with_entries_of_another() {
             NoLog::EMPTY.create_after(&config, SALT, IDENTITY, hard_state, applied, &entries[..count]);
         carry_out(&fresh, &mut disk, |_| Ok(())).unwrap();
         let found = recover_from(config, RecoveryStart::after(applied), &images(&disk), false).unwrap().0;
-        let Outcome::Log(found) = found else { panic!("there is a log") };
+        let RecoveryOutcome::Log(found) = found else { panic!("there is a log") };
         assert_eq!((found.identity, found.hard_state, found.end), (IDENTITY, hard_state, found.durable_to));
         assert_eq!(found.entries, entries[..count]);
     }
@@ -821,17 +821,17 @@ fn what_lies_before_the_start_may_be_overridden() {
     let mut disk = SimDisk::default();
     let (fresh, resume) = NoLog::EMPTY.create_after(&config, SALT, IDENTITY, hard_state, before, &[]);
     carry_out(&fresh, &mut disk, |_| Ok(())).unwrap();
-    let mut writer = Writer::resume(config, resume);
+    let mut writer = WalWriter::resume(config, resume);
     let entries: Vec<Entry> = (99..=104).map(|index| entry(5, index, b"x")).collect();
     let hard_state = HardState { term: Term(5), commit: LogIndex(103), ..hard_state };
-    writer.append(Ticket(1), Some(hard_state), entries.clone());
+    writer.append(PersistTicket(1), Some(hard_state), entries.clone());
     let mut buffer = Vec::new();
     let write = writer.poll_write(&mut buffer).expect("there are entries");
     let name = file_name(write.segment);
     disk.write(&name, write.offset, &buffer).unwrap();
     disk.sync(&name).unwrap();
     let found = recover_from(config, RecoveryStart::after(before), &images(&disk), false).unwrap().0;
-    let Outcome::Log(found) = found else { panic!("there is a log") };
+    let RecoveryOutcome::Log(found) = found else { panic!("there is a log") };
     assert_eq!((&found.entries, found.last), (&entries, (Term(5), LogIndex(104))));
 }
 
@@ -851,7 +851,7 @@ fn the_end_mark_exposes_a_zeroed_end_and_a_deleted_segment() {
     let corruption =
         |images: &Images, mark| match recover_marked(small(), RecoveryStart::WHOLE, images, false, mark) {
             Ok(_) => None,
-            Err(Rejected::Corrupt(corrupt)) => Some(corrupt.corruption),
+            Err(WalError::Corrupt(corrupt)) => Some(corrupt.corruption),
             Err(other) => panic!("{other:?}"),
         };
     let zeroed = |from: &dyn Fn(u64) -> usize| -> Images {
@@ -875,7 +875,7 @@ fn the_end_mark_exposes_a_zeroed_end_and_a_deleted_segment() {
         assert_eq!(corruptions, [None, None, Some(WalCorruption::LostEnd)]);
         let copied = Some(EndMark { is_copy: true, ..mark });
         let read = recover_marked(small(), RecoveryStart::WHOLE, &lost, false, copied);
-        assert!(matches!(read, Ok((Outcome::Log(log), _)) if log.verdict == End::OutdatedCopy));
+        assert!(matches!(read, Ok((RecoveryOutcome::Log(log), _)) if log.verdict == WalEnd::OutdatedCopy));
         assert!(is_cut(&lost));
     }
     assert_eq!(corruption(&zeroed(&|_| 0), Some(mark)), Some(WalCorruption::LostEnd));
@@ -892,13 +892,13 @@ fn recovery_keeps_no_image_and_packs_the_payloads() {
     let mut world = World::new(1, small(), false);
     world.run(150).unwrap();
     let images = images(&world.disk);
-    let mut recovery = Recovery::new(small(), RecoveryStart::WHOLE, first_blocks(&images)).unwrap();
+    let mut recovery = WalRecovery::new(small(), RecoveryStart::WHOLE, first_blocks(&images)).unwrap();
     while let Some(number) = recovery.poll_segment() {
         let (_, image) = images.iter().find(|(other, _)| *other == number).unwrap();
         recovery.handle_segment(number, image.clone()).unwrap();
         assert!(image.is_unique(), "segment {number}");
     }
-    let Ok(Outcome::Log(found)) = recovery.finish(None) else { panic!("there is a log") };
+    let Ok(RecoveryOutcome::Log(found)) = recovery.finish(None) else { panic!("there is a log") };
     let payloads: Vec<&Bytes> =
         found.entries.iter().map(|entry| &entry.payload).filter(|it| !it.is_empty()).collect();
     assert!(payloads.iter().filter(|payload| !payload.is_unique()).count() > payloads.len() / 2);
@@ -913,7 +913,7 @@ fn segments_that_a_checkpoint_covers_need_not_be_read() {
         let (commit, images) = (world.hard_state.commit, images(&world.disk));
         for applied in [0, commit.0 / 2, commit.0] {
             let start = world.writer().start_after(LogIndex(applied));
-            let mut recovery = Recovery::new(small(), start, first_blocks(&images)).unwrap();
+            let mut recovery = WalRecovery::new(small(), start, first_blocks(&images)).unwrap();
             while let Some(number) = recovery.poll_segment() {
                 let (_, image) = images.iter().find(|(other, _)| *other == number).expect("it was listed");
                 match recovery.skip_segment(image.len() as u64) {
@@ -943,19 +943,19 @@ fn a_checkpoint_never_lets_the_log_begin_in_a_segment_that_has_only_its_header()
             headers_alone += world.writer().segment_number() - before;
             let start = world.writer().start_after(LogIndex(u64::MAX));
             let found = recover_from(small(), start, &images(&world.disk), false);
-            assert!(matches!(found, Ok((Outcome::Log(_), _))), "seed {seed}: {found:?}");
+            assert!(matches!(found, Ok((RecoveryOutcome::Log(_), _))), "seed {seed}: {found:?}");
         }
     }
     assert!(headers_alone > 0, "no segment was full when the log became idle");
 }
 
-fn new_writer(config: Config) -> Writer {
-    let Outcome::NoLog(none) = recover(config, &Images::new(), false).unwrap().0 else { panic!("no files") };
-    Writer::resume(config, none.create(&config, SALT, IDENTITY).1)
+fn new_writer(config: WalConfig) -> WalWriter {
+    let RecoveryOutcome::NoLog(none) = recover(config, &Images::new(), false).unwrap().0 else { panic!("no files") };
+    WalWriter::resume(config, none.create(&config, SALT, IDENTITY).1)
 }
 
 /// Completes all pending writes as if the disk accepted them. Returns the last index of each batch.
-fn drain(writer: &mut Writer) -> Vec<u64> {
+fn drain(writer: &mut WalWriter) -> Vec<u64> {
     let mut buffer = Vec::new();
     let mut ends = Vec::new();
     while let Some(write) = writer.poll_write(&mut buffer) {
@@ -969,16 +969,16 @@ fn drain(writer: &mut Writer) -> Vec<u64> {
 
 #[test]
 fn without_space_the_writer_says_what_it_can_take_and_goes_on_later() {
-    let mut config = Config::standard();
+    let mut config = WalConfig::standard();
     config.segment_bytes_first = 1 << 20;
     let mut writer = new_writer(config);
     assert_eq!(writer.spare_capacity(), u64::MAX);
     let payload = [7; 100_000];
-    writer.append(Ticket(1), None, vec![entry(1, 1, &payload)]);
+    writer.append(PersistTicket(1), None, vec![entry(1, 1, &payload)]);
     assert_eq!(drain(&mut writer), [1]);
     assert_eq!(writer.poll_segment(), None);
     for index in 2..=6 {
-        writer.append(Ticket(index), None, vec![entry(1, index, &payload)]);
+        writer.append(PersistTicket(index), None, vec![entry(1, index, &payload)]);
         assert_eq!(drain(&mut writer), [index]);
     }
     let need = writer.poll_segment().expect("asked for when an eighth is full");
@@ -988,15 +988,15 @@ fn without_space_the_writer_says_what_it_can_take_and_goes_on_later() {
     assert!(0 < space && space < 500_000, "{space}");
     // All entries that `spare_capacity` allows fit.
     let mut index = 6;
-    while Writer::cost_of(payload.len()) <= writer.spare_capacity() {
+    while WalWriter::cost_of(payload.len()) <= writer.spare_capacity() {
         index += 1;
-        writer.append(Ticket(index), None, vec![entry(1, index, &payload)]);
+        writer.append(PersistTicket(index), None, vec![entry(1, index, &payload)]);
     }
     assert_eq!(drain(&mut writer), [index]);
     // Entries beyond that wait, and none is lost.
     for _ in 0..5 {
         index += 1;
-        writer.append(Ticket(index), None, vec![entry(1, index, &payload)]);
+        writer.append(PersistTicket(index), None, vec![entry(1, index, &payload)]);
     }
     drain(&mut writer);
     assert!(writer.has_pending() && writer.spare_capacity() == 0);
@@ -1013,22 +1013,22 @@ fn without_space_the_writer_says_what_it_can_take_and_goes_on_later() {
     assert!(!writer.lacks_space() && !writer.is_full());
     assert_eq!(drain(&mut writer), [index]);
     assert_eq!((writer.segment_number(), writer.spare_capacity()), (2, u64::MAX));
-    assert_eq!(writer.persisted().ticket, Ticket(index));
+    assert_eq!(writer.persisted().ticket, PersistTicket(index));
 }
 
 #[test]
 fn batches_are_bounded_and_large_entries_go_alone() {
     let config =
-        Config { segment_bytes_first: 1 << 20, segment_bytes: 1 << 20, batch_bytes_max: 10_000, ..small() };
+        WalConfig { segment_bytes_first: 1 << 20, segment_bytes: 1 << 20, batch_bytes_max: 10_000, ..small() };
     let mut writer = new_writer(config);
     let sizes = [4_000, 4_000, 4_000, 50_000, 10, 9_990, 1];
     for (nth, size) in sizes.into_iter().enumerate() {
         writer.append_entry(entry(1, nth as u64 + 1, &vec![1; size]));
     }
-    writer.append(Ticket(1), None, vec![]);
+    writer.append(PersistTicket(1), None, vec![]);
     assert_eq!(drain(&mut writer), [2, 3, 4, 6, 7]);
     // An entry that is too large for an ordinary segment gets a segment of its own size.
-    writer.append(Ticket(2), None, vec![entry(1, 8, &vec![1; 3 << 20])]);
+    writer.append(PersistTicket(2), None, vec![entry(1, 8, &vec![1; 3 << 20])]);
     let need = writer.poll_segment().unwrap();
     assert!(need.bytes > 3 << 20);
     writer.handle_segment_ready(need.number);
@@ -1038,10 +1038,10 @@ fn batches_are_bounded_and_large_entries_go_alone() {
 /// Entries that would begin a block without filling it go into the next batch.
 #[test]
 fn small_batches_end_with_their_blocks() {
-    let mut writer = new_writer(Config::standard());
-    let append = |writer: &mut Writer, first: u64, count: u64| {
+    let mut writer = new_writer(WalConfig::standard());
+    let append = |writer: &mut WalWriter, first: u64, count: u64| {
         (first..first + count).for_each(|index| writer.append_entry(entry(1, index, &[1; 300])));
-        writer.append(Ticket(first), None, vec![]);
+        writer.append(PersistTicket(first), None, vec![]);
     };
     // Twelve entries fill a block, and more than half of the last block would be empty.
     append(&mut writer, 1, 14);
@@ -1064,7 +1064,7 @@ fn small_batches_end_with_their_blocks() {
 fn a_commit_index_alone_waits_for_company_and_an_idle_batch_takes_it_along() {
     let mut writer = new_writer(small());
     let state = |commit| HardState { term: Term(1), vote: MemberId(1), commit: LogIndex(commit) };
-    writer.append(Ticket(1), Some(state(0)), vec![entry(1, 1, b"a")]);
+    writer.append(PersistTicket(1), Some(state(0)), vec![entry(1, 1, b"a")]);
     assert!(!writer.needs_idle_batch());
     assert_eq!(drain(&mut writer), [1]);
     writer.set_hard_state(state(1));
@@ -1096,7 +1096,7 @@ fn strange_directories() {
     let old = clean.iter().find(|s| s.0 == batches[0].0).unwrap().1.clone();
     more.extend([(next, Bytes::from(vec![0; 24 << 10])), (next + 1, Bytes::new()), (next + 2, old.clone())]);
     assert_eq!(recovered(&more), Ok(truth.clone()));
-    let Ok((Outcome::Log(log), _)) = recover(small(), &more, false) else { panic!("there is a log") };
+    let Ok((RecoveryOutcome::Log(log), _)) = recover(small(), &more, false) else { panic!("there is a log") };
     assert_eq!(log.fresh.number, next + 3);
     let is_unused = |number: &u64| log.resume.unused.iter().any(|(unused, _)| unused == number);
     let is_over = |number| is_unused(number) || log.fresh.recycled == Some(*number);
@@ -1113,7 +1113,7 @@ fn strange_directories() {
     for gone in &used[..used.len() - 1] {
         let rest: Images = clean.iter().filter(|s| s.0 != *gone).cloned().collect();
         match recovered(&rest) {
-            Err(Rejected::Corrupt(c)) => {
+            Err(WalError::Corrupt(c)) => {
                 assert!(
                     matches!(c.corruption, WalCorruption::MissingSegment | WalCorruption::BatchHeader),
                     "{c:?}"
@@ -1139,8 +1139,8 @@ fn strange_directories() {
         other
     };
     let newer = with_header(&|header| header[8] = 9);
-    assert_eq!(recovered(&newer), Err(Rejected::OtherVersion { segment: used[0], found: 9, known: 1 }));
-    let Err(Rejected::Corrupt(c)) = recovered(&with_header(&|header| header[24] ^= 1)) else {
+    assert_eq!(recovered(&newer), Err(WalError::OtherVersion { segment: used[0], found: 9, known: 1 }));
+    let Err(WalError::Corrupt(c)) = recovered(&with_header(&|header| header[24] ^= 1)) else {
         panic!("foreign")
     };
     assert_eq!(c.corruption, WalCorruption::ForeignSegment);
@@ -1160,9 +1160,9 @@ fn frames_and_headers_come_back_as_they_were() {
         let payloads: Vec<Vec<u8>> = (0..prng.below(6))
             .map(|_| (0..prng.below(300)).map(|_| prng.next_u64() as u8).collect())
             .collect();
-        let frames: Vec<Frame<'_>> = payloads
+        let frames: Vec<WalFrame<'_>> = payloads
             .iter()
-            .map(|payload| Frame {
+            .map(|payload| WalFrame {
                 kind: kinds[prng.below(5) as usize],
                 entry_kind: EntryKind::from_u64(prng.below(3)).unwrap(),
                 term: Term(prng.next_u64()),
@@ -1216,34 +1216,34 @@ fn frames_and_headers_come_back_as_they_were() {
 struct Member {
     disk: SimDisk,
     raft: Raft,
-    writer: Writer,
+    writer: WalWriter,
     /// All payloads since the log's first entry, in the order in which they were applied.
     applied: Vec<Bytes>,
 }
 
 impl Member {
     fn start(mut disk: SimDisk) -> Member {
-        let config = raft::Config {
+        let config = raft::RaftConfig {
             uncommitted_bytes_max: usize::MAX,
             forces_sole_vote: true,
-            ..raft::Config::standard(MemberId(IDENTITY.member_id), 1)
+            ..raft::RaftConfig::standard(MemberId(IDENTITY.member_id), 1)
         };
         let founder = vec![(config.id, Bytes::from_static(b"{}"))];
         let mut applied = Vec::new();
         let (outcome, committed) = recover(small(), &images(&disk), true).unwrap();
         let (raft, fresh, resume) = match outcome {
-            Outcome::NoLog(none) => {
+            RecoveryOutcome::NoLog(none) => {
                 let (fresh, resume) = none.create(&small(), SALT, IDENTITY);
                 (Raft::bootstrap(config, founder), fresh, resume)
             }
             // The WAL was created, but entry 1 never reached the disk.
-            Outcome::Log(log) if log.last.1 == LogIndex(0) => {
+            RecoveryOutcome::Log(log) if log.last.1 == LogIndex(0) => {
                 (Raft::bootstrap(config, founder), log.fresh, log.resume)
             }
-            Outcome::Log(log) => {
+            RecoveryOutcome::Log(log) => {
                 let before = committed.last().map_or(Default::default(), |e| (e.term, e.index));
                 applied.extend(committed.into_iter().map(|entry| entry.payload));
-                let start = Start {
+                let start = StartState {
                     conf_state: ConfState::sole(config.id),
                     hard_state: log.hard_state,
                     before,
@@ -1254,7 +1254,7 @@ impl Member {
             }
         };
         carry_out(&fresh, &mut disk, |_| Ok(())).unwrap();
-        Member { disk, raft, writer: Writer::resume(small(), resume), applied }
+        Member { disk, raft, writer: WalWriter::resume(small(), resume), applied }
     }
 
     /// Runs one turn. A write to the disk ends in the next turn, unless the power fails first.
@@ -1266,15 +1266,15 @@ impl Member {
         }
         while let Some(effect) = self.raft.poll_effect() {
             match effect {
-                Effect::Persist(Persist { ticket, hard_state, entries, .. }) => {
+                RaftEffect::Persist(PersistRequest { ticket, hard_state, entries, .. }) => {
                     self.writer.append(ticket, Some(hard_state), entries);
                 }
-                Effect::Apply { entries } => {
+                RaftEffect::Apply { entries } => {
                     let last = entries.last().expect("never empty").index;
                     self.applied.extend(entries.into_iter().map(|entry| entry.payload));
                     self.raft.handle_applied(last);
                 }
-                Effect::LeaderChanged { .. } => {}
+                RaftEffect::LeaderChanged { .. } => {}
                 effect => panic!("{effect:?}"),
             }
         }

@@ -3,12 +3,12 @@
 use std::io::{self, Read};
 
 use super::format::{
-    BATCH_HEADER_BYTES, BatchHeader, FrameKind, Identity, Lsn, SEGMENT_HEADER_BYTES, SegmentHead,
+    BATCH_HEADER_BYTES, BatchHeader, FrameKind, WalIdentity, Lsn, SEGMENT_HEADER_BYTES, SegmentHead,
     SegmentHeader, decode_frames, is_corrupt_header,
 };
 use super::recovery::{WalCorruption, is_clean_end};
-use super::{Config, EndMark};
-use crate::raft::{ConfChange, EntryKind, Floor};
+use super::{WalConfig, EndMark};
+use crate::raft::{ConfChange, EntryKind, VoteFloor};
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::types::Term;
 
@@ -54,18 +54,18 @@ pub fn verify(number: u64, bytes: u64, mut file: impl Read) -> io::Result<()> {
 
 /// What the intact batches of a corrupt WAL still prove.
 #[derive(Debug, Default)]
-pub struct Remains {
+pub struct IntactWalState {
     /// The cluster and the member that the WAL belongs to.
-    pub identity: Option<Identity>,
+    pub identity: Option<WalIdentity>,
     /// The membership changes that can be read, committed or not.
     pub changes: Vec<ConfChange>,
     /// The WAL's last batch, and the member's promises as of that batch. `None` if they are unknown.
-    end: Option<(BatchHeader, Floor)>,
+    end: Option<(BatchHeader, VoteFloor)>,
 }
 
-impl Remains {
+impl IntactWalState {
     /// Adds the segments in the order of their numbers. `image` is `None` if the file cannot be read.
-    pub fn add(&mut self, config: &Config, number: u64, image: Option<&[u8]>) {
+    pub fn add(&mut self, config: &WalConfig, number: u64, image: Option<&[u8]>) {
         let Some(image) = image else { return self.end = None };
         let segment = header_of(number, image);
         // The last hard state and entry since the last corruption. An earlier hard state may be outdated.
@@ -117,13 +117,13 @@ impl Remains {
                     && !is_corrupt_header(rest, &next)
                     && is_clean_end(number, rest);
                 let is_end = is_end && segment.durable_to <= lsn || config.injected_bugs.ends_at_corruption();
-                is_end.then_some((previous?, last.map_or(Floor::above(term), |last| Floor { term, last })))
+                is_end.then_some((previous?, last.map_or(VoteFloor::above(term), |last| VoteFloor { term, last })))
             });
         }
     }
 
     /// The floor, if the WAL's end is known. A manifest has recorded that it was durable up to `durable_to`.
-    pub fn floor(&self, durable_to: Lsn, mark: Option<EndMark>) -> Option<Floor> {
+    pub fn floor(&self, durable_to: Lsn, mark: Option<EndMark>) -> Option<VoteFloor> {
         let (last, floor) = self.end?;
         let is_short = last.lsn.plus(u64::from(last.bytes)) < durable_to
             || mark.is_some_and(|mark| mark.is_past(last.salt, last.batch_number));
@@ -134,22 +134,22 @@ impl Remains {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{Entry, HardState, Ticket};
-    use crate::wal::{NoLog, Writer};
+    use crate::raft::{Entry, HardState, PersistTicket};
+    use crate::wal::{NoLog, WalWriter};
     use etchd_stdx::types::LogIndex;
 
-    const IDENTITY: Identity = Identity { cluster_id: 1, member_id: 2 };
+    const IDENTITY: WalIdentity = WalIdentity { cluster_id: 1, member_id: 2 };
     /// The segment's header, its first batch, four batches with an entry each, and one with a new term.
     const BLOCKS: usize = 7;
 
     fn segment() -> Vec<u8> {
-        let (fresh, resume) = NoLog::EMPTY.create(&Config::standard(), 77, IDENTITY);
+        let (fresh, resume) = NoLog::EMPTY.create(&WalConfig::standard(), 77, IDENTITY);
         let (mut image, mut batch) = ([fresh.header, fresh.batches].concat(), Vec::new());
-        let mut writer = Writer::resume(Config::standard(), resume);
+        let mut writer = WalWriter::resume(WalConfig::standard(), resume);
         for number in 1..=5 {
             let entry = Entry { term: Term(number), index: LogIndex(number), ..Entry::default() };
             let state = HardState { term: Term(number), ..HardState::default() };
-            writer.append(Ticket(number), Some(state), (number < 5).then_some(entry).into_iter().collect());
+            writer.append(PersistTicket(number), Some(state), (number < 5).then_some(entry).into_iter().collect());
             let write = writer.poll_write(&mut batch).expect("something is pending");
             image.extend(&batch);
             writer.handle_written(write.token, write.bytes).expect("it is written");
@@ -158,21 +158,21 @@ mod tests {
         image
     }
 
-    fn remains(image: &[u8]) -> Remains {
-        let mut remains = Remains::default();
-        remains.add(&Config::standard(), 1, Some(image));
-        remains.add(&Config::standard(), 2, Some(&[0; 2 * BLOCK_BYTES]));
+    fn remains(image: &[u8]) -> IntactWalState {
+        let mut remains = IntactWalState::default();
+        remains.add(&WalConfig::standard(), 1, Some(image));
+        remains.add(&WalConfig::standard(), 2, Some(&[0; 2 * BLOCK_BYTES]));
         remains
     }
 
-    fn floor(image: &[u8], durable_to: usize) -> Option<Floor> {
+    fn floor(image: &[u8], durable_to: usize) -> Option<VoteFloor> {
         remains(image).floor(Lsn(durable_to as u64), None)
     }
 
     #[test]
     fn only_batches_after_the_corruption_prove_the_end() {
-        let exact = Some(Floor { term: Term(5), last: (Term(4), LogIndex(4)) });
-        let floors = [None, exact, exact, exact, exact, Some(Floor::above(Term(5))), None];
+        let exact = Some(VoteFloor { term: Term(5), last: (Term(4), LogIndex(4)) });
+        let floors = [None, exact, exact, exact, exact, Some(VoteFloor::above(Term(5))), None];
         for ((block, expected), offset) in floors.into_iter().enumerate().zip([30, 80].into_iter().cycle()) {
             let mut image = segment();
             image[block * BLOCK_BYTES + offset] ^= 1;

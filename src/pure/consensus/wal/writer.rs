@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 
 use super::format::{
-    BATCH_HEADER_BYTES, BatchEncoder, BatchHeader, Frame, HARD_STATE_FRAME_BYTES, IDENTITY_FRAME_BYTES,
-    Identity, Lsn, SEGMENT_HEADER_BYTES, SegmentHeader, block_aligned, frame_bytes,
+    BATCH_HEADER_BYTES, BatchEncoder, BatchHeader, WalFrame, HARD_STATE_FRAME_BYTES, IDENTITY_FRAME_BYTES,
+    WalIdentity, Lsn, SEGMENT_HEADER_BYTES, SegmentHeader, block_aligned, frame_bytes,
 };
 use super::fresh::{push_hard_state, push_identity};
-use super::{Config, EndMark, NEXT_SEGMENT_DIVISOR, RecoveryStart, Resume, SegmentSpan};
-use crate::raft::{Entry, HardState, Persisted, Ticket};
+use super::{WalConfig, EndMark, NEXT_SEGMENT_DIVISOR, RecoveryStart, ResumePoint, SegmentSpan};
+use crate::raft::{Entry, HardState, PersistedPosition, PersistTicket};
 use etchd_stdx::limits::log::{BLOCK_BYTES, ENTRY_BYTES_MAX, SPACE_RESERVE_BYTES};
 use etchd_stdx::types::{LogIndex, Term};
 
@@ -32,11 +32,11 @@ const WHOLE_BLOCKS_MAX: usize = 16;
 /// Three positions only grow, and always `claimed <= durable_to <= lsn`. A batch is in flight exactly when
 /// the last two differ.
 #[derive(Debug)]
-pub struct Writer {
-    config: Config,
+pub struct WalWriter {
+    config: WalConfig,
     salt: u64,
-    identity: Identity,
-    segment: Segment,
+    identity: WalIdentity,
+    segment: OpenSegment,
     /// The greatest segment number that was found at startup.
     highest: u64,
     /// Earlier segments that may still be needed, oldest first.
@@ -47,8 +47,8 @@ pub struct Writer {
     spares_kept: usize,
     /// Segments that are corrupt on disk. The writer leaves them as soon as possible, and never reuses them.
     corrupt: Vec<u64>,
-    next: Next,
-    /// Whether the last attempt to create a segment failed. Unlike [`Next::Failed`], it lasts through retries.
+    next: NextSegment,
+    /// Whether the last attempt to create a segment failed. Unlike [`NextSegment::Failed`], it lasts through retries.
     has_segment_failed: bool,
     /// End of the batches that have been formed.
     lsn: Lsn,
@@ -59,22 +59,22 @@ pub struct Writer {
     /// End of the last durable batch that held something to acknowledge.
     needs_proof_to: Lsn,
     batch_number: u64,
-    entries: Pending,
+    entries: PendingEntries,
     /// The newest state, and the state in the last batch that was formed.
     hard_state: HardState,
     hard_state_formed: HardState,
-    flight: Option<Flight>,
+    flight: Option<BatchInFlight>,
     /// Number of entries that were appended while the last write was in flight.
     came_meanwhile: u64,
     writes: u64,
-    persisted: Persisted,
+    persisted: PersistedPosition,
     idle_due: bool,
     poisoned: bool,
 }
 
 /// The segment that batches are written to.
 #[derive(Debug)]
-struct Segment {
+struct OpenSegment {
     number: u64,
     bytes: u64,
     start: RecoveryStart,
@@ -85,7 +85,7 @@ struct Segment {
 
 /// The state of the segment that follows the current one.
 #[derive(Debug, Clone, Copy)]
-enum Next {
+enum NextSegment {
     NotNeeded,
     Wanted(NeedSegment),
     Requested(NeedSegment),
@@ -95,9 +95,9 @@ enum Next {
 
 /// Entries that wait to be put into a batch.
 #[derive(Debug, Default)]
-struct Pending {
+struct PendingEntries {
     queue: VecDeque<Entry>,
-    /// Sum of [`Writer::cost_of`] over the queue.
+    /// Sum of [`WalWriter::cost_of`] over the queue.
     cost_bytes: u64,
     /// Number of entries in the queue that override an earlier one.
     overrides: u64,
@@ -108,12 +108,12 @@ struct Pending {
     /// the count stored with it.
     appended: u64,
     formed: u64,
-    tickets: VecDeque<(u64, Ticket)>,
-    ticket_formed: Ticket,
+    tickets: VecDeque<(u64, PersistTicket)>,
+    ticket_formed: PersistTicket,
 }
 
 #[derive(Debug)]
-struct Flight {
+struct BatchInFlight {
     token: u64,
     bytes: usize,
     /// The position that `claimed` takes once this write is on disk.
@@ -121,7 +121,7 @@ struct Flight {
     /// True if the write holds something that may be acknowledged.
     needs_proof: bool,
     last: (Term, LogIndex),
-    ticket: Ticket,
+    ticket: PersistTicket,
     /// How many entries had been appended when the write began.
     appended: u64,
     /// Set if the write is the header of this segment.
@@ -150,7 +150,7 @@ pub struct WriteBatch {
     pub offset: u64,
     /// Bytes of the write, a multiple of the block size.
     pub bytes: usize,
-    /// The token to pass to [`Writer::handle_written`].
+    /// The token to pass to [`WalWriter::handle_written`].
     pub token: u64,
     /// Term and index of the last entry in the batch, or of the last one before it if it holds none.
     pub last: (Term, LogIndex),
@@ -162,7 +162,7 @@ pub struct WriteBatch {
 /// A write failed or was short. What is on disk is unknown, and nothing is ever written again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
-pub struct Poisoned;
+pub struct WalPoisoned;
 
 /// A buffer that the caller lends for a batch. The caller aligns it as its disk requires, and may reuse it.
 pub trait BatchBuffer {
@@ -178,13 +178,13 @@ impl BatchBuffer for Vec<u8> {
 }
 
 /// The content of the next batch.
-struct Plan {
+struct BatchPlan {
     entries: usize,
     bytes: usize,
     hard_state: Option<HardState>,
 }
 
-impl Pending {
+impl PendingEntries {
     /// Returns the greatest index that no entry after the first `taken` ones of the queue overrides.
     fn settled_before(&self, taken: usize) -> LogIndex {
         // Overrides are rare. Without any, the next entry has the lowest index.
@@ -194,17 +194,17 @@ impl Pending {
     }
 }
 
-impl Writer {
+impl WalWriter {
     /// Continues at the end of a fresh segment. The caller has carried out and synced all writes of the
     /// [`super::FreshSegment`] that came with `resume`. If there was no space for a fresh segment, the writer
-    /// continues where the WAL ended: see [`super::Recovered::in_place`].
-    pub fn resume(config: Config, resume: Resume) -> Writer {
+    /// continues where the WAL ended: see [`super::RecoveredWal::in_place`].
+    pub fn resume(config: WalConfig, resume: ResumePoint) -> WalWriter {
         let (term, index) = resume.last;
-        let writer = Writer {
+        let writer = WalWriter {
             config,
             salt: resume.salt,
             identity: resume.identity,
-            segment: Segment {
+            segment: OpenSegment {
                 number: resume.segment,
                 bytes: resume.segment_bytes,
                 start: resume.start,
@@ -216,20 +216,20 @@ impl Writer {
             spare: resume.unused,
             spares_kept: SPARE_SEGMENTS_MAX,
             corrupt: Vec::new(),
-            next: Next::NotNeeded,
+            next: NextSegment::NotNeeded,
             has_segment_failed: false,
             lsn: resume.lsn,
             durable_to: resume.lsn,
             claimed: resume.claimed,
             needs_proof_to: resume.lsn,
             batch_number: resume.batch_number,
-            entries: Pending { last: resume.last, last_formed: resume.last, ..Pending::default() },
+            entries: PendingEntries { last: resume.last, last_formed: resume.last, ..PendingEntries::default() },
             hard_state: resume.hard_state,
             hard_state_formed: resume.hard_state,
             flight: None,
             came_meanwhile: 0,
             writes: 0,
-            persisted: Persisted { ticket: Ticket(0), term, index },
+            persisted: PersistedPosition { ticket: PersistTicket(0), term, index },
             idle_due: false,
             poisoned: false,
         };
@@ -239,7 +239,7 @@ impl Writer {
 
     /// Appends Raft's hard state and entries to the WAL. They reach the disk together, and `ticket` is reported
     /// once all of them have.
-    pub fn append(&mut self, ticket: Ticket, hard_state: Option<HardState>, entries: Vec<Entry>) {
+    pub fn append(&mut self, ticket: PersistTicket, hard_state: Option<HardState>, entries: Vec<Entry>) {
         if let Some(state) = hard_state {
             self.set_hard_state(state);
         }
@@ -260,7 +260,7 @@ impl Writer {
         assert!(entry.index <= self.entries.last.1.next(), "the log has no gaps");
         self.entries.overrides += u64::from(entry.index <= self.entries.last.1);
         self.entries.last = (entry.term, entry.index);
-        self.entries.cost_bytes += Writer::cost_of(entry.payload.len());
+        self.entries.cost_bytes += WalWriter::cost_of(entry.payload.len());
         self.entries.appended += 1;
         self.entries.queue.push_back(entry);
     }
@@ -273,7 +273,7 @@ impl Writer {
     }
 
     /// Returns the cluster and the member that the WAL belongs to.
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> WalIdentity {
         self.identity
     }
 
@@ -285,12 +285,12 @@ impl Writer {
     }
 
     /// Returns true if the end of the WAL is durable but nothing on disk proves it, so corruption there would look
-    /// like a torn write. The node calls [`Writer::idle_batch`] when this has lasted for 1 s.
+    /// like a torn write. The node calls [`WalWriter::idle_batch`] when this has lasted for 1 s.
     pub fn needs_idle_batch(&self) -> bool {
         self.claimed < self.needs_proof_to && self.flight.is_none() && !self.has_pending()
     }
 
-    /// Makes the next [`Writer::poll_write`] return an empty batch, which proves that everything before it is
+    /// Makes the next [`WalWriter::poll_write`] return an empty batch, which proves that everything before it is
     /// durable.
     pub fn idle_batch(&mut self) {
         self.idle_due = self.needs_idle_batch();
@@ -328,11 +328,11 @@ impl Writer {
         self.corrupt.push(number);
         // A size of 0 makes a segment surplus, so that it is removed.
         self.spare.iter_mut().for_each(|(_, bytes)| *bytes = 0);
-        if let Next::Ready(next) = self.next
+        if let NextSegment::Ready(next) = self.next
             && self.flight.as_ref().is_none_or(|flight| flight.opens.is_none())
         {
             self.spare.push((next.number, 0));
-            self.next = Next::Wanted(self.need(next.number + 1));
+            self.next = NextSegment::Wanted(self.need(next.number + 1));
         }
         self.want_segment();
     }
@@ -350,7 +350,7 @@ impl Writer {
     /// which must not change until the write is done.
     pub fn poll_write(&mut self, out: &mut impl BatchBuffer) -> Option<WriteBatch> {
         // A checkpoint can start the WAL at the next segment only once that has a batch.
-        let has_next = matches!(self.next, Next::Ready(next) if self.fits(next));
+        let has_next = matches!(self.next, NextSegment::Ready(next) if self.fits(next));
         let leaves_segment = self.is_in_corrupt_segment() && has_next;
         let lacks_batch = !self.corrupt.is_empty() && !self.segment.has_identity;
         let due = self.has_pending() || self.idle_due || leaves_segment || lacks_batch;
@@ -360,8 +360,8 @@ impl Writer {
         let write = match self.plan().filter(|_| !leaves_segment) {
             Some(plan) => Some(self.form_batch(&plan, out)),
             None => match self.next {
-                Next::Ready(next) if self.fits(next) => Some(self.form_header(next, out)),
-                Next::Ready(_) | Next::NotNeeded | Next::Wanted(_) | Next::Requested(_) | Next::Failed(_) => {
+                NextSegment::Ready(next) if self.fits(next) => Some(self.form_header(next, out)),
+                NextSegment::Ready(_) | NextSegment::NotNeeded | NextSegment::Wanted(_) | NextSegment::Requested(_) | NextSegment::Failed(_) => {
                     None
                 }
             },
@@ -377,23 +377,23 @@ impl Writer {
     ///
     /// # Errors
     /// A short write counts as a failed one.
-    pub fn handle_written(&mut self, token: u64, bytes: usize) -> Result<Persisted, Poisoned> {
+    pub fn handle_written(&mut self, token: u64, bytes: usize) -> Result<PersistedPosition, WalPoisoned> {
         if self.poisoned {
-            return Err(Poisoned);
+            return Err(WalPoisoned);
         }
         let flight = self.flight.take().expect("a write is in flight");
         assert_eq!(flight.token, token, "one write is in flight, and this is its token");
         if bytes != flight.bytes {
             self.poisoned = true;
-            return Err(Poisoned);
+            return Err(WalPoisoned);
         }
         self.claimed = flight.claims;
         self.durable_to = self.lsn;
         self.came_meanwhile = self.entries.appended - flight.appended;
         if let Some(next) = flight.opens {
-            let Segment { number, bytes, start, .. } = self.segment;
+            let OpenSegment { number, bytes, start, .. } = self.segment;
             self.former.push_back(SegmentSpan { number, bytes, start });
-            self.segment = Segment {
+            self.segment = OpenSegment {
                 number: next.number,
                 bytes: next.bytes,
                 start: RecoveryStart {
@@ -405,13 +405,13 @@ impl Writer {
                 offset: SEGMENT_HEADER_BYTES as u64,
                 has_identity: false,
             };
-            self.next = Next::NotNeeded;
+            self.next = NextSegment::NotNeeded;
         }
         if flight.needs_proof {
             self.needs_proof_to = self.durable_to;
         }
         let (term, index) = flight.last;
-        self.persisted = Persisted { ticket: flight.ticket, term, index };
+        self.persisted = PersistedPosition { ticket: flight.ticket, term, index };
         self.want_segment();
         self.check_invariants();
         Ok(self.persisted)
@@ -419,13 +419,13 @@ impl Writer {
 
     /// Handles a failed write. Nothing is acknowledged from here on. The process has to stop (exit code 74),
     /// and recovery decides what is on disk.
-    pub fn handle_write_failed(&mut self, token: u64) -> Result<Persisted, Poisoned> {
+    pub fn handle_write_failed(&mut self, token: u64) -> Result<PersistedPosition, WalPoisoned> {
         if self.config.injected_bugs.believes_failed_write() {
             let bytes = self.flight.as_ref().map_or(0, |flight| flight.bytes);
             return self.handle_written(token, bytes);
         }
         self.poisoned = true;
-        Err(Poisoned)
+        Err(WalPoisoned)
     }
 
     /// Returns where recovery must begin if a checkpoint taken now covers everything up to `applied`.
@@ -439,7 +439,7 @@ impl Writer {
         RecoveryStart { durable_to: self.durable_to, ..start }
     }
 
-    /// Returns true if [`Writer::release`] with this start would free a segment.
+    /// Returns true if [`WalWriter::release`] with this start would free a segment.
     pub fn would_release(&self, start: RecoveryStart) -> bool {
         self.former.front().is_some_and(|span| span.start.first_lsn < start.first_lsn)
     }
@@ -486,18 +486,18 @@ impl Writer {
 
     /// Returns the request for the next segment, once.
     pub fn poll_segment(&mut self) -> Option<NeedSegment> {
-        let Next::Wanted(need) = self.next else { return None };
-        self.next = Next::Requested(need);
+        let NextSegment::Wanted(need) = self.next else { return None };
+        self.next = NextSegment::Requested(need);
         Some(need)
     }
 
     /// Reports that the segment exists: its file holds zeros and is synced, and so is its directory.
     pub fn handle_segment_ready(&mut self, number: u64) {
         match self.next {
-            Next::Requested(need) | Next::Failed(need) if need.number == number => {
-                self.next = Next::Ready(need)
+            NextSegment::Requested(need) | NextSegment::Failed(need) if need.number == number => {
+                self.next = NextSegment::Ready(need)
             }
-            Next::NotNeeded | Next::Wanted(_) | Next::Requested(_) | Next::Failed(_) | Next::Ready(_) => {
+            NextSegment::NotNeeded | NextSegment::Wanted(_) | NextSegment::Requested(_) | NextSegment::Failed(_) | NextSegment::Ready(_) => {
                 panic!("segment {number} was not asked for")
             }
         }
@@ -508,17 +508,17 @@ impl Writer {
 
     /// Reports that there is no disk space to create the segment. Writing continues to the end of the current one.
     pub fn handle_segment_failed(&mut self, number: u64) {
-        let Next::Requested(need) = self.next else { panic!("segment {number} was not asked for") };
+        let NextSegment::Requested(need) = self.next else { panic!("segment {number} was not asked for") };
         assert_eq!(need.number, number, "one segment is asked for at a time");
-        self.next = Next::Failed(need);
+        self.next = NextSegment::Failed(need);
         self.has_segment_failed = true;
     }
 
     /// Retries a segment that could not be created. The node calls this periodically.
     pub fn retry_segment(&mut self) {
-        let Next::Failed(failed) = self.next else { return };
+        let NextSegment::Failed(failed) = self.next else { return };
         if failed.recycled.is_some() {
-            self.next = Next::Wanted(failed);
+            self.next = NextSegment::Wanted(failed);
             return;
         }
         // By now there may be a spare segment to recycle. Otherwise a smaller one may fit.
@@ -527,7 +527,7 @@ impl Writer {
             let half = block_aligned((failed.bytes / 2) as usize) as u64;
             need.bytes = half.max(self.config.segment_bytes_first).max(self.first_entry_bytes());
         }
-        self.next = Next::Wanted(need);
+        self.next = NextSegment::Wanted(need);
     }
 
     /// Returns true if the disk had no space for the next segment, and no retry has succeeded yet.
@@ -535,18 +535,18 @@ impl Writer {
         self.has_segment_failed
     }
 
-    /// Returns true if [`Writer::lacks_space`], and the current segment is used up.
+    /// Returns true if [`WalWriter::lacks_space`], and the current segment is used up.
     pub fn is_full(&self) -> bool {
         self.lacks_space() && self.segment_bytes_left() <= SPACE_RESERVE_BYTES
     }
 
-    /// Returns the bytes, counted by [`Writer::cost_of`], that are sure to fit. There is no limit unless the next
+    /// Returns the bytes, counted by [`WalWriter::cost_of`], that are sure to fit. There is no limit unless the next
     /// segment could not be created. In that case the node rejects proposals that cost more with `etcdserver: no
     /// space`. No accepted entry is lost: those that do not fit wait.
     pub fn spare_capacity(&self) -> u64 {
         match self.next {
-            Next::Failed(_) => self.segment_bytes_left().saturating_sub(SPACE_RESERVE_BYTES),
-            Next::NotNeeded | Next::Wanted(_) | Next::Requested(_) | Next::Ready(_) => u64::MAX,
+            NextSegment::Failed(_) => self.segment_bytes_left().saturating_sub(SPACE_RESERVE_BYTES),
+            NextSegment::NotNeeded | NextSegment::Wanted(_) | NextSegment::Requested(_) | NextSegment::Ready(_) => u64::MAX,
         }
     }
 
@@ -555,10 +555,10 @@ impl Writer {
         (self.segment.bytes - self.segment.offset).saturating_sub(self.entries.cost_bytes)
     }
 
-    /// Returns true if the pending entries cost at most `bytes_max`, counted by [`Writer::cost_of`], and fit in an
+    /// Returns true if the pending entries cost at most `bytes_max`, counted by [`WalWriter::cost_of`], and fit in an
     /// existing segment. They then reach the disk however full it is.
     pub fn has_place_for_pending(&self, bytes_max: u64) -> bool {
-        let next = if let Next::Ready(next) = self.next { next.bytes } else { 0 };
+        let next = if let NextSegment::Ready(next) = self.next { next.bytes } else { 0 };
         let space = next.max(self.segment.bytes - self.segment.offset).saturating_sub(SPACE_RESERVE_BYTES);
         self.entries.cost_bytes <= space.min(bytes_max)
     }
@@ -570,7 +570,7 @@ impl Writer {
     }
 
     /// Returns how far the WAL is durable.
-    pub fn persisted(&self) -> Persisted {
+    pub fn persisted(&self) -> PersistedPosition {
         self.persisted
     }
 
@@ -593,7 +593,7 @@ impl Writer {
 
     /// Decides what goes into the next batch of the current segment. Returns `None` if not even one entry
     /// fits.
-    fn plan(&self) -> Option<Plan> {
+    fn plan(&self) -> Option<BatchPlan> {
         let rest = usize::try_from(self.segment.bytes - self.segment.offset).unwrap_or(usize::MAX);
         let mut used = BATCH_HEADER_BYTES;
         let write_state = self.hard_state != self.hard_state_formed || !self.segment.has_identity;
@@ -636,10 +636,10 @@ impl Writer {
         let commit = self.hard_state.commit.min(last.1).min(self.entries.settled_before(entries));
         assert!(self.hard_state_formed.commit <= commit, "committed entries are not overridden");
         let hard_state = write_state.then_some(HardState { commit, ..self.hard_state });
-        Some(Plan { entries, bytes, hard_state })
+        Some(BatchPlan { entries, bytes, hard_state })
     }
 
-    fn form_batch(&mut self, plan: &Plan, out: &mut impl BatchBuffer) -> WriteBatch {
+    fn form_batch(&mut self, plan: &BatchPlan, out: &mut impl BatchBuffer) -> WriteBatch {
         let buffer = out.lend(plan.bytes);
         assert_eq!(buffer.len(), plan.bytes, "the buffer has the size that was asked for");
         let mut encoder = BatchEncoder::new(
@@ -667,8 +667,8 @@ impl Writer {
             needs_proof |= (before.term, before.vote) != (state.term, state.vote);
         }
         for entry in self.entries.queue.drain(..plan.entries) {
-            encoder.push(&Frame::of_entry(&entry));
-            self.entries.cost_bytes -= Writer::cost_of(entry.payload.len());
+            encoder.push(&WalFrame::of_entry(&entry));
+            self.entries.cost_bytes -= WalWriter::cost_of(entry.payload.len());
             self.entries.overrides -= u64::from(entry.index <= self.entries.last_formed.1);
             self.entries.last_formed = (entry.term, entry.index);
             self.entries.formed += 1;
@@ -729,7 +729,7 @@ impl Writer {
     fn take_off(&mut self, write: &WriteBatch, claims: Lsn, needs_proof: bool, opens: Option<NeedSegment>) {
         assert!(self.flight.is_none(), "at most one write is in flight");
         self.writes += 1;
-        self.flight = Some(Flight {
+        self.flight = Some(BatchInFlight {
             token: write.token,
             bytes: write.bytes,
             claims,
@@ -746,15 +746,15 @@ impl Writer {
     /// one.
     fn want_segment(&mut self) {
         match self.next {
-            Next::NotNeeded => {
+            NextSegment::NotNeeded => {
                 let stuck = self.has_pending() && self.plan().is_none();
                 let is_due = self.segment.offset >= self.segment.bytes / NEXT_SEGMENT_DIVISOR;
                 if stuck || is_due || self.is_in_corrupt_segment() {
-                    self.next = Next::Wanted(self.need(self.segment.number.max(self.highest) + 1));
+                    self.next = NextSegment::Wanted(self.need(self.segment.number.max(self.highest) + 1));
                 }
             }
-            Next::Ready(next) if !self.fits(next) => self.next = Next::Wanted(self.need(next.number + 1)),
-            Next::Ready(_) | Next::Wanted(_) | Next::Requested(_) | Next::Failed(_) => {}
+            NextSegment::Ready(next) if !self.fits(next) => self.next = NextSegment::Wanted(self.need(next.number + 1)),
+            NextSegment::Ready(_) | NextSegment::Wanted(_) | NextSegment::Requested(_) | NextSegment::Failed(_) => {}
         }
     }
 

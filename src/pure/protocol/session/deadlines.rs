@@ -9,14 +9,14 @@ use etchd_stdx::time::Monotonic;
 /// A heap of deadlines that periodically drops those of completed requests. Its length is at most twice the number
 /// of live requests, plus `SLACK`.
 #[derive(Debug, Default)]
-pub(super) struct Deadlines {
+pub(super) struct DeadlineHeap {
     heap: BinaryHeap<Reverse<(Monotonic, StreamId)>>,
 }
 
 /// This many entries are not worth a sweep.
 const SLACK: usize = 64;
 
-impl Deadlines {
+impl DeadlineHeap {
     /// Adds a deadline. `live` is the number of requests in progress, and `is_live` checks whether an older
     /// entry's request is one of them.
     pub(super) fn push(

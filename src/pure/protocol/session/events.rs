@@ -9,12 +9,12 @@ use etchd_stdx::limits::http2::KEPT_EVENTS;
 
 /// An event that the application has not taken yet.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingEvent {
     /// The message of a `Call` or `Message` event as it was received. It is decompressed only when the event
     /// is taken, because nothing limits the decompressed size of many messages together.
     pub(super) message: Box<[u8]>,
     pub(super) stream: StreamId,
-    pub(super) what: What,
+    pub(super) what: EventKind,
     /// The number of the RPC, if the stream was live when the event was queued.
     pub(super) route: u16,
     pub(super) is_compressed: bool,
@@ -22,7 +22,7 @@ pub(super) struct Pending {
 
 /// A preview of a session's next event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Upcoming {
+pub enum UpcomingEvent {
     /// A request of an RPC, or a message of its stream.
     Rpc {
         /// The number of the RPC.
@@ -38,7 +38,7 @@ pub enum Upcoming {
 
 /// The kind of `SessionEvent` that a pending event becomes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum EventKind {
     Call,
     Http,
     Request,
@@ -48,24 +48,24 @@ pub(super) enum What {
     DeadlineExceeded,
 }
 
-impl Pending {
+impl PendingEvent {
     /// The bytes of the client's flow-control windows that the event holds.
     pub(super) fn window_bytes(&self) -> usize {
         match self.what {
-            What::Call | What::Http | What::Message => PREFIX_BYTES + self.message.len(),
-            What::Request | What::HalfClosed | What::Cancelled | What::DeadlineExceeded => 0,
+            EventKind::Call | EventKind::Http | EventKind::Message => PREFIX_BYTES + self.message.len(),
+            EventKind::Request | EventKind::HalfClosed | EventKind::Cancelled | EventKind::DeadlineExceeded => 0,
         }
     }
 
     /// The bytes of memory that the event uses: its slot in a queue that grows by doubling, its message, and the
     /// allocator's overhead.
     pub(super) fn memory(&self) -> usize {
-        2 * size_of::<Pending>() + 16 + self.message.len()
+        2 * size_of::<PendingEvent>() + 16 + self.message.len()
     }
 
     /// False if the application gets the event even after the end of its call.
     pub(super) fn needs_call(&self) -> bool {
-        !matches!(self.what, What::Cancelled | What::DeadlineExceeded)
+        !matches!(self.what, EventKind::Cancelled | EventKind::DeadlineExceeded)
     }
 }
 

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::json::{Exchange, HttpWriter};
-use super::socket::Socket;
+use super::json::{JsonExchange, HttpWriter};
+use super::socket::WebSocket;
 use super::{SessionEvent, StreamId};
-use crate::wire::h2::account::{Account, Pressure};
-use crate::wire::h2::error::{Bound, Bounds};
-use crate::wire::h2::transmit::{Piece, Transmit};
-use crate::wire::http1::{Body, HeadReader, Rejected, reason};
+use crate::wire::h2::account::{MemoryAccount, MemoryPressure};
+use crate::wire::h2::error::{ClientLimit, LimitCounts};
+use crate::wire::h2::transmit::{ResponsePiece, Transmit};
+use crate::wire::http1::{BodyFraming, HeadReader, Http1Error, reason};
 use etchd_stdx::limits::http2::{
     CONNECTION_SEND_BYTES_MAX, HANDSHAKE_SECONDS, HTTP1_HEAD_BYTES_MAX, HTTP1_SHORT_HEAD_BYTES_MAX,
     HTTP1_SKIPPED_BYTES_MAX, KEPT_CAPACITY_BYTES, LINGER_SECONDS,
@@ -19,7 +19,7 @@ use etchd_stdx::limits::http2::{
 use etchd_stdx::limits::shard::RECEIVE_BUFFER_BYTES;
 use etchd_stdx::time::Monotonic;
 
-pub use crate::wire::http1::{Request as HttpRequest, Version as HttpVersion};
+pub use crate::wire::http1::{Request as HttpRequest, HttpVersion};
 
 /// ```text
 /// Head --complete--> Body --complete--> Responding --done--> Responded --> Head, or Closed without keep-alive
@@ -27,14 +27,14 @@ pub use crate::wire::http1::{Request as HttpRequest, Version as HttpVersion};
 ///   +--invalid: error response------------------------------------------------------------------------> Closed
 /// ```
 #[derive(Debug)]
-enum Phase {
+enum Http1Phase {
     /// Reading the request line and headers. `since` is when their first byte arrived.
     Head {
         since: Option<Monotonic>,
     },
     Body {
         request: Box<HttpRequest>,
-        body: Body,
+        body: BodyFraming,
     },
     Responding(ResponseState),
     /// The response is complete. The next request starts with the next call that supplies the time.
@@ -43,7 +43,7 @@ enum Phase {
     /// everything, and lose it if the connection is closed in the meantime. The rest of the body is therefore read
     /// and discarded, up to a byte limit and a deadline.
     Rejected {
-        body: Body,
+        body: BodyFraming,
         bytes_left: usize,
         until: Monotonic,
     },
@@ -61,7 +61,7 @@ struct ResponseState {
 
 /// Lets the application choose the response to a request that the session rejects: status, content type and text.
 /// The path is empty if it is not known.
-pub type Rejection = fn(path: &str, status: u16) -> (u16, &'static str, String);
+pub type RejectionHook = fn(path: &str, status: u16) -> (u16, &'static str, String);
 
 /// Rejects a request with a plain text body.
 pub fn reject_in_text(_: &str, status: u16) -> (u16, &'static str, String) {
@@ -70,8 +70,8 @@ pub fn reject_in_text(_: &str, status: u16) -> (u16, &'static str, String) {
 
 /// One HTTP/1 connection.
 #[derive(Debug)]
-pub(super) struct Http1 {
-    phase: Phase,
+pub(super) struct Http1Session {
+    phase: Http1Phase,
     /// Input that was not parsed yet.
     pub(super) input: Vec<u8>,
     head: HeadReader,
@@ -80,7 +80,7 @@ pub(super) struct Http1 {
     head_bytes: usize,
     body: Vec<u8>,
     pub(super) body_bytes_max: usize,
-    rejection: Rejection,
+    rejection: RejectionHook,
     ready: Option<HttpRequest>,
     pub(super) output: Vec<u8>,
     /// A long body, which is sent after `output` without being copied.
@@ -93,24 +93,24 @@ pub(super) struct Http1 {
     /// True once the headers of a request have been received in full.
     greeted: bool,
     /// The current memory pressure.
-    pub(super) pressure: Pressure,
-    bounds: Bounds,
+    pub(super) pressure: MemoryPressure,
+    bounds: LimitCounts,
     /// The current request, if it is an RPC.
-    pub(super) json: Option<Box<Exchange>>,
+    pub(super) json: Option<Box<JsonExchange>>,
     /// The unwritten range of a chunk that is written in several parts.
     pub(super) long_chunk: Option<std::ops::Range<usize>>,
     /// Present once the connection is a WebSocket.
-    pub(super) socket: Option<Box<Socket>>,
+    pub(super) socket: Option<Box<WebSocket>>,
     /// The current request. Requests are numbered so that late responses to earlier ones have no effect.
     pub(super) last_stream: StreamId,
     /// The memory that the application keeps for this connection.
-    pub(super) account: Account,
+    pub(super) account: MemoryAccount,
 }
 
-impl Http1 {
-    pub(super) fn new(body_bytes_max: usize, rejection: Rejection, now: Monotonic) -> Http1 {
-        Http1 {
-            phase: Phase::Head { since: None },
+impl Http1Session {
+    pub(super) fn new(body_bytes_max: usize, rejection: RejectionHook, now: Monotonic) -> Http1Session {
+        Http1Session {
+            phase: Http1Phase::Head { since: None },
             input: Vec::new(),
             head: HeadReader::default(),
             head_bytes: 0,
@@ -124,27 +124,27 @@ impl Http1 {
             stopping: false,
             idle_until: None,
             greeted: false,
-            pressure: Pressure::default(),
-            bounds: Bounds::default(),
+            pressure: MemoryPressure::default(),
+            bounds: LimitCounts::default(),
             json: None,
             long_chunk: None,
             socket: None,
             last_stream: StreamId(0),
-            account: Account::default(),
+            account: MemoryAccount::default(),
         }
     }
 
     pub(super) fn handle_bytes(&mut self, now: Monotonic, bytes: &[u8]) {
         self.resume(now);
-        if matches!(self.phase, Phase::Closed) {
+        if matches!(self.phase, Http1Phase::Closed) {
             return;
         }
         self.input.extend_from_slice(bytes);
         self.received_at = now;
         // A client that sends more requests than `wants_read` allows is disconnected.
-        if matches!(self.phase, Phase::Responding(_)) && self.input.len() > self.input_bytes_max() {
-            self.bounds.note(Bound::Http1);
-            self.phase = Phase::Closed;
+        if matches!(self.phase, Http1Phase::Responding(_)) && self.input.len() > self.input_bytes_max() {
+            self.bounds.note(ClientLimit::Http1);
+            self.phase = Http1Phase::Closed;
             return;
         }
         self.advance(now);
@@ -157,7 +157,7 @@ impl Http1 {
             self.cancel_json();
             self.close();
         } else if !self.is_responding() || self.end_json_stream() {
-            self.phase = Phase::Closed;
+            self.phase = Http1Phase::Closed;
         }
     }
 
@@ -165,22 +165,22 @@ impl Http1 {
         self.check_deadline(now);
         self.resume(now);
         if self.next_timeout().is_some_and(|at| at <= now) {
-            if matches!(self.phase, Phase::Head { since: Some(_) }) {
-                self.bounds.note(Bound::Handshake);
+            if matches!(self.phase, Http1Phase::Head { since: Some(_) }) {
+                self.bounds.note(ClientLimit::Handshake);
             }
-            self.phase = Phase::Closed;
+            self.phase = Http1Phase::Closed;
         }
     }
 
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         match &self.phase {
-            Phase::Head { since: Some(since) } => Some(*since + Duration::from_secs(HANDSHAKE_SECONDS)),
+            Http1Phase::Head { since: Some(since) } => Some(*since + Duration::from_secs(HANDSHAKE_SECONDS)),
             // The next request can begin at once.
-            Phase::Responded => Some(self.received_at),
-            Phase::Rejected { until, .. } => Some(*until),
-            Phase::Responding(_) => self.json.as_ref().and_then(|json| json.deadline()),
-            Phase::Head { since: None } => self.idle_until,
-            Phase::Body { .. } | Phase::Closed => None,
+            Http1Phase::Responded => Some(self.received_at),
+            Http1Phase::Rejected { until, .. } => Some(*until),
+            Http1Phase::Responding(_) => self.json.as_ref().and_then(|json| json.deadline()),
+            Http1Phase::Head { since: None } => self.idle_until,
+            Http1Phase::Body { .. } | Http1Phase::Closed => None,
         }
     }
 
@@ -192,13 +192,13 @@ impl Http1 {
 
     pub(super) fn wants_read(&self) -> bool {
         match &self.phase {
-            Phase::Head { .. } | Phase::Body { .. } | Phase::Rejected { .. } => true,
-            Phase::Responding(_) | Phase::Responded => {
+            Http1Phase::Head { .. } | Http1Phase::Body { .. } | Http1Phase::Rejected { .. } => true,
+            Http1Phase::Responding(_) | Http1Phase::Responded => {
                 let is_starved = self.socket.as_ref().is_some_and(|socket| socket.is_starved);
                 (self.input.len() < HTTP1_SHORT_HEAD_BYTES_MAX || is_starved)
                     && self.output.len() < CONNECTION_SEND_BYTES_MAX
             }
-            Phase::Closed => false,
+            Http1Phase::Closed => false,
         }
     }
 
@@ -231,26 +231,26 @@ impl Http1 {
     }
 
     /// The memory limit, if any, that the incoming request exceeds.
-    pub(super) fn lack_of_memory(&self) -> Option<Bound> {
+    pub(super) fn lack_of_memory(&self) -> Option<ClientLimit> {
         let own = self.unfinished_bytes();
         self.pressure.rejects(own, own)
     }
 
     /// Lets an incomplete request wait for its next bytes, if there is memory for it.
-    fn wait_for_more(&self) -> Result<bool, Rejected> {
+    fn wait_for_more(&self) -> Result<bool, Http1Error> {
         match self.lack_of_memory() {
             None => Ok(false),
-            Some(Bound::ClientBytes) => Err(Rejected(429)),
-            Some(_) => Err(Rejected(503)),
+            Some(ClientLimit::ClientBytes) => Err(Http1Error(429)),
+            Some(_) => Err(Http1Error(503)),
         }
     }
 
-    pub(super) fn bounds(&mut self) -> &mut Bounds {
+    pub(super) fn bounds(&mut self) -> &mut LimitCounts {
         &mut self.bounds
     }
 
     pub(super) fn is_silent(&self) -> bool {
-        matches!(self.phase, Phase::Head { since: None }) && !self.has_unsent()
+        matches!(self.phase, Http1Phase::Head { since: None }) && !self.has_unsent()
     }
 
     pub(super) fn is_in_handshake(&self) -> bool {
@@ -258,7 +258,7 @@ impl Http1 {
     }
 
     pub(super) fn is_responding(&self) -> bool {
-        matches!(self.phase, Phase::Responding(_))
+        matches!(self.phase, Http1Phase::Responding(_))
     }
 
     /// True if a response of unknown length uses chunked encoding.
@@ -266,12 +266,12 @@ impl Http1 {
         self.socket.is_none()
             && matches!(
                 self.phase,
-                Phase::Responding(ResponseState { version: HttpVersion::Http11, bodyless: false, .. })
+                Http1Phase::Responding(ResponseState { version: HttpVersion::Http11, bodyless: false, .. })
             )
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        matches!(self.phase, Phase::Closed)
+        matches!(self.phase, Http1Phase::Closed)
     }
 
     pub(super) fn go_away_graceful(&mut self, idle_until: Monotonic) {
@@ -282,7 +282,7 @@ impl Http1 {
         loop {
             transmit.take_copied(&mut self.output);
             if let Some(tail) = self.tail.take() {
-                transmit.reference(Piece::Bytes(tail));
+                transmit.reference(ResponsePiece::Bytes(tail));
             }
             // Measure only after earlier sends are done, so that the duplicate is never held for a stalled client.
             if self.is_measuring() && transmit.is_empty() {
@@ -323,7 +323,7 @@ impl Http1 {
 
     /// Ends the connection once the output was sent.
     pub(super) fn close(&mut self) {
-        self.phase = Phase::Closed;
+        self.phase = Http1Phase::Closed;
     }
 
     /// Copies the rest of the last response to the output, so that it is sent before what follows.
@@ -335,13 +335,13 @@ impl Http1 {
 
     fn note_response(&mut self, response: ResponseState) {
         self.head_bytes = 0;
-        self.phase = if !response.keep || self.stopping { Phase::Closed } else { Phase::Responded };
+        self.phase = if !response.keep || self.stopping { Http1Phase::Closed } else { Http1Phase::Responded };
     }
 
     /// Continues with the next request after a response.
     pub(super) fn resume(&mut self, now: Monotonic) {
-        if matches!(self.phase, Phase::Responded) {
-            self.phase = Phase::Head { since: None };
+        if matches!(self.phase, Http1Phase::Responded) {
+            self.phase = Http1Phase::Head { since: None };
             self.advance(now);
         }
     }
@@ -354,7 +354,7 @@ impl Http1 {
     fn advance(&mut self, now: Monotonic) {
         loop {
             let step = match &mut self.phase {
-                Phase::Head { since } => {
+                Http1Phase::Head { since } => {
                     if self.input.is_empty() {
                         *since = None;
                         self.trim_input();
@@ -363,14 +363,14 @@ impl Http1 {
                     since.get_or_insert(now);
                     self.read_head()
                 }
-                Phase::Body { .. } => self.read_body(),
-                Phase::Rejected { .. } => return self.skip_body(),
-                Phase::Responding(_) | Phase::Responded | Phase::Closed => return,
+                Http1Phase::Body { .. } => self.read_body(),
+                Http1Phase::Rejected { .. } => return self.skip_body(),
+                Http1Phase::Responding(_) | Http1Phase::Responded | Http1Phase::Closed => return,
             };
             match step {
                 Ok(true) => {}
                 Ok(false) => return,
-                Err(Rejected(status)) => self.reject(status, now),
+                Err(Http1Error(status)) => self.reject(status, now),
             }
         }
     }
@@ -384,17 +384,17 @@ impl Http1 {
 
     fn reject(&mut self, status: u16, now: Monotonic) {
         self.bounds.note(match status {
-            429 => Bound::ClientBytes,
-            503 => Bound::Memory,
-            _ => Bound::Http1,
+            429 => ClientLimit::ClientBytes,
+            503 => ClientLimit::Memory,
+            _ => ClientLimit::Http1,
         });
         self.settle_tail();
-        let (path, phase) = match std::mem::replace(&mut self.phase, Phase::Closed) {
-            Phase::Body { request, body } if status != 400 => {
+        let (path, phase) = match std::mem::replace(&mut self.phase, Http1Phase::Closed) {
+            Http1Phase::Body { request, body } if status != 400 => {
                 let until = now + Duration::from_secs(LINGER_SECONDS);
-                (request.path, Phase::Rejected { body, bytes_left: HTTP1_SKIPPED_BYTES_MAX, until })
+                (request.path, Http1Phase::Rejected { body, bytes_left: HTTP1_SKIPPED_BYTES_MAX, until })
             }
-            _ => (String::new(), Phase::Closed),
+            _ => (String::new(), Http1Phase::Closed),
         };
         self.phase = phase;
         self.head_bytes = 0;
@@ -414,18 +414,18 @@ impl Http1 {
 
     /// Discards the received bytes of a rejected body.
     fn skip_body(&mut self) {
-        let Phase::Rejected { body, bytes_left, .. } = &mut self.phase else {
+        let Http1Phase::Rejected { body, bytes_left, .. } = &mut self.phase else {
             unreachable!("called in this phase")
         };
         *bytes_left = bytes_left.saturating_sub(self.input.len());
         let is_over = body.take(&mut self.input, usize::MAX, |_| {}).unwrap_or(true);
         if is_over || *bytes_left == 0 {
-            self.phase = Phase::Closed;
+            self.phase = Http1Phase::Closed;
         }
     }
 
     /// Returns true if a request's headers, or empty lines before them, were taken from the input.
-    fn read_head(&mut self) -> Result<bool, Rejected> {
+    fn read_head(&mut self) -> Result<bool, Http1Error> {
         let Some((request, body)) = self.head.take(&mut self.input)? else {
             // Empty lines alone do not start a request.
             return if self.input.is_empty() { Ok(true) } else { self.wait_for_more() };
@@ -435,11 +435,11 @@ impl Http1 {
         if self.head_bytes > HTTP1_SHORT_HEAD_BYTES_MAX {
             self.trim_input();
         }
-        if let Body::Sized { left } = &body
+        if let BodyFraming::Sized { left } = &body
             && *left > self.body_bytes_max
         {
-            self.phase = Phase::Body { request: Box::new(request), body };
-            return Err(Rejected(413));
+            self.phase = Http1Phase::Body { request: Box::new(request), body };
+            return Err(Http1Error(413));
         }
         // RFC 9110 section 10.1.1: the client may wait for this before it sends the body.
         let expects = request.field("expect").is_some_and(|v| v.eq_ignore_ascii_case(b"100-continue"));
@@ -447,24 +447,24 @@ impl Http1 {
             self.settle_tail();
             self.output.extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
         }
-        self.phase = Phase::Body { request: Box::new(request), body };
+        self.phase = Http1Phase::Body { request: Box::new(request), body };
         Ok(true)
     }
 
     /// Returns true when the body is complete.
-    fn read_body(&mut self) -> Result<bool, Rejected> {
-        let Phase::Body { body, .. } = &mut self.phase else { unreachable!("called in this phase") };
+    fn read_body(&mut self) -> Result<bool, Http1Error> {
+        let Http1Phase::Body { body, .. } = &mut self.phase else { unreachable!("called in this phase") };
         let space = self.body_bytes_max - self.body.len();
         let complete = body.take(&mut self.input, space, |part| self.body.extend_from_slice(part))?;
         if !complete {
             return self.wait_for_more();
         }
-        let Phase::Body { request, .. } = std::mem::replace(&mut self.phase, Phase::Closed) else {
+        let Http1Phase::Body { request, .. } = std::mem::replace(&mut self.phase, Http1Phase::Closed) else {
             unreachable!("called in this phase")
         };
         let mut request = *request;
         request.body = Bytes::from(std::mem::take(&mut self.body));
-        self.phase = Phase::Responding(ResponseState {
+        self.phase = Http1Phase::Responding(ResponseState {
             keep: request.keeps_connection(),
             bodyless: request.method == "HEAD",
             chunked: false,
@@ -476,10 +476,10 @@ impl Http1 {
     }
 }
 
-/// The caller must call [`Http1::resume`] after the end of a response.
-impl HttpWriter for Http1 {
+/// The caller must call [`Http1Session::resume`] after the end of a response.
+impl HttpWriter for Http1Session {
     fn respond(&mut self, status: u16, fields: &[(&str, &str)], body: Bytes) {
-        let Phase::Responding(response) = self.phase else { return };
+        let Http1Phase::Responding(response) = self.phase else { return };
         if response.chunked {
             return;
         }
@@ -501,7 +501,7 @@ impl HttpWriter for Http1 {
 
     /// Begins a chunked response. For HTTP/1.0, closing the connection marks the end of the response.
     fn begin(&mut self, status: u16, fields: &[(&str, &str)]) {
-        let Phase::Responding(mut response) = self.phase else { return };
+        let Http1Phase::Responding(mut response) = self.phase else { return };
         if self.socket.is_some() {
             return;
         }
@@ -512,11 +512,11 @@ impl HttpWriter for Http1 {
         }
         self.output.extend_from_slice(b"\r\n");
         response.chunked = true;
-        self.phase = Phase::Responding(response);
+        self.phase = Http1Phase::Responding(response);
     }
 
     fn chunk(&mut self, chunk: &[u8]) {
-        let Phase::Responding(response) = self.phase else { return };
+        let Http1Phase::Responding(response) = self.phase else { return };
         if self.socket.is_some() {
             // Only the last part of a streamed message ends with a newline.
             let line = chunk.strip_suffix(b"\n");
@@ -543,7 +543,7 @@ impl HttpWriter for Http1 {
     }
 
     fn end(&mut self) {
-        let Phase::Responding(response) = self.phase else { return };
+        let Http1Phase::Responding(response) = self.phase else { return };
         if self.socket.is_some() {
             return self.end_socket();
         }
@@ -558,6 +558,6 @@ impl HttpWriter for Http1 {
 
     /// Ends the connection, even in the middle of a response.
     fn cut(&mut self) {
-        self.phase = Phase::Closed;
+        self.phase = Http1Phase::Closed;
     }
 }

@@ -13,9 +13,9 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::events::pop;
-use super::http1::Http1;
-use super::{Code, Meta, RpcKind, SessionEvent, StreamId};
-use crate::wire::h2::transmit::Piece;
+use super::http1::Http1Session;
+use super::{Code, RequestMetadata, RpcKind, SessionEvent, StreamId};
+use crate::wire::h2::transmit::ResponsePiece;
 use etchd_stdx::limits::http2::{CONNECTION_SEND_BYTES_MAX, JSON_PART_BYTES, STREAM_SEND_BYTES_MAX};
 use etchd_stdx::time::Monotonic;
 
@@ -27,7 +27,7 @@ pub struct JsonCall {
     /// The kind of the RPC.
     pub kind: RpcKind,
     /// The metadata of the request.
-    pub meta: Meta,
+    pub meta: RequestMetadata,
     /// All messages of the client, in protobuf.
     pub messages: Vec<Bytes>,
     /// The client's deadline, if it has set one.
@@ -52,7 +52,7 @@ pub struct JsonWriter {
 /// A message that is being converted from protobuf to JSON.
 pub trait JsonMessage: fmt::Debug + Send {
     /// Takes the next bytes of the message.
-    fn append(&mut self, pieces: Vec<Piece>);
+    fn append(&mut self, pieces: Vec<ResponsePiece>);
 
     /// Appends about `bytes_max` bytes of JSON to `out`, as far as the message was received. Returns true at
     /// the end of the message.
@@ -65,7 +65,7 @@ pub trait JsonMessage: fmt::Debug + Send {
     fn held_bytes(&self) -> usize;
 
     /// The pieces that the message still holds.
-    fn pieces(&mut self) -> &mut [Piece];
+    fn pieces(&mut self) -> &mut [ResponsePiece];
 
     /// A message that will write the same JSON. It shares the pieces.
     fn duplicate(&self) -> Box<dyn JsonMessage>;
@@ -82,7 +82,7 @@ impl fmt::Debug for JsonWriter {
 /// A unary response begins when its status is known, because an error replaces the message. It also begins when
 /// the application passes the message in parts, which it does only for responses that can no longer fail.
 #[derive(Debug)]
-pub(super) struct Exchange {
+pub(super) struct JsonExchange {
     stream: StreamId,
     route: u16,
     is_unary: bool,
@@ -105,7 +105,7 @@ pub(super) struct Exchange {
     end: Option<(Code, String)>,
     pub(super) wants_space: bool,
     /// The total sizes of `messages`.
-    sizes: Sizes,
+    sizes: UnwrittenSizes,
     /// A duplicate of the first message while it is measured, and the bytes of JSON so far.
     measuring: Option<(Box<dyn JsonMessage>, usize)>,
 }
@@ -113,20 +113,20 @@ pub(super) struct Exchange {
 /// The sizes of messages that are not completely written yet. They are kept as sums, because a stream may
 /// have thousands of short messages.
 #[derive(Clone, Copy, Debug, Default)]
-struct Sizes {
+struct UnwrittenSizes {
     /// Bytes that were received and not written yet.
     unwritten: usize,
     /// Bytes of memory that the messages use.
     held: usize,
 }
 
-impl Sizes {
-    fn of(message: &dyn JsonMessage) -> Sizes {
-        Sizes { unwritten: message.unwritten(), held: message.held_bytes() }
+impl UnwrittenSizes {
+    fn of(message: &dyn JsonMessage) -> UnwrittenSizes {
+        UnwrittenSizes { unwritten: message.unwritten(), held: message.held_bytes() }
     }
 
     /// Updates the sums after a message's sizes have changed.
-    fn change(&mut self, before: Sizes, after: Sizes) {
+    fn change(&mut self, before: UnwrittenSizes, after: UnwrittenSizes) {
         self.unwritten = self.unwritten + after.unwritten - before.unwritten;
         self.held = self.held + after.held - before.held;
     }
@@ -165,10 +165,10 @@ const OF_GRPC: (&str, &str) = ("Grpc-Metadata-Content-Type", "application/grpc")
 /// Without this header, nginx holds back the lines of a stream until its buffer is full.
 const UNBUFFERED: (&str, &str) = ("X-Accel-Buffering", "no");
 
-impl Exchange {
+impl JsonExchange {
     /// The exchange for an RPC whose events are not taken yet.
-    pub(super) fn new(stream: StreamId, call: JsonCall, events: VecDeque<SessionEvent>) -> Exchange {
-        Exchange {
+    pub(super) fn new(stream: StreamId, call: JsonCall, events: VecDeque<SessionEvent>) -> JsonExchange {
+        JsonExchange {
             stream,
             route: call.route,
             is_unary: call.kind == RpcKind::Unary,
@@ -184,7 +184,7 @@ impl Exchange {
             has_begun: false,
             end: None,
             wants_space: false,
-            sizes: Sizes::default(),
+            sizes: UnwrittenSizes::default(),
             measuring: None,
         }
     }
@@ -195,14 +195,14 @@ impl Exchange {
     }
 
     /// Adds a complete message.
-    pub(super) fn append(&mut self, pieces: Vec<Piece>) {
-        let length = pieces.iter().map(Piece::len).sum();
+    pub(super) fn append(&mut self, pieces: Vec<ResponsePiece>) {
+        let length = pieces.iter().map(ResponsePiece::len).sum();
         let mut message = (self.writer.message)(self.route, length);
         message.append(pieces);
         self.push(message);
     }
 
-    /// Begins the only message of a response. Its bytes follow through [`Exchange::append_pieces`].
+    /// Begins the only message of a response. Its bytes follow through [`JsonExchange::append_pieces`].
     pub(super) fn begin_message(&mut self, length: usize) {
         let message = (self.writer.message)(self.route, length);
         self.push(message);
@@ -210,16 +210,16 @@ impl Exchange {
     }
 
     fn push(&mut self, message: Box<dyn JsonMessage>) {
-        self.sizes.change(Sizes::default(), Sizes::of(&*message));
+        self.sizes.change(UnwrittenSizes::default(), UnwrittenSizes::of(&*message));
         self.messages.push_back(message);
     }
 
     /// Adds bytes to the last message.
-    pub(super) fn append_pieces(&mut self, pieces: Vec<Piece>) {
+    pub(super) fn append_pieces(&mut self, pieces: Vec<ResponsePiece>) {
         let Some(message) = self.messages.back_mut() else { return };
-        let before = Sizes::of(&**message);
+        let before = UnwrittenSizes::of(&**message);
         message.append(pieces);
-        self.sizes.change(before, Sizes::of(&**message));
+        self.sizes.change(before, UnwrittenSizes::of(&**message));
     }
 
     /// Ends the response after its messages.
@@ -277,7 +277,7 @@ impl Exchange {
     }
 
     /// The pieces of each message that waits to be written.
-    pub(super) fn pieces(&mut self) -> impl Iterator<Item = &mut [Piece]> {
+    pub(super) fn pieces(&mut self) -> impl Iterator<Item = &mut [ResponsePiece]> {
         self.messages.iter_mut().map(|message| message.pieces())
     }
 
@@ -302,14 +302,14 @@ impl Exchange {
     /// Returns true at the end of the message.
     fn write_message(&mut self, out: &mut Vec<u8>) -> bool {
         let Some(message) = self.messages.front_mut() else { return true };
-        let before = Sizes::of(&**message);
+        let before = UnwrittenSizes::of(&**message);
         if !std::mem::replace(&mut self.is_inside, true) && !self.is_unary {
             out.extend_from_slice(LINE.0);
         }
         // Some clients treat each chunk of a stream as one message.
         let is_chunk = !self.is_unary && message.unwritten() <= CONNECTION_SEND_BYTES_MAX;
         let is_over = message.write(if is_chunk { usize::MAX } else { JSON_PART_BYTES }, out);
-        let after = if is_over { Sizes::default() } else { Sizes::of(&**message) };
+        let after = if is_over { UnwrittenSizes::default() } else { UnwrittenSizes::of(&**message) };
         self.sizes.change(before, after);
         if !is_over {
             return false;
@@ -391,7 +391,7 @@ impl Exchange {
     }
 }
 
-impl Http1 {
+impl Http1Session {
     /// Treats the current request as this RPC.
     pub(super) fn begin_json(&mut self, stream: StreamId, mut call: JsonCall) {
         let (route, meta) = (call.route, std::mem::take(&mut call.meta));
@@ -404,7 +404,7 @@ impl Http1 {
             let message = messages.last().unwrap_or_default();
             VecDeque::from([SessionEvent::Call { stream, route, meta, message }])
         };
-        self.json = Some(Box::new(Exchange::new(stream, call, events)));
+        self.json = Some(Box::new(JsonExchange::new(stream, call, events)));
     }
 
     pub(super) fn poll_json(&mut self) -> Option<SessionEvent> {
@@ -417,7 +417,7 @@ impl Http1 {
     }
 
     /// The RPC on this stream, if the application may still respond to it.
-    fn exchange(&mut self, stream: StreamId) -> Option<&mut Exchange> {
+    fn exchange(&mut self, stream: StreamId) -> Option<&mut JsonExchange> {
         self.json.as_deref_mut().filter(|json| json.stream == stream && json.end.is_none())
     }
 
@@ -445,20 +445,20 @@ impl Http1 {
         self.exchange(stream).map(|json| json.wants_space = true).is_some()
     }
 
-    pub(super) fn send_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
+    pub(super) fn send_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
         if let Some(json) = self.exchange(stream) {
             json.append(pieces);
         }
     }
 
-    /// Begins a message. Its bytes follow through [`Http1::append_pieces`].
+    /// Begins a message. Its bytes follow through [`Http1Session::append_pieces`].
     pub(super) fn begin_message(&mut self, stream: StreamId, length: usize) {
         if let Some(json) = self.exchange(stream) {
             json.begin_message(length);
         }
     }
 
-    pub(super) fn append_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
+    pub(super) fn append_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
         if let Some(json) = self.exchange(stream) {
             json.append_pieces(pieces);
         }
@@ -532,7 +532,7 @@ impl Http1 {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::session::{Config, Session, Transmit};
+    use crate::session::{SessionConfig, Session, Transmit};
 
     const NOW: Monotonic = Monotonic(1);
     const DEADLINE: Monotonic = Monotonic(9);
@@ -553,8 +553,8 @@ pub(super) mod tests {
     }
 
     impl JsonMessage for Stars {
-        fn append(&mut self, pieces: Vec<Piece>) {
-            self.read += pieces.iter().map(Piece::len).sum::<usize>();
+        fn append(&mut self, pieces: Vec<ResponsePiece>) {
+            self.read += pieces.iter().map(ResponsePiece::len).sum::<usize>();
         }
 
         fn write(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
@@ -575,7 +575,7 @@ pub(super) mod tests {
             0
         }
 
-        fn pieces(&mut self) -> &mut [Piece] {
+        fn pieces(&mut self) -> &mut [ResponsePiece] {
             &mut []
         }
 
@@ -586,7 +586,7 @@ pub(super) mod tests {
 
     /// A session whose client has sent one request, which is an RPC of this kind.
     fn session(kind: RpcKind) -> Session {
-        let mut session = Session::new(Config::default(), NOW);
+        let mut session = Session::new(SessionConfig::default(), NOW);
         session.handle_bytes(NOW, REQUEST);
         begin(&mut session, kind);
         session
@@ -597,7 +597,7 @@ pub(super) mod tests {
             panic!("a request has come")
         };
         let messages = vec![Bytes::from_static(b"abc")];
-        let (meta, fields) = (Meta::default(), vec![("A", "b".to_owned())]);
+        let (meta, fields) = (RequestMetadata::default(), vec![("A", "b".to_owned())]);
         let deadline = Some(DEADLINE);
         let writer = WRITER;
         session.begin_json(stream, JsonCall { route: 7, kind, meta, messages, deadline, fields, writer });
@@ -667,7 +667,7 @@ pub(super) mod tests {
         const SEND_BYTES: usize = 100_000;
         let mut session = session(RpcKind::Unary);
         let Some(SessionEvent::Call { stream, .. }) = session.poll_event() else { panic!("it was begun") };
-        session.send_unary_pieces(stream, vec![Piece::from(vec![0; BYTES])]);
+        session.send_unary_pieces(stream, vec![ResponsePiece::from(vec![0; BYTES])]);
         assert_eq!(session.unsent_bytes(), BYTES);
         let mut taken = 0;
         while session.wants_transmit() {
@@ -689,7 +689,7 @@ pub(super) mod tests {
         assert!(session.begin_message(stream, 3 * STREAM_SEND_BYTES_MAX));
         for _ in 0..3 {
             assert_eq!(session.stream_space(stream), STREAM_SEND_BYTES_MAX);
-            session.append_pieces(stream, vec![Piece::from(vec![0; STREAM_SEND_BYTES_MAX])]);
+            session.append_pieces(stream, vec![ResponsePiece::from(vec![0; STREAM_SEND_BYTES_MAX])]);
             assert_eq!(session.stream_space(stream), 0);
             session.want_space(stream);
             assert!(session.poll_event().is_none());

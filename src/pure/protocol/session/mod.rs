@@ -25,50 +25,50 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::wire::grpc::head::{Resolved, Resolver};
+use crate::wire::grpc::head::{ResolvedPath, PathResolver};
 use crate::wire::h2;
 use crate::wire::h2::frame::{PREFACE, looks_like_tls};
 use etchd_stdx::limits::http2::{DRAIN_IDLE_MILLISECONDS, HANDSHAKE_SECONDS, HTTP_BODY_BYTES_MAX};
 use etchd_stdx::limits::request::{ENVELOPE_BYTES, REQUEST_BYTES_MAX_DEFAULT};
 use etchd_stdx::time::Monotonic;
 
-pub use crate::wire::grpc::head::{Meta, RpcKind, Texts};
+pub use crate::wire::grpc::head::{RequestMetadata, RpcKind, MetadataValues};
 pub use crate::wire::grpc::status::{Code, Status};
-pub use crate::wire::h2::account::{Account, MemoryPurpose, Pressure};
-pub use crate::wire::h2::connection::Counters;
-pub use crate::wire::h2::error::{Bound, Bounds, Code as ResetCode};
+pub use crate::wire::h2::account::{MemoryAccount, MemoryPurpose, MemoryPressure};
+pub use crate::wire::h2::connection::H2Counters;
+pub use crate::wire::h2::error::{ClientLimit, LimitCounts, H2ErrorCode as ResetCode};
 pub use crate::wire::h2::guard::PingPolicy;
 pub use crate::wire::h2::streams::StreamId;
-pub use crate::wire::h2::transmit::{Part, Piece, SharedBytes, SharedMemory, Transmit};
-pub use events::Upcoming;
-pub use http1::{HttpRequest, HttpVersion, Rejection, reject_in_text};
+pub use crate::wire::h2::transmit::{TransmitPart, ResponsePiece, SharedBytes, SharedMemory, Transmit};
+pub use events::UpcomingEvent;
+pub use http1::{HttpRequest, HttpVersion, RejectionHook, reject_in_text};
 use json::HttpWriter;
 
 pub use json::{JsonCall, JsonMessage, JsonWriter};
-pub use socket::{TextReader, Unreadable, Upgrade};
+pub use socket::{TextReader, SocketTextError, SocketUpgrade};
 
 /// The settings that the operator and the application choose.
 #[derive(Clone, Copy, Debug)]
-pub struct Config {
+pub struct SessionConfig {
     /// Settings for streams, PINGs and keepalive.
-    pub h2: h2::connection::Config,
+    pub h2: h2::connection::H2Config,
     /// The maximum size of a received message in bytes: `--max-request-bytes` plus the envelope.
     pub message_bytes_max: usize,
     /// The maximum size of an HTTP request body in bytes.
     pub http_body_bytes_max: usize,
     /// Finds an RPC in the application's table.
-    pub resolver: Resolver,
+    pub resolver: PathResolver,
     /// Chooses the response to an HTTP request that the session rejects.
-    pub rejection: Rejection,
+    pub rejection: RejectionHook,
     /// The protocols that this listener accepts.
-    pub protocols: Protocols,
-    /// True if the application wants [`Meta::trace`].
+    pub protocols: AcceptedProtocols,
+    /// True if the application wants [`RequestMetadata::trace`].
     pub is_traced: bool,
 }
 
 /// The protocols that a listener accepts. `--listen-client-http-urls` separates them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocols {
+pub enum AcceptedProtocols {
     /// Both protocols. The first bytes of a connection decide.
     Both,
     /// Only gRPC is accepted.
@@ -77,32 +77,32 @@ pub enum Protocols {
     Http,
 }
 
-impl Config {
+impl SessionConfig {
     /// The defaults of etcd, with the application's table of RPCs.
-    pub fn new(resolver: Resolver) -> Config {
-        Config {
-            h2: h2::connection::Config::default(),
+    pub fn new(resolver: PathResolver) -> SessionConfig {
+        SessionConfig {
+            h2: h2::connection::H2Config::default(),
             message_bytes_max: REQUEST_BYTES_MAX_DEFAULT + ENVELOPE_BYTES,
             http_body_bytes_max: HTTP_BODY_BYTES_MAX,
             resolver,
             rejection: http1::reject_in_text,
-            protocols: Protocols::Both,
+            protocols: AcceptedProtocols::Both,
             is_traced: false,
         }
     }
 }
 
-impl Default for Config {
+impl Default for SessionConfig {
     /// The settings of a listener without RPCs.
-    fn default() -> Config {
-        Config::new(|_| Resolved::UnknownService)
+    fn default() -> SessionConfig {
+        SessionConfig::new(|_| ResolvedPath::UnknownService)
     }
 }
 
 /// The lengths of a session's queues.
 #[cfg(any(test, feature = "testing"))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Queues {
+pub struct SessionQueues {
     /// Response bytes that wait to be sent.
     pub unsent_bytes: usize,
     /// The part of `unsent_bytes` that does not wait for a flow-control window.
@@ -127,7 +127,7 @@ pub enum SessionEvent {
         /// The number of the RPC in the application's table.
         route: u16,
         /// The metadata of the request.
-        meta: Meta,
+        meta: RequestMetadata,
         /// The decompressed message.
         message: Bytes,
     },
@@ -138,7 +138,7 @@ pub enum SessionEvent {
         /// The number of the RPC in the application's table.
         route: u16,
         /// The metadata of the request.
-        meta: Meta,
+        meta: RequestMetadata,
     },
     /// The next message of a client-streaming request.
     Message {
@@ -185,10 +185,10 @@ pub enum SessionEvent {
 /// One client connection.
 #[derive(Debug)]
 pub struct Session {
-    config: Config,
-    protocol: Protocol,
+    config: SessionConfig,
+    protocol: SessionProtocol,
     /// The limits that the client hit before the protocol was known.
-    bounds: Bounds,
+    bounds: LimitCounts,
 }
 
 /// ```text
@@ -196,7 +196,7 @@ pub struct Session {
 ///     +-----else------> Http1 --------^
 /// ```
 #[derive(Debug)]
-enum Protocol {
+enum SessionProtocol {
     /// All bytes so far are the first `matched` bytes of the HTTP/2 preface. The first one sets the deadline.
     Sniffing {
         matched: usize,
@@ -204,34 +204,34 @@ enum Protocol {
         /// During shutdown: the deadline for the first bytes, and the grace period for HTTP/2.
         drain: Option<(Monotonic, Duration)>,
     },
-    Http2(Box<rpc::Rpc>),
-    Http1(Box<http1::Http1>),
+    Http2(Box<rpc::RpcSession>),
+    Http1(Box<http1::Http1Session>),
     Closed,
 }
 
 impl Session {
     /// The session of a connection that was just accepted. It sends nothing before the client's first bytes.
-    pub fn new(config: Config, now: Monotonic) -> Session {
+    pub fn new(config: SessionConfig, now: Monotonic) -> Session {
         let protocol = match config.protocols {
-            Protocols::Both | Protocols::Http => {
-                Protocol::Sniffing { matched: 0, deadline: None, drain: None }
+            AcceptedProtocols::Both | AcceptedProtocols::Http => {
+                SessionProtocol::Sniffing { matched: 0, deadline: None, drain: None }
             }
-            Protocols::Grpc => Protocol::Http2(Box::new(rpc::Rpc::new(config, now))),
+            AcceptedProtocols::Grpc => SessionProtocol::Http2(Box::new(rpc::RpcSession::new(config, now))),
         };
-        Session { config, protocol, bounds: Bounds::default() }
+        Session { config, protocol, bounds: LimitCounts::default() }
     }
 
     /// Handles bytes from the client.
     pub fn handle_bytes(&mut self, now: Monotonic, bytes: &[u8]) {
-        if let Protocol::Sniffing { matched, deadline, drain } = self.protocol {
+        if let SessionProtocol::Sniffing { matched, deadline, drain } = self.protocol {
             self.sniff(now, matched, deadline, bytes);
             drain.into_iter().for_each(|(_, timeout)| self.go_away_graceful(now, timeout));
             return;
         }
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.handle_bytes(now, bytes),
-            Protocol::Http1(http1) => http1.handle_bytes(now, bytes),
-            Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Http2(rpc) => rpc.handle_bytes(now, bytes),
+            SessionProtocol::Http1(http1) => http1.handle_bytes(now, bytes),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
@@ -239,16 +239,16 @@ impl Session {
     /// has returned None. Returns false if there is no such input, or if it still has to wait.
     pub fn handle_unread(&mut self, now: Monotonic) -> bool {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.handle_unread(now),
-            Protocol::Sniffing { .. } | Protocol::Http1(_) | Protocol::Closed => false,
+            SessionProtocol::Http2(rpc) => rpc.handle_unread(now),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Http1(_) | SessionProtocol::Closed => false,
         }
     }
 
     /// True if there is input that was received but not parsed yet.
     pub fn has_unread(&self) -> bool {
         match &self.protocol {
-            Protocol::Http2(rpc) => rpc.has_unread(),
-            Protocol::Sniffing { .. } | Protocol::Http1(_) | Protocol::Closed => false,
+            SessionProtocol::Http2(rpc) => rpc.has_unread(),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Http1(_) | SessionProtocol::Closed => false,
         }
     }
 
@@ -256,18 +256,18 @@ impl Session {
     /// has to wait when the stream's window is used up.
     pub fn hold_messages(&mut self, stream: StreamId) {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.hold_messages(stream),
-            Protocol::Http1(http1) => http1.hold_messages(stream),
-            Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Http2(rpc) => rpc.hold_messages(stream),
+            SessionProtocol::Http1(http1) => http1.hold_messages(stream),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
     /// Ends the effect of [`Session::hold_messages`]. Returns false if there was none.
     pub fn release_messages(&mut self, stream: StreamId) -> bool {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.release_messages(stream),
-            Protocol::Http1(http1) => http1.release_messages(stream),
-            Protocol::Sniffing { .. } | Protocol::Closed => false,
+            SessionProtocol::Http2(rpc) => rpc.release_messages(stream),
+            SessionProtocol::Http1(http1) => http1.release_messages(stream),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => false,
         }
     }
 
@@ -275,44 +275,44 @@ impl Session {
     /// except that a pending unary response over HTTP/1 is still sent.
     pub fn handle_disconnect(&mut self) {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.handle_disconnect(),
-            Protocol::Http1(http1) => http1.handle_disconnect(),
-            Protocol::Sniffing { .. } | Protocol::Closed => self.protocol = Protocol::Closed,
+            SessionProtocol::Http2(rpc) => rpc.handle_disconnect(),
+            SessionProtocol::Http1(http1) => http1.handle_disconnect(),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => self.protocol = SessionProtocol::Closed,
         }
     }
 
     /// Handles a timeout. The driver calls this at `next_timeout` or later.
     pub fn handle_timeout(&mut self, now: Monotonic) {
         match &mut self.protocol {
-            Protocol::Sniffing { drain: Some((until, _)), .. } if *until <= now => {
-                self.protocol = Protocol::Closed
+            SessionProtocol::Sniffing { drain: Some((until, _)), .. } if *until <= now => {
+                self.protocol = SessionProtocol::Closed
             }
-            Protocol::Sniffing { deadline, .. } if deadline.is_some_and(|at| at <= now) => {
-                self.bounds.note(Bound::Handshake);
-                self.protocol = Protocol::Closed;
+            SessionProtocol::Sniffing { deadline, .. } if deadline.is_some_and(|at| at <= now) => {
+                self.bounds.note(ClientLimit::Handshake);
+                self.protocol = SessionProtocol::Closed;
             }
-            Protocol::Sniffing { .. } | Protocol::Closed => {}
-            Protocol::Http2(rpc) => rpc.handle_timeout(now),
-            Protocol::Http1(http1) => http1.handle_timeout(now),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
+            SessionProtocol::Http2(rpc) => rpc.handle_timeout(now),
+            SessionProtocol::Http1(http1) => http1.handle_timeout(now),
         }
     }
 
     /// The time of the next call of `handle_timeout`.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         match &self.protocol {
-            Protocol::Sniffing { deadline, drain, .. } => drain.map(|(until, _)| until).or(*deadline),
-            Protocol::Http2(rpc) => rpc.next_timeout(),
-            Protocol::Http1(http1) => http1.next_timeout(),
-            Protocol::Closed => None,
+            SessionProtocol::Sniffing { deadline, drain, .. } => drain.map(|(until, _)| until).or(*deadline),
+            SessionProtocol::Http2(rpc) => rpc.next_timeout(),
+            SessionProtocol::Http1(http1) => http1.next_timeout(),
+            SessionProtocol::Closed => None,
         }
     }
 
     /// The account of the memory held for this client, once the protocol is known.
-    pub fn account(&mut self) -> Option<&mut Account> {
+    pub fn account(&mut self) -> Option<&mut MemoryAccount> {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => Some(rpc.account()),
-            Protocol::Http1(http1) => Some(&mut http1.account),
-            Protocol::Sniffing { .. } | Protocol::Closed => None,
+            SessionProtocol::Http2(rpc) => Some(rpc.account()),
+            SessionProtocol::Http1(http1) => Some(&mut http1.account),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => None,
         }
     }
 
@@ -320,16 +320,16 @@ impl Session {
     /// them.
     pub fn has_calls(&self) -> bool {
         match &self.protocol {
-            Protocol::Http2(rpc) => rpc.has_calls(),
-            Protocol::Sniffing { .. } | Protocol::Http1(_) | Protocol::Closed => false,
+            SessionProtocol::Http2(rpc) => rpc.has_calls(),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Http1(_) | SessionProtocol::Closed => false,
         }
     }
 
     /// True if the client reads so slowly that no more large responses should be built for it.
     pub fn is_backlogged(&self) -> bool {
         match &self.protocol {
-            Protocol::Http2(rpc) => rpc.is_backlogged(),
-            Protocol::Sniffing { .. } | Protocol::Http1(_) | Protocol::Closed => false,
+            SessionProtocol::Http2(rpc) => rpc.is_backlogged(),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Http1(_) | SessionProtocol::Closed => false,
         }
     }
 
@@ -337,9 +337,9 @@ impl Session {
     /// client is behind on reading its responses.
     pub fn poll_event(&mut self) -> Option<SessionEvent> {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.poll_event(),
-            Protocol::Http1(http1) => http1.poll_event(),
-            Protocol::Sniffing { .. } | Protocol::Closed => None,
+            SessionProtocol::Http2(rpc) => rpc.poll_event(),
+            SessionProtocol::Http1(http1) => http1.poll_event(),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => None,
         }
     }
 
@@ -347,36 +347,36 @@ impl Session {
     /// metadata and message of a call, and is called once per call. The skipped calls stay for `poll_event`.
     pub fn poll_overtaking(
         &mut self,
-        may_overtake: impl Fn(u16, &Meta, &[u8]) -> bool,
+        may_overtake: impl Fn(u16, &RequestMetadata, &[u8]) -> bool,
     ) -> Option<SessionEvent> {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.poll_overtaking(may_overtake),
-            Protocol::Sniffing { .. } | Protocol::Http1(_) | Protocol::Closed => None,
+            SessionProtocol::Http2(rpc) => rpc.poll_overtaking(may_overtake),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Http1(_) | SessionProtocol::Closed => None,
         }
     }
 
     /// Lets the client keep sending short messages although waiting calls fill the connection's window. Call it
     /// again after more calls have arrived.
     pub fn extend_window(&mut self) {
-        if let Protocol::Http2(rpc) = &mut self.protocol {
+        if let SessionProtocol::Http2(rpc) = &mut self.protocol {
             rpc.extend_window();
         }
     }
 
     /// Previews what `poll_event` will probably return, so that the caller can decide whether it may go first.
-    pub fn upcoming(&self) -> Upcoming {
+    pub fn upcoming(&self) -> UpcomingEvent {
         match &self.protocol {
-            Protocol::Http2(rpc) => rpc.upcoming(),
-            Protocol::Http1(http1) if http1.json.is_some() || http1.socket.is_some() => Upcoming::Unknown,
-            Protocol::Http1(_) | Protocol::Sniffing { .. } | Protocol::Closed => Upcoming::NoRpc,
+            SessionProtocol::Http2(rpc) => rpc.upcoming(),
+            SessionProtocol::Http1(http1) if http1.json.is_some() || http1.socket.is_some() => UpcomingEvent::Unknown,
+            SessionProtocol::Http1(_) | SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => UpcomingEvent::NoRpc,
         }
     }
 
     /// The streams and messages of the next calls of an RPC that `poll_event` will probably return.
     pub fn waiting_calls(&self, route: u16) -> impl Iterator<Item = (StreamId, &[u8])> {
         let rpc = match &self.protocol {
-            Protocol::Http2(rpc) => Some(rpc),
-            Protocol::Sniffing { .. } | Protocol::Http1(_) | Protocol::Closed => None,
+            SessionProtocol::Http2(rpc) => Some(rpc),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Http1(_) | SessionProtocol::Closed => None,
         };
         rpc.into_iter().flat_map(move |rpc| rpc.waiting_calls(route))
     }
@@ -384,51 +384,51 @@ impl Session {
     /// Appends the next bytes to send, as far as flow-control windows and the limits of `transmit` allow.
     pub fn poll_transmit(&mut self, transmit: &mut Transmit) {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.poll_transmit(transmit),
-            Protocol::Http1(http1) => http1.poll_transmit(transmit),
-            Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Http2(rpc) => rpc.poll_transmit(transmit),
+            SessionProtocol::Http1(http1) => http1.poll_transmit(transmit),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
     /// True if `poll_transmit` has something to send.
     pub fn wants_transmit(&self) -> bool {
         match &self.protocol {
-            Protocol::Http2(rpc) => rpc.wants_transmit(),
-            Protocol::Http1(http1) => http1.wants_transmit(),
-            Protocol::Sniffing { .. } | Protocol::Closed => false,
+            SessionProtocol::Http2(rpc) => rpc.wants_transmit(),
+            SessionProtocol::Http1(http1) => http1.wants_transmit(),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => false,
         }
     }
 
     /// True if `poll_transmit` must be called again although it produced nothing, because it is measuring a long
     /// message in slices.
     pub fn is_measuring(&self) -> bool {
-        matches!(&self.protocol, Protocol::Http1(http1) if http1.is_measuring())
+        matches!(&self.protocol, SessionProtocol::Http1(http1) if http1.is_measuring())
     }
 
     /// False if the socket should not be read now, because the client does not read its responses or sends too
     /// many requests at once. Bytes that are passed anyway are kept unparsed.
     pub fn wants_read(&self) -> bool {
         match &self.protocol {
-            Protocol::Http2(rpc) => rpc.wants_read(),
-            Protocol::Http1(http1) => http1.wants_read(),
-            Protocol::Sniffing { .. } => true,
-            Protocol::Closed => false,
+            SessionProtocol::Http2(rpc) => rpc.wants_read(),
+            SessionProtocol::Http1(http1) => http1.wants_read(),
+            SessionProtocol::Sniffing { .. } => true,
+            SessionProtocol::Closed => false,
         }
     }
 
     /// True if the session has ended. `poll_transmit` may still return the last bytes.
     pub fn is_closed(&self) -> bool {
         match &self.protocol {
-            Protocol::Http2(rpc) => rpc.is_closed(),
-            Protocol::Http1(http1) => http1.is_closed(),
-            Protocol::Sniffing { .. } => false,
-            Protocol::Closed => true,
+            SessionProtocol::Http2(rpc) => rpc.is_closed(),
+            SessionProtocol::Http1(http1) => http1.is_closed(),
+            SessionProtocol::Sniffing { .. } => false,
+            SessionProtocol::Closed => true,
         }
     }
 
     /// True if the client is known to speak HTTP/2.
     pub fn is_http2(&self) -> bool {
-        matches!(self.protocol, Protocol::Http2(_))
+        matches!(self.protocol, SessionProtocol::Http2(_))
     }
 
     /// True if the socket should be closed: the session has ended, and everything was passed on to be sent.
@@ -444,27 +444,27 @@ impl Session {
     pub fn go_away_graceful(&mut self, now: Monotonic, timeout: Duration) {
         let idle_until = now + Duration::from_millis(DRAIN_IDLE_MILLISECONDS);
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.go_away_graceful(now + timeout),
-            Protocol::Http1(http1) => http1.go_away_graceful(idle_until),
-            Protocol::Sniffing { drain, .. } => *drain = Some((idle_until, timeout)),
-            Protocol::Closed => {}
+            SessionProtocol::Http2(rpc) => rpc.go_away_graceful(now + timeout),
+            SessionProtocol::Http1(http1) => http1.go_away_graceful(idle_until),
+            SessionProtocol::Sniffing { drain, .. } => *drain = Some((idle_until, timeout)),
+            SessionProtocol::Closed => {}
         }
     }
 
     /// Sends the complete response to a successful unary RPC from contiguous memory. This is the fastest path.
     pub fn send_unary(&mut self, stream: StreamId, message: &[u8]) {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.send_unary(stream, message),
-            Protocol::Http1(http1) => {
-                http1.send_pieces(stream, vec![Piece::from(message.to_vec())]);
+            SessionProtocol::Http2(rpc) => rpc.send_unary(stream, message),
+            SessionProtocol::Http1(http1) => {
+                http1.send_pieces(stream, vec![ResponsePiece::from(message.to_vec())]);
                 http1.send_status(stream, Code::Ok, "");
             }
-            Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
     /// Sends the complete response to a successful unary RPC in pieces. Long pieces are not copied.
-    pub fn send_unary_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
+    pub fn send_unary_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
         self.send_message_pieces(stream, pieces);
         self.send_status(stream, Code::Ok, "");
     }
@@ -472,18 +472,18 @@ impl Session {
     /// Sends the next message of a response from contiguous memory.
     pub fn send_message(&mut self, stream: StreamId, message: &[u8]) {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.send_message(stream, message),
-            Protocol::Http1(http1) => http1.send_pieces(stream, vec![Piece::from(message.to_vec())]),
-            Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Http2(rpc) => rpc.send_message(stream, message),
+            SessionProtocol::Http1(http1) => http1.send_pieces(stream, vec![ResponsePiece::from(message.to_vec())]),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
     /// Sends the next message of a response in pieces.
-    pub fn send_message_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
+    pub fn send_message_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.send_pieces(stream, pieces),
-            Protocol::Http1(http1) => http1.send_pieces(stream, pieces),
-            Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Http2(rpc) => rpc.send_pieces(stream, pieces),
+            SessionProtocol::Http1(http1) => http1.send_pieces(stream, pieces),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
@@ -492,39 +492,39 @@ impl Session {
     /// wants a compressed response. The message must then be passed whole.
     pub fn begin_message(&mut self, stream: StreamId, length: usize) -> bool {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.begin_message(stream, length),
-            Protocol::Http1(http1) => {
+            SessionProtocol::Http2(rpc) => rpc.begin_message(stream, length),
+            SessionProtocol::Http1(http1) => {
                 http1.begin_message(stream, length);
                 true
             }
-            Protocol::Sniffing { .. } | Protocol::Closed => true,
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => true,
         }
     }
 
     /// Sends the next bytes of the message that was begun.
-    pub fn append_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
+    pub fn append_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.append_pieces(stream, pieces),
-            Protocol::Http1(http1) => http1.append_pieces(stream, pieces),
-            Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Http2(rpc) => rpc.append_pieces(stream, pieces),
+            SessionProtocol::Http1(http1) => http1.append_pieces(stream, pieces),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
     /// Ends a response after the queued messages. If there were no messages, only trailers are sent.
     pub fn send_status(&mut self, stream: StreamId, code: Code, text: &str) {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.send_status(stream, code, text),
-            Protocol::Http1(http1) => http1.send_status(stream, code, text),
-            Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Http2(rpc) => rpc.send_status(stream, code, text),
+            SessionProtocol::Http1(http1) => http1.send_status(stream, code, text),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
     /// Ends a response without a status. The application gets no event for this.
     pub fn reset(&mut self, stream: StreamId, code: ResetCode) {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.reset(stream, code),
-            Protocol::Http1(http1) => http1.reset(stream),
-            Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Http2(rpc) => rpc.reset(stream, code),
+            SessionProtocol::Http1(http1) => http1.reset(stream),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
@@ -532,54 +532,54 @@ impl Session {
     /// has ended.
     pub fn stream_space(&mut self, stream: StreamId) -> usize {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.stream_space(stream),
-            Protocol::Http1(http1) => http1.stream_space(stream),
-            Protocol::Sniffing { .. } | Protocol::Closed => 0,
+            SessionProtocol::Http2(rpc) => rpc.stream_space(stream),
+            SessionProtocol::Http1(http1) => http1.stream_space(stream),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => 0,
         }
     }
 
     /// The number of bytes that are queued on a stream. 0 for a stream that has ended.
     pub fn stream_unsent(&mut self, stream: StreamId) -> usize {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.stream_unsent(stream),
-            Protocol::Http1(http1) => http1.stream_unsent(stream),
-            Protocol::Sniffing { .. } | Protocol::Closed => 0,
+            SessionProtocol::Http2(rpc) => rpc.stream_unsent(stream),
+            SessionProtocol::Http1(http1) => http1.stream_unsent(stream),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => 0,
         }
     }
 
     /// The streams that may have unsent pieces. The time grows with the number of all streams.
     pub fn unsent_streams(&self) -> Vec<StreamId> {
         match &self.protocol {
-            Protocol::Http2(rpc) => rpc.unsent_streams(),
-            Protocol::Http1(http1) => vec![http1.last_stream],
-            Protocol::Sniffing { .. } | Protocol::Closed => Vec::new(),
+            SessionProtocol::Http2(rpc) => rpc.unsent_streams(),
+            SessionProtocol::Http1(http1) => vec![http1.last_stream],
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => Vec::new(),
         }
     }
 
     /// A number that changes when the client reads from an HTTP/2 stream. `None` if the stream has nothing to
     /// send.
     pub fn stream_progress(&mut self, stream: StreamId) -> Option<u64> {
-        let Protocol::Http2(rpc) = &mut self.protocol else { return None };
+        let SessionProtocol::Http2(rpc) = &mut self.protocol else { return None };
         rpc.stream_progress(stream)
     }
 
     /// Passes the unsent pieces of a stream to `visit`, which may replace shared memory by a copy of itself.
-    pub fn visit_unsent(&mut self, stream: StreamId, visit: impl FnMut(&mut [Piece])) {
+    pub fn visit_unsent(&mut self, stream: StreamId, visit: impl FnMut(&mut [ResponsePiece])) {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.visit_unsent(stream, visit),
-            Protocol::Http1(http1) if http1.last_stream == stream => {
+            SessionProtocol::Http2(rpc) => rpc.visit_unsent(stream, visit),
+            SessionProtocol::Http1(http1) if http1.last_stream == stream => {
                 http1.json.iter_mut().flat_map(|json| json.pieces()).for_each(visit);
             }
-            Protocol::Http1(_) | Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Http1(_) | SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
     /// True if a stream has no unsent response bytes.
     pub fn has_sent(&mut self, stream: StreamId) -> bool {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.stream_unsent(stream) == 0,
+            SessionProtocol::Http2(rpc) => rpc.stream_unsent(stream) == 0,
             // An HTTP/1 exchange ends as soon as its response is queued.
-            Protocol::Http1(_) | Protocol::Sniffing { .. } | Protocol::Closed => self.unsent_bytes() == 0,
+            SessionProtocol::Http1(_) | SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => self.unsent_bytes() == 0,
         }
     }
 
@@ -587,38 +587,38 @@ impl Session {
     /// stream has ended, in which case no event follows.
     pub fn want_space(&mut self, stream: StreamId) -> bool {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.want_space(stream),
-            Protocol::Http1(http1) => http1.want_space(stream),
-            Protocol::Sniffing { .. } | Protocol::Closed => false,
+            SessionProtocol::Http2(rpc) => rpc.want_space(stream),
+            SessionProtocol::Http1(http1) => http1.want_space(stream),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => false,
         }
     }
 
     /// Treats an HTTP request as an RPC. The application gets events for it, and responds as to any other RPC.
     pub fn begin_json(&mut self, stream: StreamId, call: JsonCall) {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.begin_json(stream, call),
-            Protocol::Http1(http1) if http1.last_stream == stream => http1.begin_json(stream, call),
-            Protocol::Http1(_) | Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Http2(rpc) => rpc.begin_json(stream, call),
+            SessionProtocol::Http1(http1) if http1.last_stream == stream => http1.begin_json(stream, call),
+            SessionProtocol::Http1(_) | SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
     /// Treats the current request of an HTTP/1 connection as an RPC whose requests and responses follow over
     /// WebSocket. `call` has no messages and no fields.
-    pub fn begin_socket(&mut self, stream: StreamId, call: JsonCall, upgrade: Upgrade) {
+    pub fn begin_socket(&mut self, stream: StreamId, call: JsonCall, upgrade: SocketUpgrade) {
         match &mut self.protocol {
-            Protocol::Http1(http1) if http1.last_stream == stream => {
+            SessionProtocol::Http1(http1) if http1.last_stream == stream => {
                 http1.begin_socket(stream, call, upgrade)
             }
-            Protocol::Http1(_) | Protocol::Http2(_) | Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Http1(_) | SessionProtocol::Http2(_) | SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
     /// True if a request has neither got its final response nor been reset.
     pub fn is_outstanding(&mut self, stream: StreamId) -> bool {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.find_outstanding(stream).is_some(),
-            Protocol::Http1(http1) => http1.last_stream == stream && http1.is_responding(),
-            Protocol::Sniffing { .. } | Protocol::Closed => false,
+            SessionProtocol::Http2(rpc) => rpc.find_outstanding(stream).is_some(),
+            SessionProtocol::Http1(http1) => http1.last_stream == stream && http1.is_responding(),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => false,
         }
     }
 
@@ -633,31 +633,31 @@ impl Session {
         body: Bytes,
     ) {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.respond(stream, status, fields, body),
-            Protocol::Http1(http1) if http1.last_stream == stream => {
+            SessionProtocol::Http2(rpc) => rpc.respond(stream, status, fields, body),
+            SessionProtocol::Http1(http1) if http1.last_stream == stream => {
                 http1.respond(status, fields, body);
                 http1.resume(now);
             }
-            Protocol::Http1(_) | Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Http1(_) | SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
     /// The response bytes that wait to be sent.
     pub fn unsent_bytes(&self) -> usize {
         match &self.protocol {
-            Protocol::Http2(rpc) => rpc.unsent_bytes(),
-            Protocol::Http1(http1) => http1.unsent_bytes(),
-            Protocol::Sniffing { .. } | Protocol::Closed => 0,
+            SessionProtocol::Http2(rpc) => rpc.unsent_bytes(),
+            SessionProtocol::Http1(http1) => http1.unsent_bytes(),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => 0,
         }
     }
 
     /// The current lengths of the queues, for the test that checks that memory is bounded.
     #[cfg(any(test, feature = "testing"))]
-    pub fn queues(&self) -> Queues {
+    pub fn queues(&self) -> SessionQueues {
         match &self.protocol {
-            Protocol::Http2(rpc) => rpc.queues(),
-            Protocol::Sniffing { .. } | Protocol::Http1(_) | Protocol::Closed => {
-                Queues { unsent_bytes: self.unsent_bytes(), ..Queues::default() }
+            SessionProtocol::Http2(rpc) => rpc.queues(),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Http1(_) | SessionProtocol::Closed => {
+                SessionQueues { unsent_bytes: self.unsent_bytes(), ..SessionQueues::default() }
             }
         }
     }
@@ -665,27 +665,27 @@ impl Session {
     /// The approximate number of bytes held for the client: requests in progress, messages, and unsent responses.
     pub fn held_bytes(&self) -> usize {
         match &self.protocol {
-            Protocol::Http2(rpc) => rpc.held_bytes(),
-            Protocol::Http1(http1) => http1.held_bytes(),
-            Protocol::Sniffing { .. } | Protocol::Closed => 0,
+            SessionProtocol::Http2(rpc) => rpc.held_bytes(),
+            SessionProtocol::Http1(http1) => http1.held_bytes(),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => 0,
         }
     }
 
     /// The part of `held_bytes` that belongs to requests that the client has begun but not completed.
     pub fn unfinished_bytes(&self) -> usize {
         match &self.protocol {
-            Protocol::Http2(rpc) => rpc.unfinished_bytes(),
-            Protocol::Http1(http1) => http1.unfinished_bytes(),
-            Protocol::Sniffing { .. } | Protocol::Closed => 0,
+            SessionProtocol::Http2(rpc) => rpc.unfinished_bytes(),
+            SessionProtocol::Http1(http1) => http1.unfinished_bytes(),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => 0,
         }
     }
 
     /// Sets the memory pressure. Under pressure, incoming requests that need more memory may be rejected.
-    pub fn set_pressure(&mut self, pressure: Pressure) {
+    pub fn set_pressure(&mut self, pressure: MemoryPressure) {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.set_pressure(pressure),
-            Protocol::Http1(http1) => http1.pressure = pressure,
-            Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Http2(rpc) => rpc.set_pressure(pressure),
+            SessionProtocol::Http1(http1) => http1.pressure = pressure,
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
@@ -693,10 +693,10 @@ impl Session {
     /// time limit for that, and nothing is lost if such a connection is closed.
     pub fn is_silent(&self) -> bool {
         match &self.protocol {
-            Protocol::Sniffing { matched, .. } => *matched == 0,
-            Protocol::Http2(rpc) => rpc.is_silent(),
-            Protocol::Http1(http1) => http1.is_silent(),
-            Protocol::Closed => false,
+            SessionProtocol::Sniffing { matched, .. } => *matched == 0,
+            SessionProtocol::Http2(rpc) => rpc.is_silent(),
+            SessionProtocol::Http1(http1) => http1.is_silent(),
+            SessionProtocol::Closed => false,
         }
     }
 
@@ -704,20 +704,20 @@ impl Session {
     /// SETTINGS frames or by the headers of a first HTTP/1 request.
     pub fn is_in_handshake(&self) -> bool {
         match &self.protocol {
-            Protocol::Sniffing { matched, .. } => *matched > 0,
-            Protocol::Http2(rpc) => rpc.is_in_handshake(),
-            Protocol::Http1(http1) => http1.is_in_handshake(),
-            Protocol::Closed => false,
+            SessionProtocol::Sniffing { matched, .. } => *matched > 0,
+            SessionProtocol::Http2(rpc) => rpc.is_in_handshake(),
+            SessionProtocol::Http1(http1) => http1.is_in_handshake(),
+            SessionProtocol::Closed => false,
         }
     }
 
-    /// Adds how often the client has hit each limit since the last call, in the order of [`Bound::ALL`].
-    pub fn drain_bounds(&mut self, totals: &mut [u64; Bound::ALL.len()]) {
+    /// Adds how often the client has hit each limit since the last call, in the order of [`ClientLimit::ALL`].
+    pub fn drain_bounds(&mut self, totals: &mut [u64; ClientLimit::ALL.len()]) {
         self.bounds.drain_into(totals);
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.bounds().drain_into(totals),
-            Protocol::Http1(http1) => http1.bounds().drain_into(totals),
-            Protocol::Sniffing { .. } | Protocol::Closed => {}
+            SessionProtocol::Http2(rpc) => rpc.bounds().drain_into(totals),
+            SessionProtocol::Http1(http1) => http1.bounds().drain_into(totals),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
 
@@ -725,18 +725,18 @@ impl Session {
     #[cfg(any(test, feature = "internals"))]
     pub fn requests_live(&self) -> usize {
         match &self.protocol {
-            Protocol::Http2(rpc) => rpc.streams_live(),
-            Protocol::Http1(http1) => usize::from(http1.is_responding()),
-            Protocol::Sniffing { .. } | Protocol::Closed => 0,
+            SessionProtocol::Http2(rpc) => rpc.streams_live(),
+            SessionProtocol::Http1(http1) => usize::from(http1.is_responding()),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => 0,
         }
     }
 
     /// The counters for metrics. All are zero for HTTP/1.
     #[cfg(any(test, feature = "internals"))]
-    pub fn counters(&self) -> Counters {
+    pub fn counters(&self) -> H2Counters {
         match &self.protocol {
-            Protocol::Http2(rpc) => rpc.counters(),
-            Protocol::Sniffing { .. } | Protocol::Http1(_) | Protocol::Closed => Counters::default(),
+            SessionProtocol::Http2(rpc) => rpc.counters(),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Http1(_) | SessionProtocol::Closed => H2Counters::default(),
         }
     }
 
@@ -745,25 +745,25 @@ impl Session {
         let count = expected.len().min(bytes.len());
         if bytes[..count] != expected[..count] {
             if matched == 0 && looks_like_tls(bytes) {
-                self.bounds.note(Bound::Tls);
+                self.bounds.note(ClientLimit::Tls);
             }
             let mut http1 =
-                Box::new(http1::Http1::new(self.config.http_body_bytes_max, self.config.rejection, now));
+                Box::new(http1::Http1Session::new(self.config.http_body_bytes_max, self.config.rejection, now));
             http1.handle_bytes(now, &PREFACE[..matched]);
             http1.handle_bytes(now, bytes);
-            self.protocol = Protocol::Http1(http1);
+            self.protocol = SessionProtocol::Http1(http1);
         } else if count < expected.len() {
             let deadline = deadline.or((count > 0).then(|| now + Duration::from_secs(HANDSHAKE_SECONDS)));
-            self.protocol = Protocol::Sniffing { matched: matched + count, deadline, drain: None };
+            self.protocol = SessionProtocol::Sniffing { matched: matched + count, deadline, drain: None };
         } else {
             let config = match self.config.protocols {
-                Protocols::Http => Config { resolver: |_| Resolved::UnknownService, ..self.config },
-                Protocols::Both | Protocols::Grpc => self.config,
+                AcceptedProtocols::Http => SessionConfig { resolver: |_| ResolvedPath::UnknownService, ..self.config },
+                AcceptedProtocols::Both | AcceptedProtocols::Grpc => self.config,
             };
-            let mut rpc = Box::new(rpc::Rpc::new(config, now));
+            let mut rpc = Box::new(rpc::RpcSession::new(config, now));
             rpc.handle_bytes(now, PREFACE);
             rpc.handle_bytes(now, &bytes[count..]);
-            self.protocol = Protocol::Http2(rpc);
+            self.protocol = SessionProtocol::Http2(rpc);
         }
     }
 }

@@ -5,25 +5,25 @@ use std::mem;
 
 use bytes::Bytes;
 
-use self::backlog::Backlog;
-use self::http::Http;
-use self::long::{Long, LongMessages};
-use super::deadlines::Deadlines;
-use super::events::{Pending, Upcoming, What, pop};
-use super::{Config, Protocols, Rejection, SessionEvent};
+use self::backlog::WindowBacklog;
+use self::http::HttpCall;
+use self::long::{LongMessage, LongMessages};
+use super::deadlines::DeadlineHeap;
+use super::events::{PendingEvent, UpcomingEvent, EventKind, pop};
+use super::{SessionConfig, AcceptedProtocols, RejectionHook, SessionEvent};
 use crate::wire::grpc::gzip;
-use crate::wire::grpc::head::{Encoding, HeadReader, Meta, RpcKind};
-use crate::wire::grpc::message::{Assembler, Framed, PREFIX_BYTES, only_message};
+use crate::wire::grpc::head::{MessageEncoding, HeadReader, RequestMetadata, RpcKind};
+use crate::wire::grpc::message::{MessageAssembler, FramedMessage, PREFIX_BYTES, only_message};
 use crate::wire::grpc::status::{self, Code, Status};
-use crate::wire::h2::account::{Account, MemoryPurpose, Pressure};
-use crate::wire::h2::connection::{Connection, Received};
-use crate::wire::h2::error::{Bound, Bounds, Code as ResetCode};
+use crate::wire::h2::account::{MemoryAccount, MemoryPurpose, MemoryPressure};
+use crate::wire::h2::connection::{H2Connection, H2Event};
+use crate::wire::h2::error::{ClientLimit, LimitCounts, H2ErrorCode as ResetCode};
 use crate::wire::h2::streams::StreamId;
 use crate::wire::h2::transmit::Transmit;
 use etchd_stdx::limits::account::STREAM_BYTES_FREE;
 use etchd_stdx::limits::http2::{EVENTS_WAITING_MAX, KEPT_CAPACITY_BYTES, KEPT_EVENTS};
 use etchd_stdx::limits::shard::RECEIVE_BUFFER_BYTES;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 mod backlog;
@@ -34,24 +34,24 @@ mod responses;
 
 /// The requests of one connection.
 #[derive(Debug)]
-pub(super) struct Rpc {
-    connection: Connection<Call>,
+pub(super) struct RpcSession {
+    connection: H2Connection<StreamCall>,
     head: HeadReader,
-    deadlines: Deadlines,
+    deadlines: DeadlineHeap,
     /// The events that the driver has not taken yet.
-    events: VecDeque<Pending>,
+    events: VecDeque<PendingEvent>,
     /// Requests that wait for the client to read its responses, or that others have overtaken.
-    held_calls: VecDeque<Pending>,
+    held_calls: VecDeque<PendingEvent>,
     /// How many of the first `held_calls` are known not to overtake.
     held_in_order: usize,
     /// The number of streams that have ended since their events were last dropped.
     ended_streams: usize,
-    backlog: Backlog,
+    backlog: WindowBacklog,
     /// Input that arrived while parsing was paused.
     unread: VecDeque<Vec<u8>>,
     message_bytes_max: usize,
     http_body_bytes_max: usize,
-    rejection: Rejection,
+    rejection: RejectionHook,
     /// True if non-gRPC requests are accepted.
     accepts_http: bool,
     long: LongMessages,
@@ -70,7 +70,7 @@ const NEVER: Monotonic = Monotonic(u64::MAX);
 ///    +----headers (client stream)-----------------^      any --final response--> Responded
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Phase {
+enum CallPhase {
     /// Only the request's headers were received.
     #[default]
     Waiting,
@@ -85,11 +85,11 @@ enum Phase {
 /// The state of a stream. There may be tens of thousands, so fields that few streams need are kept separately in
 /// `cold`.
 #[derive(Debug)]
-struct Call {
+struct StreamCall {
     route: u16,
     kind: RpcKind,
-    encoding: Encoding,
-    phase: Phase,
+    encoding: MessageEncoding,
+    phase: CallPhase,
     /// True once the application has taken the first event of the request. It gets no events for a request
     /// that ended before.
     delivered: bool,
@@ -98,24 +98,24 @@ struct Call {
     in_parts: bool,
     deadline: Monotonic,
     /// The metadata of the request, until the application takes it.
-    meta: Meta,
-    assembler: Assembler,
+    meta: RequestMetadata,
+    assembler: MessageAssembler,
     cold: Option<Box<ColdFields>>,
 }
 
-impl Default for Call {
-    fn default() -> Call {
-        Call {
+impl Default for StreamCall {
+    fn default() -> StreamCall {
+        StreamCall {
             route: 0,
             kind: RpcKind::default(),
-            encoding: Encoding::default(),
-            phase: Phase::default(),
+            encoding: MessageEncoding::default(),
+            phase: CallPhase::default(),
             delivered: false,
             head_sent: false,
             in_parts: false,
             deadline: NEVER,
-            meta: Meta::default(),
-            assembler: Assembler::default(),
+            meta: RequestMetadata::default(),
+            assembler: MessageAssembler::default(),
             cold: None,
         }
     }
@@ -126,9 +126,9 @@ impl Default for Call {
 struct ColdFields {
     subtype: Box<[u8]>,
     /// The state of a message that is longer than the stream's window.
-    long: Long,
+    long: LongMessage,
     /// The message of a request in the phase `Whole`.
-    message: Option<Framed>,
+    message: Option<FramedMessage>,
     /// True if the application accepts no messages now.
     is_held: bool,
     /// The unparsed input that arrived while held, and whether it ended the request.
@@ -137,10 +137,10 @@ struct ColdFields {
     /// The bytes of metadata that the application has taken and may keep, if they are too many to be shared.
     taken_meta_bytes: usize,
     /// Present for a non-gRPC request.
-    http: Option<Box<Http>>,
+    http: Option<Box<HttpCall>>,
 }
 
-impl Call {
+impl StreamCall {
     /// The bytes that the request holds of [`MemoryPurpose::Messages`], besides its metadata.
     fn message_bytes(&self) -> usize {
         let cold = self.cold.as_ref().map_or(0, |cold| {
@@ -174,8 +174,8 @@ impl Call {
         self.cold.as_ref().is_some_and(|cold| cold.is_held)
     }
 
-    fn long(&self) -> Long {
-        self.cold.as_ref().map_or(Long::None, |cold| cold.long)
+    fn long(&self) -> LongMessage {
+        self.cold.as_ref().map_or(LongMessage::None, |cold| cold.long)
     }
 
     fn cold(&mut self) -> &mut ColdFields {
@@ -183,22 +183,22 @@ impl Call {
     }
 }
 
-impl Rpc {
-    pub(super) fn new(config: Config, now: Monotonic) -> Rpc {
-        Rpc {
-            connection: Connection::new(config.h2, now),
+impl RpcSession {
+    pub(super) fn new(config: SessionConfig, now: Monotonic) -> RpcSession {
+        RpcSession {
+            connection: H2Connection::new(config.h2, now),
             head: HeadReader::new(config.resolver, config.is_traced),
-            deadlines: Deadlines::default(),
+            deadlines: DeadlineHeap::default(),
             events: VecDeque::new(),
             held_calls: VecDeque::new(),
             held_in_order: 0,
             ended_streams: 0,
-            backlog: Backlog::default(),
+            backlog: WindowBacklog::default(),
             unread: VecDeque::new(),
             message_bytes_max: config.message_bytes_max,
             http_body_bytes_max: config.http_body_bytes_max,
             rejection: config.rejection,
-            accepts_http: config.protocols != Protocols::Grpc,
+            accepts_http: config.protocols != AcceptedProtocols::Grpc,
             long: LongMessages::default(),
             delayed_until: None,
         }
@@ -244,10 +244,10 @@ impl Rpc {
         let mut input = bytes;
         while let Some(received) = self.connection.handle_bytes(now, &mut input, &mut self.head) {
             match received {
-                Received::Head { stream, key, end } => self.opened(now, stream, key, end, &mut input),
-                Received::Data { key, bytes, end } => self.data(key, bytes, end),
-                Received::End { key } => self.ended(key),
-                Received::Gone { stream, app } => self.gone(stream, app),
+                H2Event::Head { stream, key, end } => self.opened(now, stream, key, end, &mut input),
+                H2Event::Data { key, bytes, end } => self.data(key, bytes, end),
+                H2Event::End { key } => self.ended(key),
+                H2Event::Gone { stream, app } => self.gone(stream, app),
             }
         }
         self.delayed_until = self.connection.delayed_until(now);
@@ -269,7 +269,7 @@ impl Rpc {
             return;
         }
         self.held_in_order = 0;
-        let Rpc { connection, events, held_calls, .. } = self;
+        let RpcSession { connection, events, held_calls, .. } = self;
         let mut window_bytes = 0;
         for queue in [events, held_calls] {
             queue.retain(|pending| {
@@ -284,7 +284,7 @@ impl Rpc {
         self.release_window(window_bytes);
     }
 
-    pub(super) fn account(&mut self) -> &mut Account {
+    pub(super) fn account(&mut self) -> &mut MemoryAccount {
         &mut self.connection.account
     }
 
@@ -354,7 +354,7 @@ impl Rpc {
                 }
                 None => pop(&mut self.events)?,
             };
-            if !takes_calls && matches!(pending.what, What::Call | What::Http) {
+            if !takes_calls && matches!(pending.what, EventKind::Call | EventKind::Http) {
                 self.held_calls.push_back(pending);
                 continue;
             }
@@ -364,23 +364,23 @@ impl Rpc {
         }
     }
 
-    pub(super) fn upcoming(&self) -> Upcoming {
+    pub(super) fn upcoming(&self) -> UpcomingEvent {
         let next = match self.held_calls.front() {
             Some(held) if self.takes_calls() => Some(held),
             _ => self.events.front(),
         };
         match next {
-            Some(Pending { is_compressed: true, .. }) => Upcoming::Unknown,
-            Some(Pending { what: What::Call | What::Request | What::Message, route, message, .. }) => {
-                Upcoming::Rpc { route: *route, bytes: message.len() }
+            Some(PendingEvent { is_compressed: true, .. }) => UpcomingEvent::Unknown,
+            Some(PendingEvent { what: EventKind::Call | EventKind::Request | EventKind::Message, route, message, .. }) => {
+                UpcomingEvent::Rpc { route: *route, bytes: message.len() }
             }
-            Some(_) | None => Upcoming::NoRpc,
+            Some(_) | None => UpcomingEvent::NoRpc,
         }
     }
 
     pub(super) fn waiting_calls(&self, route: u16) -> impl Iterator<Item = (StreamId, &[u8])> {
         let is_wanted =
-            move |event: &&Pending| event.what == What::Call && event.route == route && !event.is_compressed;
+            move |event: &&PendingEvent| event.what == EventKind::Call && event.route == route && !event.is_compressed;
         self.events.iter().take(KEPT_EVENTS).filter(is_wanted).map(|event| (event.stream, &event.message[..]))
     }
 
@@ -399,26 +399,26 @@ impl Rpc {
     /// Converts a dequeued event. Returns `None` if its request ended before the application saw it, so that no
     /// work is done for it. A request that the application knows gets all of its events.
     #[inline(always)]
-    fn take(&mut self, pending: Pending) -> Option<SessionEvent> {
+    fn take(&mut self, pending: PendingEvent) -> Option<SessionEvent> {
         let window_bytes = pending.window_bytes();
         self.release_window(window_bytes);
         self.connection.account.release(MemoryPurpose::Events, pending.memory());
-        let Pending { message, stream, what, is_compressed, route } = pending;
+        let PendingEvent { message, stream, what, is_compressed, route } = pending;
         match what {
-            What::Cancelled => return Some(SessionEvent::Cancelled { stream }),
-            What::DeadlineExceeded => return Some(SessionEvent::DeadlineExceeded { stream }),
-            What::Call | What::Http | What::Request | What::Message | What::HalfClosed => {}
+            EventKind::Cancelled => return Some(SessionEvent::Cancelled { stream }),
+            EventKind::DeadlineExceeded => return Some(SessionEvent::DeadlineExceeded { stream }),
+            EventKind::Call | EventKind::Http | EventKind::Request | EventKind::Message | EventKind::HalfClosed => {}
         }
         let key = self.connection.find(stream)?;
-        if what == What::Http {
+        if what == EventKind::Http {
             return self.give_http(key, stream, message);
         }
-        if what == What::Message {
+        if what == EventKind::Message {
             // No stream window is returned for the only message of a request, because nothing follows it.
             self.connection.credit_stream(key, window_bytes);
         }
         let call = self.connection.app_mut(key).expect("found alive");
-        if matches!(what, What::Call | What::Request) {
+        if matches!(what, EventKind::Call | EventKind::Request) {
             call.delivered = true;
         } else if !call.delivered {
             return None;
@@ -427,9 +427,9 @@ impl Rpc {
             match gzip::inflate(&message, self.message_bytes_max) {
                 Ok(inflated) => inflated,
                 Err(status) => {
-                    if what == What::Call {
+                    if what == EventKind::Call {
                         // The application does not know the request, and nothing was done for it.
-                        call.phase = Phase::Waiting;
+                        call.phase = CallPhase::Waiting;
                         call.delivered = false;
                     }
                     self.fail(key, &status);
@@ -440,8 +440,8 @@ impl Rpc {
             Bytes::from(message)
         };
         Some(match what {
-            What::Message => SessionEvent::Message { stream, message },
-            What::HalfClosed => SessionEvent::HalfClosed { stream },
+            EventKind::Message => SessionEvent::Message { stream, message },
+            EventKind::HalfClosed => SessionEvent::HalfClosed { stream },
             _ => {
                 let meta = mem::take(&mut call.meta);
                 let bytes = meta.text_bytes();
@@ -450,7 +450,7 @@ impl Rpc {
                     self.connection.account.charge(MemoryPurpose::Watches, bytes);
                 }
                 self.connection.account.release(MemoryPurpose::Messages, bytes);
-                if what == What::Call {
+                if what == EventKind::Call {
                     SessionEvent::Call { stream, route, meta, message }
                 } else {
                     SessionEvent::Request { stream, route, meta }
@@ -475,11 +475,11 @@ impl Rpc {
         self.connection.account.unfinished()
     }
 
-    pub(super) fn set_pressure(&mut self, pressure: Pressure) {
+    pub(super) fn set_pressure(&mut self, pressure: MemoryPressure) {
         self.connection.pressure = pressure;
     }
 
-    pub(super) fn bounds(&mut self) -> &mut Bounds {
+    pub(super) fn bounds(&mut self) -> &mut LimitCounts {
         &mut self.connection.bounds
     }
 
@@ -533,9 +533,9 @@ impl Rpc {
     }
 
     #[cfg(any(test, feature = "testing"))]
-    pub(super) fn queues(&self) -> super::Queues {
+    pub(super) fn queues(&self) -> super::SessionQueues {
         let (output_bytes, control_replies) = self.connection.output_queue();
-        super::Queues {
+        super::SessionQueues {
             unsent_bytes: self.connection.unsent_bytes(),
             output_bytes,
             control_replies,
@@ -567,7 +567,7 @@ impl Rpc {
     }
 
     #[cfg(any(test, feature = "internals"))]
-    pub(super) fn counters(&self) -> crate::wire::h2::connection::Counters {
+    pub(super) fn counters(&self) -> crate::wire::h2::connection::H2Counters {
         self.connection.counters
     }
 
@@ -601,7 +601,7 @@ impl Rpc {
     }
 
     /// Handles the headers of a request. If its message follows in `input`, that is consumed at once.
-    fn opened(&mut self, now: Monotonic, stream: StreamId, key: Key, end: bool, input: &mut &[u8]) {
+    fn opened(&mut self, now: Monotonic, stream: StreamId, key: SlabKey, end: bool, input: &mut &[u8]) {
         if self.accepts_http
             && let Some(request) = self.head.take_http()
         {
@@ -627,9 +627,9 @@ impl Rpc {
         call.meta = accepted.meta;
         let (meta_bytes, request_bytes) = (call.meta.text_bytes(), call.request_bytes());
         if call.kind == RpcKind::ClientStream {
-            call.phase = Phase::Reported;
+            call.phase = CallPhase::Reported;
             self.connection.set_endless(key);
-            self.push(stream, What::Request);
+            self.push(stream, EventKind::Request);
         }
         if meta_bytes + request_bytes > 0 {
             self.connection.account.charge(MemoryPurpose::Messages, meta_bytes);
@@ -648,21 +648,21 @@ impl Rpc {
 
     /// The fast path that most requests take: reads the message of a unary request without the assembler, if it is
     /// the rest of the request, is uncompressed, and is complete at the front of `input`.
-    fn read_only_message(&mut self, stream: StreamId, key: Key, route: u16, input: &mut &[u8]) {
+    fn read_only_message(&mut self, stream: StreamId, key: SlabKey, route: u16, input: &mut &[u8]) {
         let bytes_max = self.message_bytes_max;
         let only = |body| only_message(body).filter(|message| message.len() <= bytes_max);
         let Some(message) = self.connection.read_whole_body(key, input, only) else { return };
-        self.connection.app_mut(key).expect("it has a body").phase = Phase::Reported;
-        self.queue(Pending {
+        self.connection.app_mut(key).expect("it has a body").phase = CallPhase::Reported;
+        self.queue(PendingEvent {
             message: message.into(),
             stream,
-            what: What::Call,
+            what: EventKind::Call,
             route,
             is_compressed: false,
         });
     }
 
-    fn data(&mut self, key: Key, bytes: &[u8], end: bool) {
+    fn data(&mut self, key: SlabKey, bytes: &[u8], end: bool) {
         match self.connection.app_mut(key) {
             Some(call) if call.http().is_some() => self.take_body(key, bytes, end),
             Some(call) if call.is_held() => {
@@ -683,7 +683,7 @@ impl Rpc {
 
     /// Handles a part of a request's body. `owed` is the number of its bytes that still have to be given back
     /// to the connection's window.
-    fn take_data(&mut self, key: Key, bytes: &[u8], end: bool, owed: usize) {
+    fn take_data(&mut self, key: SlabKey, bytes: &[u8], end: bool, owed: usize) {
         let mut input = bytes;
         // The bytes whose memory is free again, minus those held by queued events.
         let mut owed = owed as i64;
@@ -692,7 +692,7 @@ impl Rpc {
         while !input.is_empty() {
             let Some(call) = self.connection.app_mut(key) else { break };
             // Like in grpc-go, a unary request is not read after its only message.
-            if call.phase == Phase::Responded || call.kind == RpcKind::Unary && call.phase == Phase::Reported
+            if call.phase == CallPhase::Responded || call.kind == RpcKind::Unary && call.phase == CallPhase::Reported
             {
                 owed_stream += input.len();
                 break;
@@ -702,7 +702,7 @@ impl Rpc {
             let after = call.assembler.kept_bytes();
             let is_whole = matches!(fed, Ok(Some(_)));
             let long =
-                call.cold.as_mut().filter(|_| is_whole).map_or(Long::None, |cold| mem::take(&mut cold.long));
+                call.cold.as_mut().filter(|_| is_whole).map_or(LongMessage::None, |cold| mem::take(&mut cold.long));
             self.connection.account.change(MemoryPurpose::Messages, before, after);
             match fed {
                 Ok(None) => {}
@@ -716,7 +716,7 @@ impl Rpc {
                 Err(too_long) => {
                     let max = self.message_bytes_max;
                     let text = format!("grpc: received message larger than max ({} vs. {max})", too_long.0);
-                    self.connection.bounds.note(Bound::MessageBytes);
+                    self.connection.bounds.note(ClientLimit::MessageBytes);
                     self.fail(key, &Status::new(Code::ResourceExhausted, text));
                     break;
                 }
@@ -737,7 +737,7 @@ impl Rpc {
     }
 
     /// Rejects a request that holds memory if its connection, its client or the shard is over its limit.
-    fn bound_request(&mut self, key: Key) {
+    fn bound_request(&mut self, key: SlabKey) {
         let Some(call) = self.connection.app(key) else { return };
         let request_bytes = call.request_bytes();
         let own = call.message_bytes() + call.meta.text_bytes() + request_bytes;
@@ -749,24 +749,24 @@ impl Rpc {
             && !account.has_space(MemoryPurpose::Requests)
             && account.held(MemoryPurpose::Requests) > request_bytes
         {
-            return self.overflow(key, Bound::KeptBytes);
+            return self.overflow(key, ClientLimit::KeptBytes);
         }
         match self.connection.pressure.rejects(own, account.unfinished()) {
             None => {}
             // Keepalives have no limit, and the application rejects the other streams when it takes them.
-            Some(Bound::ClientBytes)
+            Some(ClientLimit::ClientBytes)
                 if call.kind == RpcKind::ClientStream && call.message_bytes() <= STREAM_BYTES_FREE => {}
-            Some(Bound::ClientBytes) if call.http().is_some() => self.reject_http(key, Bound::ClientBytes),
-            Some(Bound::ClientBytes) => {
-                self.connection.bounds.note(Bound::ClientBytes);
-                self.fail(key, &Status::new(Code::ResourceExhausted, Pressure::CLIENT_TEXT));
+            Some(ClientLimit::ClientBytes) if call.http().is_some() => self.reject_http(key, ClientLimit::ClientBytes),
+            Some(ClientLimit::ClientBytes) => {
+                self.connection.bounds.note(ClientLimit::ClientBytes);
+                self.fail(key, &Status::new(Code::ResourceExhausted, MemoryPressure::CLIENT_TEXT));
             }
             Some(bound) => self.overflow(key, bound),
         }
     }
 
     /// Releases a request's memory from the connection's account.
-    fn forget(&mut self, call: &Call) {
+    fn forget(&mut self, call: &StreamCall) {
         self.connection
             .account
             .release(MemoryPurpose::Messages, call.message_bytes() + call.meta.text_bytes());
@@ -782,7 +782,7 @@ impl Rpc {
     }
 
     /// Handles a complete message. Returns the number of its bytes whose window is held by an event.
-    fn message(&mut self, key: Key, framed: Framed) -> usize {
+    fn message(&mut self, key: SlabKey, framed: FramedMessage) -> usize {
         let call = self.connection.app_mut(key).expect("called for a live stream");
         if let Err(status) = check_flag(framed.flag, call.encoding) {
             self.fail(key, &status);
@@ -790,16 +790,16 @@ impl Rpc {
         }
         let held = PREFIX_BYTES + framed.bytes.len();
         match (call.kind, call.phase) {
-            (RpcKind::ServerStream, Phase::Waiting) => {
+            (RpcKind::ServerStream, CallPhase::Waiting) => {
                 let bytes = framed.bytes.len();
                 call.cold().message = Some(framed);
-                call.phase = Phase::Whole;
+                call.phase = CallPhase::Whole;
                 self.connection.account.charge(MemoryPurpose::Requests, bytes);
                 // The window is given back at once, because the message only waits for the end of the
                 // request, and no other may follow.
                 0
             }
-            (RpcKind::ServerStream, Phase::Whole | Phase::Reported | Phase::Responded) => {
+            (RpcKind::ServerStream, CallPhase::Whole | CallPhase::Reported | CallPhase::Responded) => {
                 let text =
                     "cardinality violation: received multiple request messages for non-client-streaming RPC";
                 self.fail(key, &Status::new(Code::Internal, text));
@@ -807,7 +807,7 @@ impl Rpc {
             }
             (RpcKind::ClientStream, _) => {
                 let stream = self.connection.stream_of(key).expect("alive");
-                self.push_message(stream, What::Message, framed);
+                self.push_message(stream, EventKind::Message, framed);
                 held
             }
             (RpcKind::Unary, _) => {
@@ -818,14 +818,14 @@ impl Rpc {
     }
 
     /// Queues the event for a request with one message.
-    fn notify(&mut self, key: Key, framed: Framed) {
+    fn notify(&mut self, key: SlabKey, framed: FramedMessage) {
         let stream = self.connection.stream_of(key).expect("called for a live stream");
-        self.connection.app_mut(key).expect("called for a live stream").phase = Phase::Reported;
-        self.push_message(stream, What::Call, framed);
+        self.connection.app_mut(key).expect("called for a live stream").phase = CallPhase::Reported;
+        self.push_message(stream, EventKind::Call, framed);
     }
 
     /// Handles the end of a request.
-    fn ended(&mut self, key: Key) {
+    fn ended(&mut self, key: SlabKey) {
         let Some(stream) = self.connection.stream_of(key) else { return };
         let call = self.connection.app_mut(key).expect("alive");
         if call.http().is_some() {
@@ -837,7 +837,7 @@ impl Rpc {
         }
         let (kind, phase, inside) = (call.kind, call.phase, call.assembler.is_inside());
         match (kind, phase) {
-            (_, Phase::Responded) | (RpcKind::Unary, Phase::Reported) => {}
+            (_, CallPhase::Responded) | (RpcKind::Unary, CallPhase::Reported) => {}
             // grpc-go reports these errors with the code Unknown for unary requests, and with Internal for
             // others.
             (RpcKind::Unary, _) => {
@@ -845,7 +845,7 @@ impl Rpc {
                 self.fail(key, &Status::new(Code::Unknown, text));
             }
             (_, _) if inside => self.fail(key, &Status::new(Code::Internal, "unexpected EOF")),
-            (RpcKind::ServerStream, Phase::Whole) => {
+            (RpcKind::ServerStream, CallPhase::Whole) => {
                 let framed = call.cold().message.take().expect("Whole has the message");
                 self.connection.account.release(MemoryPurpose::Requests, framed.bytes.len());
                 // The event may wait for a long time, so it holds the connection's window from now on.
@@ -853,30 +853,30 @@ impl Rpc {
                 self.connection.credit(-(held as i64));
                 self.notify(key, framed);
             }
-            (RpcKind::ServerStream, Phase::Waiting) => {
+            (RpcKind::ServerStream, CallPhase::Waiting) => {
                 let text = "cardinality violation: received no request message from non-client-streaming RPC";
                 self.fail(key, &Status::new(Code::Internal, text));
             }
-            (RpcKind::ServerStream, Phase::Reported) => {}
-            (RpcKind::ClientStream, _) => self.push(stream, What::HalfClosed),
+            (RpcKind::ServerStream, CallPhase::Reported) => {}
+            (RpcKind::ClientStream, _) => self.push(stream, EventKind::HalfClosed),
         }
     }
 
-    fn gone(&mut self, stream: StreamId, call: Call) {
+    fn gone(&mut self, stream: StreamId, call: StreamCall) {
         self.forget(&call);
-        if call.phase == Phase::Reported && call.delivered {
-            self.push(stream, What::Cancelled);
+        if call.phase == CallPhase::Reported && call.delivered {
+            self.push(stream, EventKind::Cancelled);
         }
         self.ended_streams += 1;
     }
 
     /// Resets a request because the connection or the shard holds too much memory for its clients.
-    fn overflow(&mut self, key: Key, bound: Bound) {
+    fn overflow(&mut self, key: SlabKey, bound: ClientLimit) {
         let Some(stream) = self.connection.stream_of(key) else { return };
         // No work was done for a request that the application has not seen, so the client may retry it.
         let code = match self.connection.app(key).expect("alive").phase {
-            Phase::Waiting | Phase::Whole => ResetCode::RefusedStream,
-            Phase::Reported | Phase::Responded => ResetCode::EnhanceYourCalm,
+            CallPhase::Waiting | CallPhase::Whole => ResetCode::RefusedStream,
+            CallPhase::Reported | CallPhase::Responded => ResetCode::EnhanceYourCalm,
         };
         self.connection.bounds.note(bound);
         if let Some(call) = self.connection.reset(key, code) {
@@ -886,7 +886,7 @@ impl Rpc {
     }
 
     #[inline]
-    fn set_deadline(&mut self, key: Key, stream: StreamId, deadline: Option<Monotonic>) {
+    fn set_deadline(&mut self, key: SlabKey, stream: StreamId, deadline: Option<Monotonic>) {
         let Some(deadline) = deadline else { return };
         let live = self.connection.streams_live();
         let connection = &mut self.connection;
@@ -900,7 +900,7 @@ impl Rpc {
         if call.deadline > now {
             return;
         }
-        let reported = call.phase == Phase::Reported && call.delivered;
+        let reported = call.phase == CallPhase::Reported && call.delivered;
         const TEXT: &str = "context deadline exceeded";
         if self.has_json(key) {
             self.end_json(key, Code::DeadlineExceeded, TEXT);
@@ -910,22 +910,22 @@ impl Rpc {
             self.cut_response(key, ResetCode::Cancel, Code::DeadlineExceeded, TEXT);
         }
         if reported {
-            self.push(stream, What::DeadlineExceeded);
+            self.push(stream, EventKind::DeadlineExceeded);
         }
     }
 
-    fn push(&mut self, stream: StreamId, what: What) {
-        self.push_message(stream, what, Framed { flag: 0, bytes: Box::default() });
+    fn push(&mut self, stream: StreamId, what: EventKind) {
+        self.push_message(stream, what, FramedMessage { flag: 0, bytes: Box::default() });
     }
 
-    fn push_message(&mut self, stream: StreamId, what: What, framed: Framed) {
+    fn push_message(&mut self, stream: StreamId, what: EventKind, framed: FramedMessage) {
         let call = self.connection.find(stream).and_then(|key| self.connection.app(key));
         let route = call.map_or(0, |call| call.route);
-        self.queue(Pending { message: framed.bytes, stream, what, route, is_compressed: framed.flag != 0 });
+        self.queue(PendingEvent { message: framed.bytes, stream, what, route, is_compressed: framed.flag != 0 });
     }
 
     #[inline]
-    fn queue(&mut self, pending: Pending) {
+    fn queue(&mut self, pending: PendingEvent) {
         self.connection.account.charge(MemoryPurpose::Events, pending.memory());
         self.backlog.add(pending.window_bytes());
         self.events.push_back(pending);
@@ -933,10 +933,10 @@ impl Rpc {
 }
 
 /// Checks if a message may have this flag, like `checkRecvPayload` of grpc-go.
-fn check_flag(flag: u8, encoding: Encoding) -> Result<(), Status> {
+fn check_flag(flag: u8, encoding: MessageEncoding) -> Result<(), Status> {
     match (flag, encoding) {
-        (0, _) | (1, Encoding::Gzip) => Ok(()),
-        (1, Encoding::Identity) => {
+        (0, _) | (1, MessageEncoding::Gzip) => Ok(()),
+        (1, MessageEncoding::Identity) => {
             Err(Status::new(Code::Internal, "grpc: compressed flag set with identity or empty encoding"))
         }
         (flag, _) => {

@@ -6,11 +6,11 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::http1::Http1;
-use super::json::{Exchange, JsonCall};
-use super::{Code, Meta, Pressure, RpcKind, SessionEvent, StreamId};
-use crate::wire::h2::error::Bound;
-use crate::wire::websocket::{self, Fault, Frame, kind, read_frame, respond_to_close, write_frame};
+use super::http1::Http1Session;
+use super::json::{JsonExchange, JsonCall};
+use super::{Code, RequestMetadata, MemoryPressure, RpcKind, SessionEvent, StreamId};
+use crate::wire::h2::error::ClientLimit;
+use crate::wire::websocket::{self, CloseReason, SocketFrame, kind, read_frame, respond_to_close, write_frame};
 use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 
 /// Converts the messages of a client to requests in protobuf. A message may have several requests, or a part
@@ -23,7 +23,7 @@ pub trait TextReader: fmt::Debug + Send {
     ///
     /// # Errors
     /// The reason why no further request can be read.
-    fn take(&mut self) -> Result<Option<Bytes>, Unreadable>;
+    fn take(&mut self) -> Result<Option<Bytes>, SocketTextError>;
 
     /// The bytes of text that were appended and not taken.
     fn unread(&self) -> usize;
@@ -34,7 +34,7 @@ pub trait TextReader: fmt::Debug + Send {
 
 /// Why a text is not a request. Each variant has the text for the status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unreadable {
+pub enum SocketTextError {
     /// It is not valid.
     Invalid(String),
     /// It ends the RPC with this code, even in a stream of requests.
@@ -43,7 +43,7 @@ pub enum Unreadable {
 
 /// What a WebSocket needs besides its RPC.
 #[derive(Debug)]
-pub struct Upgrade {
+pub struct SocketUpgrade {
     /// The headers of the `101 Switching Protocols` response.
     pub fields: Vec<(&'static str, String)>,
     /// Reads the messages of the client.
@@ -52,13 +52,13 @@ pub struct Upgrade {
 
 /// The state of a connection that is a WebSocket.
 #[derive(Debug)]
-pub(super) struct Socket {
+pub(super) struct WebSocket {
     stream: StreamId,
     route: u16,
     /// `None` once the RPC takes no further requests. Later messages are ignored.
     reader: Option<Box<dyn TextReader>>,
     /// The metadata for an RPC with a single request, until that request arrives. `None` for other RPCs.
-    awaits: Option<Meta>,
+    awaits: Option<RequestMetadata>,
     /// The received part of a fragmented message.
     partial: Option<Vec<u8>>,
     /// True if the input has no complete frame.
@@ -67,7 +67,7 @@ pub(super) struct Socket {
     is_writing: bool,
 }
 
-impl Socket {
+impl WebSocket {
     /// The bytes of memory that incomplete requests use.
     pub(super) fn held_bytes(&self) -> usize {
         self.partial.as_ref().map_or(0, Vec::capacity)
@@ -81,7 +81,7 @@ impl Socket {
     }
 
     /// Passes on the next request, or handles a text that is not one. Returns false if more text is needed.
-    fn pass_request(&mut self, json: &mut Exchange) -> bool {
+    fn pass_request(&mut self, json: &mut JsonExchange) -> bool {
         let Some(next) = self.reader.as_mut().and_then(|reader| reader.take().transpose()) else {
             return false;
         };
@@ -93,9 +93,9 @@ impl Socket {
             (Ok(message), None) => json.push_event(SessionEvent::Message { stream, message }),
             (Ok(message), Some(meta)) => json.push_event(SessionEvent::Call { stream, route, meta, message }),
             // As in etcd, invalid text half-closes a request stream, and gets no response.
-            (Err(Unreadable::Invalid(_)), None) => json.push_event(SessionEvent::HalfClosed { stream }),
-            (Err(Unreadable::Invalid(text)), Some(_)) => json.set_end(Code::InvalidArgument, &text),
-            (Err(Unreadable::Rejected(code, text)), meta) => {
+            (Err(SocketTextError::Invalid(_)), None) => json.push_event(SessionEvent::HalfClosed { stream }),
+            (Err(SocketTextError::Invalid(text)), Some(_)) => json.set_end(Code::InvalidArgument, &text),
+            (Err(SocketTextError::Rejected(code, text)), meta) => {
                 json.set_end(code, &text);
                 if meta.is_none() {
                     json.push_event(SessionEvent::Cancelled { stream });
@@ -106,9 +106,9 @@ impl Socket {
     }
 }
 
-impl Http1 {
+impl Http1Session {
     /// Turns the connection of the current request into a WebSocket for this RPC.
-    pub(super) fn begin_socket(&mut self, stream: StreamId, mut call: JsonCall, upgrade: Upgrade) {
+    pub(super) fn begin_socket(&mut self, stream: StreamId, mut call: JsonCall, upgrade: SocketUpgrade) {
         self.write_upgrade(&upgrade.fields);
         let (route, is_stream) = (call.route, call.kind == RpcKind::ClientStream);
         let meta = std::mem::take(&mut call.meta);
@@ -117,8 +117,8 @@ impl Http1 {
         } else {
             (Some(meta), VecDeque::new())
         };
-        self.json = Some(Box::new(Exchange::new(stream, call, events)));
-        self.socket = Some(Box::new(Socket {
+        self.json = Some(Box::new(JsonExchange::new(stream, call, events)));
+        self.socket = Some(Box::new(WebSocket {
             stream,
             route,
             reader: Some(upgrade.reader),
@@ -159,7 +159,7 @@ impl Http1 {
                 Err(fault) => Err(fault),
             };
             closes = step.unwrap_or_else(|fault| {
-                self.reject_socket(Bound::Http1, fault);
+                self.reject_socket(ClientLimit::Http1, fault);
                 true
             });
         }
@@ -172,8 +172,8 @@ impl Http1 {
         self.socket = Some(socket);
         if is_arriving && let Some(bound) = self.lack_of_memory() {
             let text =
-                if bound == Bound::ClientBytes { Pressure::CLIENT_TEXT } else { "no memory for the message" };
-            self.reject_socket(bound, Fault(websocket::TRY_AGAIN_LATER, text));
+                if bound == ClientLimit::ClientBytes { MemoryPressure::CLIENT_TEXT } else { "no memory for the message" };
+            self.reject_socket(bound, CloseReason(websocket::TRY_AGAIN_LATER, text));
             closes = true;
         }
         if closes {
@@ -188,7 +188,7 @@ impl Http1 {
     }
 
     /// Sends a close frame with the reason.
-    fn reject_socket(&mut self, bound: Bound, Fault(code, text): Fault) {
+    fn reject_socket(&mut self, bound: ClientLimit, CloseReason(code, text): CloseReason) {
         self.bounds().note(bound);
         write_frame(
             &mut self.output,
@@ -199,8 +199,8 @@ impl Http1 {
     }
 
     /// Handles a frame. Returns true if the client has closed the connection.
-    fn take_frame(&mut self, socket: &mut Socket, frame: Frame) -> Result<bool, Fault> {
-        let protocol = |text| Err(Fault(websocket::PROTOCOL_ERROR, text));
+    fn take_frame(&mut self, socket: &mut WebSocket, frame: SocketFrame) -> Result<bool, CloseReason> {
+        let protocol = |text| Err(CloseReason(websocket::PROTOCOL_ERROR, text));
         match (frame.kind, &mut socket.partial) {
             (kind::PING, _) => write_frame(&mut self.output, kind::PONG, true, &frame.payload),
             (kind::PONG, _) => {}
@@ -245,7 +245,7 @@ impl Http1 {
 mod tests {
     use super::*;
     use crate::session::json::tests::WRITER;
-    use crate::session::{Config, Session, Transmit};
+    use crate::session::{SessionConfig, Session, Transmit};
     use crate::wire::websocket::masked;
     use etchd_stdx::time::Monotonic;
 
@@ -260,11 +260,11 @@ mod tests {
             self.0.extend(text.split(|byte| *byte == b' ').map(Bytes::copy_from_slice));
         }
 
-        fn take(&mut self) -> Result<Option<Bytes>, Unreadable> {
+        fn take(&mut self) -> Result<Option<Bytes>, SocketTextError> {
             match self.0.pop_front() {
-                Some(word) if word == "bad" => Err(Unreadable::Invalid("bad for 7".to_owned())),
+                Some(word) if word == "bad" => Err(SocketTextError::Invalid("bad for 7".to_owned())),
                 Some(word) if word == "huge" => {
-                    Err(Unreadable::Rejected(Code::ResourceExhausted, "huge".to_owned()))
+                    Err(SocketTextError::Rejected(Code::ResourceExhausted, "huge".to_owned()))
                 }
                 word => Ok(word),
             }
@@ -280,18 +280,18 @@ mod tests {
     }
 
     fn session(kind: RpcKind) -> (Session, StreamId) {
-        let mut session = Session::new(Config::default(), NOW);
+        let mut session = Session::new(SessionConfig::default(), NOW);
         session.handle_bytes(NOW, b"GET /v3/watch HTTP/1.1\r\nHost: a\r\n\r\n");
         let Some(SessionEvent::Http { stream, .. }) = session.poll_event() else {
             panic!("a request has come")
         };
-        let (meta, fields) = (Meta::default(), vec![("Ignored", "b".to_owned())]);
+        let (meta, fields) = (RequestMetadata::default(), vec![("Ignored", "b".to_owned())]);
         let (messages, deadline) = (Vec::new(), None);
         let call = JsonCall { route: 7, kind, meta, messages, deadline, fields, writer: WRITER };
         session.begin_socket(
             stream,
             call,
-            Upgrade { fields: vec![("Upgrade", "websocket".to_owned())], reader: Box::<Words>::default() },
+            SocketUpgrade { fields: vec![("Upgrade", "websocket".to_owned())], reader: Box::<Words>::default() },
         );
         assert_eq!(sent(&mut session), b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\r\n");
         (session, stream)

@@ -10,18 +10,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::http1::{Http1, reject_in_text};
+use super::http1::{Http1Session, reject_in_text};
 use super::json::HttpWriter;
 use super::{
-    Bound, Code, Config, Piece, Pressure, Protocol, Protocols, ResetCode, RpcKind, Session, SessionEvent,
+    ClientLimit, Code, SessionConfig, ResponsePiece, MemoryPressure, SessionProtocol, AcceptedProtocols, ResetCode, RpcKind, Session, SessionEvent,
     StreamId, Transmit,
 };
 use crate::wire::grpc::gzip;
-use crate::wire::grpc::head::Resolved;
+use crate::wire::grpc::head::ResolvedPath;
 use crate::wire::grpc::message::{PREFIX_BYTES, prefix};
 use crate::wire::grpc::request;
 use crate::wire::h2::frame::{PREFACE, flag, kind, setting};
-use crate::wire::h2::testkit::{Frame, data, fields, frames, headers, hello, raw, window_update};
+use crate::wire::h2::testkit::{TestFrame, data, fields, frames, headers, hello, raw, window_update};
 use etchd_stdx::limits::http2::{
     CONNECTION_SEND_BYTES_MAX, CONNECTION_WINDOW_BYTES, EVENTS_WAITING_MAX, FRAME_BYTES_MAX,
     HTTP_BODY_BYTES_MAX, HTTP1_FIELDS_MAX, HTTP1_HEAD_BYTES_MAX, LONG_MESSAGE_BYTES_AT_ONCE,
@@ -31,13 +31,13 @@ use etchd_stdx::limits::http2::{
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
 
-fn resolve(path: &[u8]) -> Resolved {
-    let rpc = |route, kind| Resolved::Rpc { route, kind };
+fn resolve(path: &[u8]) -> ResolvedPath {
+    let rpc = |route, kind| ResolvedPath::Rpc { route, kind };
     match path {
         b"/t.S/Unary" => rpc(1, RpcKind::Unary),
         b"/t.S/Down" => rpc(2, RpcKind::ServerStream),
         b"/t.S/Both" => rpc(3, RpcKind::ClientStream),
-        _ => Resolved::UnknownService,
+        _ => ResolvedPath::UnknownService,
     }
 }
 
@@ -66,7 +66,7 @@ struct Client {
 
 impl Client {
     fn new() -> Client {
-        Client { session: Session::new(Config::new(resolve), Monotonic(0)), now: Monotonic(0) }
+        Client { session: Session::new(SessionConfig::new(resolve), Monotonic(0)), now: Monotonic(0) }
     }
 
     fn greeted(settings: &[(u16, u32)]) -> Client {
@@ -92,7 +92,7 @@ impl Client {
         }
     }
 
-    fn received(&mut self) -> Vec<Frame> {
+    fn received(&mut self) -> Vec<TestFrame> {
         frames(&self.bytes())
     }
 
@@ -131,7 +131,7 @@ fn line(event: &SessionEvent) -> String {
     }
 }
 
-fn word(frame: &Frame) -> Option<String> {
+fn word(frame: &TestFrame) -> Option<String> {
     let end = if frame.ends() { " end" } else { "" };
     match frame.kind {
         kind::HEADERS => {
@@ -160,7 +160,7 @@ fn a_unary_call_the_short_and_the_long_way() {
     client.events();
     client
         .session
-        .send_unary_pieces(StreamId(3), vec![Piece::from(b"wor".to_vec()), Piece::from(b"ld!".to_vec())]);
+        .send_unary_pieces(StreamId(3), vec![ResponsePiece::from(b"wor".to_vec()), ResponsePiece::from(b"ld!".to_vec())]);
     let long = client.words();
     assert_eq!(long.iter().map(|w| w.replacen('3', "1", 1)).collect::<Vec<_>>(), short);
     assert_eq!(client.session.requests_live(), 0);
@@ -194,13 +194,13 @@ fn a_request_that_arrives_whole_means_what_it_means_in_parts() {
     ];
     for (head, body) in heads.iter().flat_map(|head| bodies.iter().map(move |body| (head, body))) {
         let run = |parts: &[&[u8]]| {
-            let config = Config { message_bytes_max: 100, ..Config::new(resolve) };
+            let config = SessionConfig { message_bytes_max: 100, ..SessionConfig::new(resolve) };
             let mut client = Client { session: Session::new(config, Monotonic(0)), now: Monotonic(0) };
             client.send(&hello(&[]));
             parts.iter().for_each(|part| client.send(part));
             let (held, events) = (client.session.held_bytes(), client.events());
             client.session.send_unary(StreamId(1), b"world!");
-            let Protocol::Http2(rpc) = &client.session.protocol else { panic!("it was greeted") };
+            let SessionProtocol::Http2(rpc) = &client.session.protocol else { panic!("it was greeted") };
             (rpc.counters(), held, events, client.words(), client.session.held_bytes())
         };
         assert_eq!(run(&[&[&head[..], body].concat()]), run(&[head, body]), "{head:?} {body:?}");
@@ -382,7 +382,7 @@ fn events_not_taken_hold_the_windows_back() {
     client.send(&head(1, "Both", &[]));
     let message = vec![0; 6_000 - 5];
     let mut granted = 0;
-    let updates = |frames: &[Frame]| -> u32 {
+    let updates = |frames: &[TestFrame]| -> u32 {
         let of = frames.iter().filter(|f| f.kind == kind::WINDOW_UPDATE && f.stream == 1);
         of.map(|f| u32::from_be_bytes(f.payload[..].try_into().unwrap())).sum()
     };
@@ -493,7 +493,7 @@ fn a_deadline_never_puts_trailers_behind_half_a_message() {
 /// Begins a message of ten bytes.
 fn begin_in_parts(session: &mut Session, part: &[u8]) {
     assert!(session.begin_message(StreamId(1), 10));
-    session.append_pieces(StreamId(1), vec![Piece::from(part.to_vec())]);
+    session.append_pieces(StreamId(1), vec![ResponsePiece::from(part.to_vec())]);
 }
 
 #[test]
@@ -609,8 +609,8 @@ fn idle_connections_of_a_stopping_server_get_a_moment() {
 
 #[test]
 fn silence_has_no_time_limit_and_a_handshake_counts_from_its_first_byte() {
-    for protocols in [Protocols::Both, Protocols::Grpc] {
-        let session = Session::new(Config { protocols, ..Config::new(resolve) }, Monotonic(0));
+    for protocols in [AcceptedProtocols::Both, AcceptedProtocols::Grpc] {
+        let session = Session::new(SessionConfig { protocols, ..SessionConfig::new(resolve) }, Monotonic(0));
         let mut client = Client { session, now: Monotonic(0) + Duration::from_secs(3_600) };
         client.session.handle_timeout(client.now);
         assert!(client.session.is_silent() && !client.session.is_closed(), "{protocols:?}");
@@ -674,7 +674,7 @@ fn deadlines_of_completed_calls_are_forgotten() {
         client.session.send_unary(StreamId(id), b"");
         client.received();
     }
-    let super::Protocol::Http2(rpc) = &client.session.protocol else { panic!("HTTP/2") };
+    let super::SessionProtocol::Http2(rpc) = &client.session.protocol else { panic!("HTTP/2") };
     assert!(rpc.deadlines_len() <= 70);
 }
 
@@ -715,7 +715,7 @@ fn http1_responds_in_chunks() {
         ("1.0", "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nhello!"),
     ] {
         let (now, mut transmit) = (Monotonic(1), Transmit::new(1 << 20, 16));
-        let mut http1 = Http1::new(0, reject_in_text, now);
+        let mut http1 = Http1Session::new(0, reject_in_text, now);
         let request = format!("POST /v3/watch HTTP/{version}\r\nHost: x\r\nConnection: keep-alive\r\n\r\n");
         http1.handle_bytes(now, request.as_bytes());
         assert_eq!(std::iter::from_fn(|| http1.poll_event()).count(), 1);
@@ -838,7 +838,7 @@ fn random_conversations_never_panic_and_agree_byte_by_byte() {
                 client.send(chunk);
             }
             // The parsed parts of a malformed request may change resets and acknowledgements, but not responses.
-            let heads: Vec<Frame> =
+            let heads: Vec<TestFrame> =
                 client.received().into_iter().filter(|f| f.kind == kind::HEADERS).collect();
             let reported = (client.events(), heads);
             client.session.handle_disconnect();
@@ -854,8 +854,8 @@ fn random_conversations_never_panic_and_agree_byte_by_byte() {
 }
 
 /// The number of times that a limit was hit.
-fn reached(client: &mut Client, bound: Bound) -> u64 {
-    let mut totals = [0; Bound::ALL.len()];
+fn reached(client: &mut Client, bound: ClientLimit) -> u64 {
+    let mut totals = [0; ClientLimit::ALL.len()];
     client.session.drain_bounds(&mut totals);
     totals[bound as usize]
 }
@@ -870,7 +870,7 @@ fn settings_that_are_not_acknowledged_end_the_connection() {
     assert_eq!(client.session.next_timeout(), Some(Monotonic(0) + Duration::from_secs(10)));
     client.session.handle_timeout(Monotonic(0) + Duration::from_secs(10));
     assert!(client.session.is_closed());
-    assert_eq!(reached(&mut client, Bound::Handshake), 1);
+    assert_eq!(reached(&mut client, ClientLimit::Handshake), 1);
 }
 
 #[test]
@@ -886,7 +886,7 @@ fn a_frame_or_block_that_is_not_finished_ends_the_connection() {
         assert_eq!(client.session.next_timeout(), Some(client.now + Duration::from_secs(10)));
         client.session.handle_timeout(client.now + Duration::from_secs(10));
         assert!(client.session.is_closed());
-        assert_eq!(reached(&mut client, Bound::SlowFrame), 1);
+        assert_eq!(reached(&mut client, ClientLimit::SlowFrame), 1);
     }
 }
 
@@ -938,13 +938,13 @@ fn many_resets_delay_what_follows_and_more_end_the_connection() {
         client.received();
         stream += 4;
     }
-    assert_eq!(reached(&mut client, Bound::Resets), 0);
+    assert_eq!(reached(&mut client, ClientLimit::Resets), 0);
     for _ in 0..10_000 {
         client.send(&[head(stream, "Unary", &[]), reset(stream)].concat());
         stream += 2;
     }
     assert!(client.session.is_closed());
-    assert_eq!(reached(&mut client, Bound::Resets), 1);
+    assert_eq!(reached(&mut client, ClientLimit::Resets), 1);
 }
 
 /// During an outage a client cancels all its calls. Its keepalives and its next calls must not be penalized for
@@ -975,7 +975,7 @@ fn giving_up_calls_that_have_waited_delays_nothing() {
         for id in ids().map(|id| id + next + 1) {
             client.send(&[head(id, "Unary", &[]), reset(id)].concat());
         }
-        assert_eq!(reached(&mut client, Bound::Resets), 1);
+        assert_eq!(reached(&mut client, ClientLimit::Resets), 1);
     }
 }
 
@@ -1060,7 +1060,7 @@ fn messages_of_rejected_streams_end_no_connection() {
     ids.for_each(|id| client.send(&body(id, true, b"put")));
     assert!(!client.session.is_closed());
     assert_eq!(client.events().len(), STREAMS as usize - rejected);
-    assert_eq!(reached(&mut client, Bound::CheapFrames), 0);
+    assert_eq!(reached(&mut client, ClientLimit::CheapFrames), 0);
 }
 
 #[test]
@@ -1086,7 +1086,7 @@ fn messages_are_inflated_when_they_are_taken() {
 fn without_memory_new_streams_are_rejected() {
     let mut client = Client::greeted(&[]);
     client.send(&[head(1, "Unary", &[]), data(1, false, &framed(&[1; 100])[..50])].concat());
-    client.session.set_pressure(Pressure { is_shard_full: true, client_excess: 0 });
+    client.session.set_pressure(MemoryPressure { is_shard_full: true, client_excess: 0 });
     client.send(&[head(3, "Unary", &[]), data(1, false, &[1; 10])].concat());
     let codes: Vec<(u32, u32)> = client
         .received()
@@ -1095,7 +1095,7 @@ fn without_memory_new_streams_are_rejected() {
         .map(|f| (f.stream, f.code()))
         .collect();
     assert_eq!(codes, [(3, ResetCode::RefusedStream as u32), (1, ResetCode::RefusedStream as u32)]);
-    client.session.set_pressure(Pressure::default());
+    client.session.set_pressure(MemoryPressure::default());
     client.send(&[head(5, "Unary", &[]), body(5, true, b"x")].concat());
     assert!(matches!(client.session.poll_event(), Some(SessionEvent::Call { .. })));
 }
@@ -1127,7 +1127,7 @@ fn a_connection_takes_thousands_of_long_messages_at_once() {
 #[test]
 fn a_connection_takes_a_message_of_any_length_that_is_allowed() {
     const BYTES: usize = 170 << 20;
-    let config = Config { message_bytes_max: BYTES, ..Config::new(resolve) };
+    let config = SessionConfig { message_bytes_max: BYTES, ..SessionConfig::new(resolve) };
     let mut client = Client { session: Session::new(config, Monotonic(0)), now: Monotonic(0) };
     client.send(&[hello(&[]), head(1, "Unary", &[]), data(1, false, &prefix(false, BYTES))].concat());
     let part = data(1, false, &[7; FRAME_BYTES_MAX]);
@@ -1249,13 +1249,13 @@ fn held_messages_come_when_they_are_released() {
 
 #[test]
 fn who_speaks_tls_where_there_is_none_is_counted() {
-    for protocols in [Protocols::Both, Protocols::Http, Protocols::Grpc] {
-        let config = Config { protocols, ..Config::default() };
+    for protocols in [AcceptedProtocols::Both, AcceptedProtocols::Http, AcceptedProtocols::Grpc] {
+        let config = SessionConfig { protocols, ..SessionConfig::default() };
         let mut session = Session::new(config, Monotonic(1));
         session.handle_bytes(Monotonic(1), &[22, 3, 1, 0, 200, 1, 0]);
-        let mut totals = [0; Bound::ALL.len()];
+        let mut totals = [0; ClientLimit::ALL.len()];
         session.drain_bounds(&mut totals);
-        assert_eq!(totals[Bound::Tls as usize], 1, "{protocols:?}");
+        assert_eq!(totals[ClientLimit::Tls as usize], 1, "{protocols:?}");
     }
 }
 
@@ -1263,7 +1263,7 @@ fn who_speaks_tls_where_there_is_none_is_counted() {
 /// would keep waiting.
 #[test]
 fn an_http1_listener_responds_to_grpc() {
-    let config = Config { protocols: Protocols::Http, ..Config::default() };
+    let config = SessionConfig { protocols: AcceptedProtocols::Http, ..SessionConfig::default() };
     let mut session = Session::new(config, Monotonic(1));
     let mut client = PREFACE.to_vec();
     client.extend_from_slice(&[0, 0, 0, 4, 0, 0, 0, 0, 0]);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 /// The version of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Version {
+pub enum HttpVersion {
     /// HTTP/1.0: a connection closes after one request unless the client requests keep-alive.
     Http10,
     /// HTTP/1.1: connections are persistent by default.
@@ -14,7 +14,7 @@ pub enum Version {
 }
 
 /// Header fields in their order. Names are in lower case, and values are unchanged.
-pub type Fields = Vec<(String, Bytes)>;
+pub type HeaderFields = Vec<(String, Bytes)>;
 
 /// A request.
 #[derive(Clone, Debug)]
@@ -26,11 +26,11 @@ pub struct Request {
     /// The query after the `?`, which is not decoded; empty if there is none.
     pub query: String,
     /// The header fields.
-    pub fields: Fields,
+    pub fields: HeaderFields,
     /// The body, without chunk framing. It is empty until the body reader stores it here.
     pub body: Bytes,
     /// The version of the protocol.
-    pub version: Version,
+    pub version: HttpVersion,
 }
 
 impl Request {
@@ -72,11 +72,11 @@ pub fn names_proxy(name: &[u8]) -> bool {
 }
 
 /// The first value of a field. `name` has to be in lower case.
-pub(super) fn first<'a>(fields: &'a Fields, name: &str) -> Option<&'a [u8]> {
+pub(super) fn first<'a>(fields: &'a HeaderFields, name: &str) -> Option<&'a [u8]> {
     fields.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_ref())
 }
 
-pub(super) fn keeps_connection(fields: &Fields, version: Version) -> bool {
+pub(super) fn keeps_connection(fields: &HeaderFields, version: HttpVersion) -> bool {
     let names = |token: &str| {
         let mut values = fields.iter().filter(|(n, _)| n == "connection");
         values.any(|(_, v)| {
@@ -84,8 +84,8 @@ pub(super) fn keeps_connection(fields: &Fields, version: Version) -> bool {
         })
     };
     match version {
-        Version::Http11 => !names("close"),
-        Version::Http2 => true,
-        Version::Http10 => names("keep-alive") && !names("close"),
+        HttpVersion::Http11 => !names("close"),
+        HttpVersion::Http2 => true,
+        HttpVersion::Http10 => names("keep-alive") && !names("close"),
     }
 }

@@ -16,7 +16,7 @@ pub const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/E
 
 /// One request, from its first bytes to its last response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Span {
+pub struct TraceSpan {
     /// The id of the trace, which is the client's if there is one.
     pub trace_id: [u8; 16],
     /// The id of this span.
@@ -41,16 +41,16 @@ pub struct Span {
     pub fault: Box<str>,
 }
 
-impl Span {
+impl TraceSpan {
     /// The bytes of memory that the span takes.
     pub fn memory(&self) -> usize {
-        size_of::<Span>() + self.state.len() + self.fault.len()
+        size_of::<TraceSpan>() + self.state.len() + self.fault.len()
     }
 }
 
 /// What all spans of a server have in common.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Resource {
+pub struct TraceResource {
     /// The attributes that name the server, such as `service.name`.
     pub attributes: Vec<(String, String)>,
     /// The version of this program.
@@ -64,7 +64,7 @@ pub fn is_fault(code: Code) -> bool {
 }
 
 /// The message for [`EXPORT`], with spans that [`span`] has encoded.
-pub fn request(resource: &Resource, spans: Vec<Vec<u8>>) -> Vec<u8> {
+pub fn request(resource: &TraceResource, spans: Vec<Vec<u8>>) -> Vec<u8> {
     let attributes = resource.attributes.iter().map(|(key, value)| text_attribute(key, value)).collect();
     let scope = proto::Scope { name: "etchd".into(), version: resource.version.into() };
     let resource_spans = proto::ResourceSpans {
@@ -75,7 +75,7 @@ pub fn request(resource: &Resource, spans: Vec<Vec<u8>>) -> Vec<u8> {
 }
 
 /// Encodes a span for [`request`]. `unix_nanos` converts the server's time to nanoseconds since 1970.
-pub fn span(span: &Span, unix_nanos: impl Fn(Monotonic) -> u64) -> Vec<u8> {
+pub fn span(span: &TraceSpan, unix_nanos: impl Fn(Monotonic) -> u64) -> Vec<u8> {
     const KIND_SERVER: i32 = 2;
     const STATUS_ERROR: i32 = 2;
     /// Flags meaning "it is known whether the parent is remote" and "the parent is remote". Like etcd, this sets

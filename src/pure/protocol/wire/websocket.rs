@@ -25,7 +25,7 @@ const CONTROL_BYTES_MAX: u64 = 125;
 
 /// A frame of the client.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Frame {
+pub struct SocketFrame {
     /// One of [`kind`].
     pub kind: u8,
     /// True if the message ends with this frame.
@@ -36,17 +36,17 @@ pub struct Frame {
 
 /// The code and reason for a close frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fault(pub u16, pub &'static str);
+pub struct CloseReason(pub u16, pub &'static str);
 
 /// Reads a frame from the front of `input`. Returns it with its encoded length, or `None` if it is incomplete.
 ///
 /// # Errors
 /// The frame breaks a rule, or its payload is longer than `bytes_max`.
-pub fn read_frame(input: &[u8], bytes_max: usize) -> Result<Option<(Frame, usize)>, Fault> {
+pub fn read_frame(input: &[u8], bytes_max: usize) -> Result<Option<(SocketFrame, usize)>, CloseReason> {
     let Some((&[first, second], rest)) = input.split_first_chunk::<2>() else { return Ok(None) };
     let (kind, is_last) = (first & 0x0f, first & 0x80 != 0);
     let is_control = kind & 0x08 != 0;
-    let protocol = |text| Err(Fault(PROTOCOL_ERROR, text));
+    let protocol = |text| Err(CloseReason(PROTOCOL_ERROR, text));
     if first & 0x70 != 0 {
         return protocol("a reserved bit is set");
     }
@@ -75,13 +75,13 @@ pub fn read_frame(input: &[u8], bytes_max: usize) -> Result<Option<(Frame, usize
         return protocol("len > 125 for control");
     }
     let Some(length) = usize::try_from(length).ok().filter(|length| *length <= bytes_max) else {
-        return Err(Fault(TOO_LONG, "message too long"));
+        return Err(CloseReason(TOO_LONG, "message too long"));
     };
     let Some((mask, rest)) = rest.split_first_chunk::<4>() else { return Ok(None) };
     let Some(masked) = rest.get(..length) else { return Ok(None) };
     let payload = masked.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect();
     let used = input.len() - rest.len() + length;
-    Ok(Some((Frame { kind, is_last, payload }, used)))
+    Ok(Some((SocketFrame { kind, is_last, payload }, used)))
 }
 
 /// Appends a frame of the server.
@@ -107,11 +107,11 @@ pub fn write_frame(target: &mut Vec<u8>, kind: u8, is_last: bool, payload: &[u8]
 ///
 /// # Errors
 /// The client's close code is not allowed on the wire.
-pub fn respond_to_close(payload: &[u8]) -> Result<&[u8], Fault> {
+pub fn respond_to_close(payload: &[u8]) -> Result<&[u8], CloseReason> {
     let Some(code) = payload.first_chunk() else { return Ok(&[]) };
     match u16::from_be_bytes(*code) {
         1_000..=1_003 | 1_007..=1_013 | 3_000..=4_999 => Ok(code),
-        _ => Err(Fault(PROTOCOL_ERROR, "bad close code")),
+        _ => Err(CloseReason(PROTOCOL_ERROR, "bad close code")),
     }
 }
 
@@ -142,7 +142,7 @@ mod tests {
                 assert_eq!(read_frame(&input[..part], 65_536), Ok(None), "{part} of {whole}");
             }
             input.push(7);
-            let expected = Frame { kind: kind::TEXT, is_last: true, payload };
+            let expected = SocketFrame { kind: kind::TEXT, is_last: true, payload };
             assert_eq!(read_frame(&input, 65_536), Ok(Some((expected, whole))));
         }
     }
@@ -161,7 +161,7 @@ mod tests {
             (&long, TOO_LONG, "message too long"),
             (&[0x82, 0xff, 255, 0, 0, 0, 0, 1, 0, 0], TOO_LONG, "message too long"),
         ] {
-            assert_eq!(read_frame(input, 65_535), Err(Fault(code, text)), "{input:x?}");
+            assert_eq!(read_frame(input, 65_535), Err(CloseReason(code, text)), "{input:x?}");
         }
         assert_eq!(read_frame(&long, 65_536), Ok(None));
     }

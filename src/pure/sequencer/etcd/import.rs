@@ -10,19 +10,19 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::bolt::{Pairs, TransactionId};
-use super::membership::Membership;
-use super::schema::{self, Change, Record, RevisionKey, Tables};
-use super::source::{Identity, Source};
+use super::bolt::{BucketPairs, TransactionId};
+use super::membership::EtcdMembership;
+use super::schema::{self, ChangeKind, KeyRecord, RevisionKey, EtcdTables};
+use super::source::{MemberIdentity, EtcdSource};
 use etchd_consensus::cluster::joining::is_too_old;
 use etchd_consensus::cluster::{self, ETCD_VERSION, Member, RemovedMembers, major_minor};
 use etchd_consensus::raft::{Entry, HardState, MemberId};
 use etchd_consensus::wal::{self, RecoveryStart};
-use etchd_state::checkpoint::{Manifest, Replicated, SegmentEntry};
+use etchd_state::checkpoint::{Manifest, ReplicatedState, SegmentEntry};
 use etchd_state::lease::LeaseTable;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::types::{LogIndex, Revision, Term};
-use etchd_store::mvcc::{CheckedImage, ForeignLog, ForeignRecord, Marks, SealedSegment};
+use etchd_store::mvcc::{CheckedImage, ForeignLog, ForeignRecord, StoreMetadata, SealedSegment};
 use etchd_store::revfile;
 
 /// What the member will be after the import.
@@ -44,12 +44,12 @@ pub enum ImportAs {
         members: Vec<Member>,
     },
     /// A member of a cluster with other members, restored from a source that has that cluster's state.
-    Restored(Identity),
+    Restored(MemberIdentity),
 }
 
 /// How to import.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct ImportOptions {
     /// What the member will be.
     pub import_as: ImportAs,
     /// The amount by which the revision is raised, or 0. All revisions before the new one count as compacted, so
@@ -61,7 +61,7 @@ pub struct Options {
 
 /// Why a source is not imported.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Error {
+pub enum ImportError {
     /// The cluster has this many other members.
     OtherMembers(usize),
     /// The cluster continues with other members and has this version. Members that old may stop when they learn of
@@ -76,33 +76,33 @@ pub enum Error {
     /// The revision would exceed the greatest possible one.
     RevisionBump,
     /// A record is corrupt.
-    Record(schema::Error),
+    Record(schema::SchemaError),
 }
 
-impl From<schema::Error> for Error {
-    fn from(error: schema::Error) -> Error {
-        Error::Record(error)
+impl From<schema::SchemaError> for ImportError {
+    fn from(error: schema::SchemaError) -> ImportError {
+        ImportError::Record(error)
     }
 }
 
-impl fmt::Display for Error {
+impl fmt::Display for ImportError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::OtherMembers(others) => {
+            ImportError::OtherMembers(others) => {
                 write!(f, "its cluster has {others} other members")
             }
-            Error::Removed => write!(f, "the member has been permanently removed from the cluster"),
-            Error::OldCluster(version) | Error::NewCluster(version) => {
+            ImportError::Removed => write!(f, "the member has been permanently removed from the cluster"),
+            ImportError::OldCluster(version) | ImportError::NewCluster(version) => {
                 write!(f, "its cluster has other members and runs version {version}")
             }
-            Error::NoMember => write!(f, "a snapshot does not identify its member"),
-            Error::RevisionBump => write!(f, "the revision bump is too large"),
-            Error::Record(error) => write!(f, "the database is corrupt: {error}"),
+            ImportError::NoMember => write!(f, "a snapshot does not identify its member"),
+            ImportError::RevisionBump => write!(f, "the revision bump is too large"),
+            ImportError::Record(error) => write!(f, "the database is corrupt: {error}"),
         }
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for ImportError {}
 
 /// An import in progress. Usage:
 ///
@@ -114,8 +114,8 @@ impl std::error::Error for Error {}
 /// }
 /// import.finish()
 /// ```
-pub struct Import<'a> {
-    records: Pairs<'a>,
+pub struct EtcdImport<'a> {
+    records: BucketPairs<'a>,
     transaction_id: TransactionId,
     log: ForeignLog,
     /// The segments returned so far.
@@ -126,13 +126,13 @@ pub struct Import<'a> {
     /// The number by which the revision still has to be raised.
     bump: Option<Revision>,
     /// A pair that did not fit into the last segment.
-    next: Option<Pair<'a>>,
-    /// See [`Import::consumed`].
+    next: Option<DecodedPair<'a>>,
+    /// See [`EtcdImport::consumed`].
     consumed: Vec<Range<u64>>,
     applied: (Term, LogIndex),
     entries: Vec<Entry>,
-    identity: Identity,
-    replicated: Replicated,
+    identity: MemberIdentity,
+    replicated: ReplicatedState,
     pages: PageSource,
     /// True if the cluster has other members, which know what is committed.
     keeps_others: bool,
@@ -140,31 +140,31 @@ pub struct Import<'a> {
 }
 
 /// A record with the pair from which it was decoded.
-struct Pair<'a> {
-    record: Record<'a>,
+struct DecodedPair<'a> {
+    record: KeyRecord<'a>,
     key: &'a [u8],
     message: &'a [u8],
 }
 
 /// The parts of the state that are written after the segments.
-pub struct Imported {
+pub struct ImportedState {
     /// The manifest that lists the segments.
     pub manifest: Manifest,
     /// The replicated state besides the keys.
-    pub replicated: Replicated,
+    pub replicated: ReplicatedState,
     /// The term, the vote, and the index that is known to be committed.
     pub hard_state: HardState,
     /// The entries of the log, which the first start applies.
     pub entries: Vec<Entry>,
 }
 
-impl<'a> Import<'a> {
+impl<'a> EtcdImport<'a> {
     /// Checks whether the source can be imported with these options.
     ///
     /// # Errors
     /// The reason why it cannot.
-    pub fn new(source: Source<'a>, options: Options) -> Result<Import<'a>, Error> {
-        let Source {
+    pub fn new(source: EtcdSource<'a>, options: ImportOptions) -> Result<EtcdImport<'a>, ImportError> {
+        let EtcdSource {
             member,
             mut tables,
             records,
@@ -193,10 +193,10 @@ impl<'a> Import<'a> {
                 }
                 let vote = ids.first().map_or(*own, |id| MemberId(*id));
                 let hard_state = HardState { term, vote, commit: last };
-                (Identity { member: *own, cluster: cluster::cluster_id(&ids), hard_state }, (term, last))
+                (MemberIdentity { member: *own, cluster: cluster::cluster_id(&ids), hard_state }, (term, last))
             }
             (ImportAs::Restored(identity), _) => (*identity, applied),
-            (_, None) => return Err(Error::NoMember),
+            (_, None) => return Err(ImportError::NoMember),
             (ImportAs::ItselfInPlace, Some(identity)) if !is_only_member(membership, identity.member) => {
                 check_cluster(membership, identity.member)?;
                 *membership = members_before;
@@ -208,7 +208,7 @@ impl<'a> Import<'a> {
                 let (mut own, others): (Vec<Member>, Vec<Member>) =
                     membership.members.drain(..).partition(|member| member.id == identity.member.0);
                 if !others.is_empty() && *import_as == ImportAs::Itself {
-                    return Err(Error::OtherMembers(others.len()));
+                    return Err(ImportError::OtherMembers(others.len()));
                 }
                 let own = own.pop().unwrap_or_else(|| Member { id: identity.member.0, ..Member::default() });
                 membership.members = vec![Member { is_learner: false, ..own }];
@@ -229,7 +229,7 @@ impl<'a> Import<'a> {
         // `etcdutl snapshot restore` leaves term 1, and the first election ends it.
         let is_restore = options.import_as == ImportAs::ItselfAlone || identity.hard_state.term <= Term(1);
         let compactions = [tables.scheduled_compaction, tables.finished_compaction];
-        Ok(Import {
+        Ok(EtcdImport {
             records,
             transaction_id,
             log: ForeignLog::new(options.pages),
@@ -264,12 +264,12 @@ impl<'a> Import<'a> {
     ///
     /// # Errors
     /// The database is corrupt.
-    pub fn resume(&mut self, written: &Manifest, last: &CheckedImage) -> Result<bool, Error> {
+    pub fn resume(&mut self, written: &Manifest, last: &CheckedImage) -> Result<bool, ImportError> {
         let record = last.last_record();
         let key = RevisionKey::new(record.main(), record.sub(), record.is_tombstone());
         let mut records = self.records.clone();
-        records.seek(key.as_bytes()).map_err(schema::Error::Bolt)?;
-        let found = records.next().map_err(schema::Error::Bolt)?;
+        records.seek(key.as_bytes()).map_err(schema::SchemaError::Bolt)?;
+        let found = records.next().map_err(schema::SchemaError::Bolt)?;
         if found != Some((key.as_bytes(), record.stored_value())) {
             return Ok(false);
         }
@@ -285,7 +285,7 @@ impl<'a> Import<'a> {
     ///
     /// # Errors
     /// A record is corrupt, or the revision cannot be raised.
-    pub fn next_segment(&mut self) -> Result<Option<SealedSegment>, Error> {
+    pub fn next_segment(&mut self) -> Result<Option<SealedSegment>, ImportError> {
         self.consumed.clear();
         while let Some(pair) = self.next_pair()? {
             let record = foreign(&pair.record, pair.message);
@@ -293,7 +293,7 @@ impl<'a> Import<'a> {
                 self.next = Some(pair);
                 break;
             }
-            let corrupt = |_| schema::Error::Pair { bucket: "key", key: pair.key.to_vec() };
+            let corrupt = |_| schema::SchemaError::Pair { bucket: "key", key: pair.key.to_vec() };
             self.log.add(&record).map_err(corrupt)?;
             // A compaction leaves at most one version of each key.
             self.keys += u64::from(record.version == 1 || record.main <= self.compact_revision);
@@ -307,14 +307,14 @@ impl<'a> Import<'a> {
         Ok(segment)
     }
 
-    /// The byte ranges of the database that the last [`Import::next_segment`] has finished with. This import
+    /// The byte ranges of the database that the last [`EtcdImport::next_segment`] has finished with. This import
     /// never reads them again.
     pub fn consumed(&self) -> &[Range<u64>] {
         &self.consumed
     }
 
     /// The next record of the source. After the last one follows the marker record of a revision bump, if any.
-    fn next_pair(&mut self) -> Result<Option<Pair<'a>>, Error> {
+    fn next_pair(&mut self) -> Result<Option<DecodedPair<'a>>, ImportError> {
         if self.next.is_some() {
             return Ok(self.next.take());
         }
@@ -322,16 +322,16 @@ impl<'a> Import<'a> {
             Some(last) if last.end == page.start => last.end = page.end,
             _ => self.consumed.push(page),
         };
-        if let Some((key, message)) = self.records.next_leaving(leave).map_err(schema::Error::Bolt)? {
-            return Ok(Some(Pair { record: Record::decode(key, message)?, key, message }));
+        if let Some((key, message)) = self.records.next_leaving(leave).map_err(schema::SchemaError::Bolt)? {
+            return Ok(Some(DecodedPair { record: KeyRecord::decode(key, message)?, key, message }));
         }
         let Some(bump) = self.bump.take() else { return Ok(None) };
         let last = self.log.revision().max(self.compact_revision).max(1);
-        self.compact_revision = last.checked_add(bump).ok_or(Error::RevisionBump)?;
+        self.compact_revision = last.checked_add(bump).ok_or(ImportError::RevisionBump)?;
         // etcdutl marks a raised revision with such a record, and members include it in their hashes.
-        let change = Change::Put { create: self.compact_revision, version: 1, value: b"", lease: 0 };
-        let record = Record { main: self.compact_revision, sub: 0, key: b"", change };
-        Ok(Some(Pair { record, key: b"", message: b"" }))
+        let change = ChangeKind::Put { create: self.compact_revision, version: 1, value: b"", lease: 0 };
+        let record = KeyRecord { main: self.compact_revision, sub: 0, key: b"", change };
+        Ok(Some(DecodedPair { record, key: b"", message: b"" }))
     }
 
     /// The bytes of the records that were read, and an estimate for all records.
@@ -342,12 +342,12 @@ impl<'a> Import<'a> {
     }
 
     /// A checkpoint of the segments so far. It becomes the member's checkpoint together with the result
-    /// of [`Import::finish`].
+    /// of [`EtcdImport::finish`].
     pub fn manifest(&self) -> Manifest {
         Manifest {
-            identity: wal::Identity { cluster_id: self.identity.cluster, member_id: self.identity.member.0 },
+            identity: wal::WalIdentity { cluster_id: self.identity.cluster, member_id: self.identity.member.0 },
             applied: self.applied,
-            marks: Marks {
+            marks: StoreMetadata {
                 revision: self.log.revision().max(self.compact_revision).max(1),
                 compact_revision: self.compact_revision,
                 cleaned_revision: 0,
@@ -360,50 +360,50 @@ impl<'a> Import<'a> {
     }
 
     /// Returns the rest of the state, after the last segment.
-    pub fn finish(self) -> Imported {
+    pub fn finish(self) -> ImportedState {
         let manifest = self.manifest();
         let (term, last) = self.entries.last().map_or(self.applied, |entry| (entry.term, entry.index));
         let HardState { term: seen, vote, commit: known } = self.identity.hard_state;
         let commit = if self.keeps_others { known.max(self.applied.1) } else { last };
         let hard_state = HardState { term: seen.max(term), vote, commit };
-        Imported { manifest, replicated: self.replicated, hard_state, entries: self.entries }
+        ImportedState { manifest, replicated: self.replicated, hard_state, entries: self.entries }
     }
 }
 
 /// False also for a member that is not in its own list: it has just joined, or was removed.
-fn is_only_member(membership: &Membership, own: MemberId) -> bool {
+fn is_only_member(membership: &EtcdMembership, own: MemberId) -> bool {
     matches!(&membership.members[..], [only] if only.id == own.0)
 }
 
 /// Checks whether a member can continue in its cluster.
-fn check_cluster(membership: &Membership, own: MemberId) -> Result<(), Error> {
+fn check_cluster(membership: &EtcdMembership, own: MemberId) -> Result<(), ImportError> {
     match membership.cluster_version.clone() {
-        _ if membership.removed.contains(&own.0) => Err(Error::Removed),
-        Some(version) if is_too_old(&version) => Err(Error::OldCluster(version)),
-        Some(version) if major_minor(&version) > major_minor(ETCD_VERSION) => Err(Error::NewCluster(version)),
+        _ if membership.removed.contains(&own.0) => Err(ImportError::Removed),
+        Some(version) if is_too_old(&version) => Err(ImportError::OldCluster(version)),
+        Some(version) if major_minor(&version) > major_minor(ETCD_VERSION) => Err(ImportError::NewCluster(version)),
         _ => Ok(()),
     }
 }
 
-fn foreign<'a>(record: &Record<'a>, message: &'a [u8]) -> ForeignRecord<'a> {
+fn foreign<'a>(record: &KeyRecord<'a>, message: &'a [u8]) -> ForeignRecord<'a> {
     let (create, version, lease, value) = match record.change {
-        Change::Put { create, version, value, lease } => (create, version, lease, value),
-        Change::Delete => (0, 0, 0, &[][..]),
+        ChangeKind::Put { create, version, value, lease } => (create, version, lease, value),
+        ChangeKind::Delete => (0, 0, 0, &[][..]),
     };
-    let Record { main, sub, key, .. } = *record;
+    let KeyRecord { main, sub, key, .. } = *record;
     ForeignRecord { main, sub, create, version, lease, key, value, message }
 }
 
 /// The replicated state besides the keys.
-fn replicated(tables: Tables) -> Replicated {
-    let Tables { membership, auth, alarms, downgrade, leases: granted, .. } = tables;
+fn replicated(tables: EtcdTables) -> ReplicatedState {
+    let EtcdTables { membership, auth, alarms, downgrade, leases: granted, .. } = tables;
     let mut leases = LeaseTable::default();
     for lease in granted {
         leases.grant(lease.id, lease.ttl);
         leases.checkpoint(lease.id, lease.remaining_ttl);
     }
     let removed_members = RemovedMembers { ids: membership.removed };
-    Replicated {
+    ReplicatedState {
         leases,
         members: Arc::new(membership.members),
         cluster_version: membership.cluster_version.map(Into::into),

@@ -11,7 +11,7 @@ use etchd_stdx::limits;
 
 /// The members of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Membership {
+pub struct EtcdMembership {
     /// The members, sorted by id.
     pub members: Vec<Member>,
     /// The ids of removed members.
@@ -20,7 +20,7 @@ pub struct Membership {
     pub cluster_version: Option<String>,
 }
 
-impl Membership {
+impl EtcdMembership {
     /// Applies a configuration change; `None` if it cannot be decoded.
     pub fn apply(&mut self, change: &ConfChange) -> Option<()> {
         // etcd 3.5 only has the default limit. Later releases store their members in the database, and etchd

@@ -17,13 +17,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::import::{self, Import, ImportAs};
-use super::snap::{Snapshot, decode_store, encode_store};
-use super::source::{Identity, Source};
+use super::import::{self, EtcdImport, ImportAs};
+use super::snap::{RaftSnapshot, decode_store, encode_store};
+use super::source::{MemberIdentity, EtcdSource};
 use super::wal::SnapshotMetadata;
 use etchd_consensus::raft::{ConfState, HardState, MemberId};
 use etchd_consensus::wal;
-use etchd_state::checkpoint::Restored;
+use etchd_state::checkpoint::RestoredState;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::ReceiveJob;
@@ -43,36 +43,36 @@ pub enum JobResult {
     Kept(usize),
     /// The whole database is durable.
     Durable,
-    /// The next start will use the database, and [`Outputs::wal`] is set.
+    /// The next start will use the database, and [`JobOutputs::wal`] is set.
     Accepted,
-    /// [`Outputs::state`] is set, unless the old state has to be dropped first.
+    /// [`JobOutputs::state`] is set, unless the old state has to be dropped first.
     Installed,
 }
 
 /// What the jobs produce for the sequencer.
 #[derive(Default)]
-pub struct Outputs {
+pub struct JobOutputs {
     /// The writer of the new WAL.
-    pub wal: Option<wal::Writer>,
+    pub wal: Option<wal::WalWriter>,
     /// The new state, once it is in memory.
-    pub state: Option<Restored>,
+    pub state: Option<RestoredState>,
 }
 
-/// Passes [`Outputs`] from the thread of a job to the event loop, which locks it only between jobs.
+/// Passes [`JobOutputs`] from the thread of a job to the event loop, which locks it only between jobs.
 #[derive(Clone, Default)]
-pub struct SharedOutputs(Arc<Mutex<Outputs>>);
+pub struct SharedOutputs(Arc<Mutex<JobOutputs>>);
 
 impl SharedOutputs {
     /// Locks the outputs.
-    pub fn lock(&self) -> MutexGuard<'_, Outputs> {
+    pub fn lock(&self) -> MutexGuard<'_, JobOutputs> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Sequences the jobs that write one database at a time to disk. After every call, the caller must run the job
-/// from [`Receiver::poll_job`] and report its completion to [`Receiver::handle_done`].
+/// from [`DatabaseReceiver::poll_job`] and report its completion to [`DatabaseReceiver::handle_done`].
 #[derive(Debug, Default)]
-pub struct Receiver {
+pub struct DatabaseReceiver {
     jobs: VecDeque<ReceiveJob>,
     /// True while a job is in flight.
     is_waiting: bool,
@@ -82,7 +82,7 @@ pub struct Receiver {
     rejections_left: u32,
 }
 
-impl Receiver {
+impl DatabaseReceiver {
     /// Starts a new database and abandons the previous one.
     pub fn begin(&mut self) {
         self.forget_jobs();
@@ -167,14 +167,14 @@ impl Receiver {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstallMark {
     /// The member and the cluster to which the new state will belong.
-    pub identity: wal::Identity,
+    pub identity: wal::WalIdentity,
     /// The member's term.
     pub term: Term,
     /// The member's vote in that term.
     pub vote: MemberId,
     /// The snapshot message's metadata and members, because etcd 3.5 does not keep the members current in the
     /// database. Markers of releases up to 0.4 lack it.
-    pub message: Option<Snapshot>,
+    pub message: Option<RaftSnapshot>,
     /// True if the WAL follows the snapshot, and may have later votes and entries.
     pub keeps_wal: bool,
 }
@@ -182,10 +182,10 @@ pub struct InstallMark {
 impl fmt::Display for InstallMark {
     /// `schema/disk/directory.md` has the format.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let wal::Identity { cluster_id, member_id } = self.identity;
+        let wal::WalIdentity { cluster_id, member_id } = self.identity;
         formatter.write_str(if self.keeps_wal { KEEP_WAL } else { "" })?;
         writeln!(formatter, "{cluster_id} {member_id} {} {}", self.term.0, self.vote.0)?;
-        let Some(Snapshot { metadata, membership }) = &self.message else { return Ok(()) };
+        let Some(RaftSnapshot { metadata, membership }) = &self.message else { return Ok(()) };
         writeln!(formatter, "{} {}", metadata.term.0, metadata.index.0)?;
         let ConfState { voters, learners } = metadata.conf_state.clone().unwrap_or_default();
         for ids in [voters, learners] {
@@ -214,11 +214,11 @@ impl InstallMark {
                 let conf_state = Some(ConfState { voters: ids(voters)?, learners: ids(learners)? });
                 let membership = if store.is_empty() { None } else { Some(decode_store(store.as_bytes())?) };
                 let metadata = SnapshotMetadata { index: LogIndex(index), term: Term(term), conf_state };
-                Some(Snapshot { metadata, membership })
+                Some(RaftSnapshot { metadata, membership })
             }
             _ => return None,
         };
-        let identity = wal::Identity { cluster_id, member_id };
+        let identity = wal::WalIdentity { cluster_id, member_id };
         Some(InstallMark { identity, term: Term(term), vote: MemberId(vote), message, keeps_wal })
     }
 
@@ -236,7 +236,7 @@ impl InstallMark {
     ///
     /// # Errors
     /// The database contains entries beyond its message, which would be applied twice.
-    pub fn check_position(&self, source: &Source<'_>) -> Result<(), String> {
+    pub fn check_position(&self, source: &EtcdSource<'_>) -> Result<(), String> {
         match (source.applied.1, self.position()) {
             (LogIndex(found), Some((_, LogIndex(announced)))) if found > announced => {
                 Err(format!("the database is at index {found}, but its message announces {announced}"))
@@ -249,7 +249,7 @@ impl InstallMark {
     ///
     /// # Errors
     /// The reason why the state cannot be imported.
-    pub fn import(self, mut source: Source<'_>, pages: PageSource) -> Result<Import<'_>, import::Error> {
+    pub fn import(self, mut source: EtcdSource<'_>, pages: PageSource) -> Result<EtcdImport<'_>, import::ImportError> {
         if let Some(message) = &self.message {
             source.tables.membership = message.members_or(source.tables.membership);
             // Raft has accepted this position. The database of an etcd before 3.5.3 can name an earlier one.
@@ -257,15 +257,15 @@ impl InstallMark {
                 source.applied = (message.metadata.term, message.metadata.index);
             }
         }
-        let wal::Identity { cluster_id: cluster, member_id } = self.identity;
+        let wal::WalIdentity { cluster_id: cluster, member_id } = self.identity;
         let hard_state = self.hard_state(source.applied);
-        let import_as = ImportAs::Restored(Identity { member: MemberId(member_id), cluster, hard_state });
-        Import::new(source, import::Options { import_as, revision_bump: 0, pages })
+        let import_as = ImportAs::Restored(MemberIdentity { member: MemberId(member_id), cluster, hard_state });
+        EtcdImport::new(source, import::ImportOptions { import_as, revision_bump: 0, pages })
     }
 }
 
 /// A member's files. Each call has completed its work when it returns, and can be repeated after a crash.
-pub trait Replace {
+pub trait StateReplacer {
     /// Why a call failed.
     type Error;
 
@@ -279,7 +279,7 @@ pub trait Replace {
     fn sync_mark(&self) -> Result<(), Self::Error>;
 
     /// Replaces the WAL with an empty one that follows `position`, with the marker's term and vote.
-    fn reset_wal(&self, mark: &InstallMark, position: (Term, LogIndex)) -> Result<wal::Writer, Self::Error>;
+    fn reset_wal(&self, mark: &InstallMark, position: (Term, LogIndex)) -> Result<wal::WalWriter, Self::Error>;
 
     /// Converts the database to a checkpoint next to the member's own, then removes the database. Does nothing if
     /// it is already gone. Deletes the old records first if their disk space is needed.
@@ -303,7 +303,7 @@ pub trait Replace {
 ///
 /// # Errors
 /// The error of a call. The member has to stop, because its old WAL may be gone.
-pub fn accept_received<R: Replace>(files: &R, mark: InstallMark) -> Result<wal::Writer, R::Error> {
+pub fn accept_received<R: StateReplacer>(files: &R, mark: InstallMark) -> Result<wal::WalWriter, R::Error> {
     // While the WAL is being replaced, only the marker has the term and the vote.
     files.write_mark(&mark)?;
     let writer = files.reset_wal(&mark, mark.position().expect("a running member has the message"))?;
@@ -316,7 +316,7 @@ pub fn accept_received<R: Replace>(files: &R, mark: InstallMark) -> Result<wal::
 ///
 /// # Errors
 /// The error of a call. The next start tries again.
-pub fn install_received<R: Replace>(files: &R) -> Result<(), R::Error> {
+pub fn install_received<R: StateReplacer>(files: &R) -> Result<(), R::Error> {
     if let Some(mark) = files.mark()? {
         files.sync_mark()?;
         files.convert(&mark)?;
@@ -333,14 +333,14 @@ pub fn install_received<R: Replace>(files: &R) -> Result<(), R::Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::membership::Membership;
+    use super::super::membership::EtcdMembership;
     use super::*;
     use etchd_consensus::cluster::Member;
 
     const PART: Bytes = Bytes::from_static(b"abc");
     const BEGIN: ReceiveJob = ReceiveJob::Begin { follows_failure: false };
     const MARK: InstallMark = InstallMark {
-        identity: wal::Identity { cluster_id: 1, member_id: 2 },
+        identity: wal::WalIdentity { cluster_id: 1, member_id: 2 },
         term: Term(0),
         vote: MemberId(0),
         message: None,
@@ -349,7 +349,7 @@ mod tests {
 
     #[test]
     fn parts_that_wait_are_written_together() {
-        let mut receiver = Receiver::default();
+        let mut receiver = DatabaseReceiver::default();
         receiver.begin();
         assert_eq!(receiver.poll_job(), Some(BEGIN));
         (0..2).for_each(|_| receiver.add(PART));
@@ -369,7 +369,7 @@ mod tests {
 
     #[test]
     fn what_was_given_up_has_no_result() {
-        let mut receiver = Receiver::default();
+        let mut receiver = DatabaseReceiver::default();
         receiver.begin();
         receiver.add(PART);
         assert_eq!(receiver.poll_job(), Some(BEGIN));
@@ -384,7 +384,7 @@ mod tests {
 
     #[test]
     fn after_a_failure_the_next_databases_need_space_from_the_beginning() {
-        let mut receiver = Receiver::default();
+        let mut receiver = DatabaseReceiver::default();
         receiver.begin();
         receiver.add(PART);
         receiver.end(&MARK);
@@ -406,14 +406,14 @@ mod tests {
 
     #[test]
     fn a_member_remembers_itself() {
-        let identity = wal::Identity { cluster_id: u64::MAX, member_id: 2 };
+        let identity = wal::WalIdentity { cluster_id: u64::MAX, member_id: 2 };
         let mark = InstallMark { identity, term: Term(3), vote: MemberId(0), ..MARK };
         assert_eq!(InstallMark::parse("18446744073709551615 2 3 0\n"), Some(mark.clone()), "of 0.4");
         let conf_state = Some(ConfState { voters: vec![MemberId(2), MemberId(5)], learners: Vec::new() });
         let metadata = SnapshotMetadata { index: LogIndex(9), term: Term(3), conf_state };
         let members = vec![Member { id: 2, name: "two\nlines".to_owned(), ..Member::default() }];
-        for membership in [None, Some(Membership { members, removed: vec![7], cluster_version: None })] {
-            let message = Some(Snapshot { metadata: metadata.clone(), membership });
+        for membership in [None, Some(EtcdMembership { members, removed: vec![7], cluster_version: None })] {
+            let message = Some(RaftSnapshot { metadata: metadata.clone(), membership });
             for keeps_wal in [false, true] {
                 let mark = InstallMark { message: message.clone(), keeps_wal, ..mark.clone() };
                 assert_eq!(InstallMark::parse(&mark.to_string()), Some(mark));

@@ -7,37 +7,37 @@
 use std::fmt;
 
 use super::snap;
-use super::wal_writer::Writer;
+use super::wal_writer::EtcdWalWriter;
 use crate::node::View;
 use etchd_consensus::cluster::{ETCD_VERSION, conf_state, major_minor};
 use etchd_consensus::raft::{self, Entry, HardState, MemberId, SnapshotMeta};
-use etchd_consensus::wal::Identity;
-use etchd_state::api::requests::Operation;
+use etchd_consensus::wal::WalIdentity;
+use etchd_state::api::requests::LogOperation;
 use etchd_state::apply::Applier;
-use etchd_state::apply::entries::{self, Content};
+use etchd_state::apply::entries::{self, EntryContent};
 use etchd_state::apply::replay::replay;
 
 /// An etcd version without its patch number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version(pub u64, pub u64);
+pub struct MinorVersion(pub u64, pub u64);
 
-impl Version {
+impl MinorVersion {
     /// The oldest version that can replace etchd.
-    pub const OLDEST: Version = Version(3, 5);
+    pub const OLDEST: MinorVersion = MinorVersion(3, 5);
 
     /// The version that etchd reports. It can lower the cluster version from this one only, and by one minor
     /// version.
-    pub fn own() -> Version {
-        Version::parse(ETCD_VERSION).expect("it is a version")
+    pub fn own() -> MinorVersion {
+        MinorVersion::parse(ETCD_VERSION).expect("it is a version")
     }
 
     /// Parses the first two numbers of a version such as `3.6.4`.
-    pub fn parse(text: &str) -> Option<Version> {
-        major_minor(text).map(|(major, minor)| Version(major, minor))
+    pub fn parse(text: &str) -> Option<MinorVersion> {
+        major_minor(text).map(|(major, minor)| MinorVersion(major, minor))
     }
 }
 
-impl fmt::Display for Version {
+impl fmt::Display for MinorVersion {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}.{}", self.0, self.1)
     }
@@ -45,7 +45,7 @@ impl fmt::Display for Version {
 
 /// Why the target version could not start with this member's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rejection {
+pub enum RollbackError {
     /// The member was removed from its cluster.
     Removed,
     /// The member has not yet applied the entry that adds it, sets the first cluster version, or lowers it.
@@ -53,17 +53,17 @@ pub enum Rejection {
     /// A committed entry after the checkpoint adds a second learner, so `--max-learners` decides the members.
     SecondLearner,
     /// The cluster has this newer version, or an entry in the tail would set it.
-    ClusterNewer(Version),
+    ClusterNewer(MinorVersion),
     /// The cluster has this version, and etcd can only be one minor version ahead of it.
-    ClusterOlder(Version),
+    ClusterOlder(MinorVersion),
     /// A downgrade to this version is enabled, which etcd 3.5 only tolerates as its target.
-    OtherDowngrade(Version),
+    OtherDowngrade(MinorVersion),
 }
 
 /// A member's data, split as etcd stores it.
-pub struct Rollback {
+pub struct RollbackData {
     /// The cluster and member IDs.
-    pub identity: Identity,
+    pub identity: WalIdentity,
     /// The state for the database and the Raft snapshot.
     pub view: View,
     /// The entries after `view`, which etcd applies if they are committed.
@@ -73,18 +73,18 @@ pub struct Rollback {
     has_second_learner: bool,
 }
 
-impl Rollback {
+impl RollbackData {
     /// Applies the committed entries of `log` to `state`, the checkpoint from which the log continues. `log`
-    /// must have passed [`raft::Start::check`].
+    /// must have passed [`raft::StartState::check`].
     ///
     /// # Errors
     /// A committed entry cannot be decoded.
     pub fn new(
-        identity: Identity,
+        identity: WalIdentity,
         state: &mut Applier,
-        log: raft::Start,
-    ) -> Result<Rollback, entries::Error> {
-        let raft::Start { mut hard_state, before: mut applied, entries: mut tail, .. } = log;
+        log: raft::StartState,
+    ) -> Result<RollbackData, entries::EntryError> {
+        let raft::StartState { mut hard_state, before: mut applied, entries: mut tail, .. } = log;
         let mut has_second_learner = false;
         for entry in &tail {
             if entry.index > log.applied {
@@ -100,49 +100,49 @@ impl Rollback {
         }
         tail.retain(|entry| entry.index > applied.1);
         hard_state.commit = hard_state.commit.max(applied.1);
-        Ok(Rollback { identity, view: View::at_rest(state, applied), tail, hard_state, has_second_learner })
+        Ok(RollbackData { identity, view: View::at_rest(state, applied), tail, hard_state, has_second_learner })
     }
 
     /// Checks that etcd `target` can start with this data and apply the tail.
     ///
     /// # Errors
     /// The first obstacle.
-    pub fn check(&self, target: Version) -> Result<(), Rejection> {
+    pub fn check(&self, target: MinorVersion) -> Result<(), RollbackError> {
         let (view, own) = (&self.view, self.identity.member_id);
         if view.removed_members.ids.contains(&own) {
-            return Err(Rejection::Removed);
+            return Err(RollbackError::Removed);
         }
         if self.has_second_learner {
-            return Err(Rejection::SecondLearner);
+            return Err(RollbackError::SecondLearner);
         }
         let is_listed = view.members.iter().any(|member| member.id == own);
-        let cluster = view.cluster_version.as_deref().and_then(Version::parse);
-        let cluster = cluster.filter(|_| is_listed).ok_or(Rejection::Unsettled)?;
+        let cluster = view.cluster_version.as_deref().and_then(MinorVersion::parse);
+        let cluster = cluster.filter(|_| is_listed).ok_or(RollbackError::Unsettled)?;
         let (mut newest, mut last) = (cluster, cluster);
-        let mut downgrade = view.downgrade_target.as_deref().and_then(Version::parse);
+        let mut downgrade = view.downgrade_target.as_deref().and_then(MinorVersion::parse);
         for entry in &self.tail {
             match entries::decode(entry) {
-                Ok(Content::Operation(Operation::ClusterVersionSet(version))) => {
-                    last = Version::parse(&version).unwrap_or(last);
+                Ok(EntryContent::Operation(LogOperation::ClusterVersionSet(version))) => {
+                    last = MinorVersion::parse(&version).unwrap_or(last);
                     newest = newest.max(last);
                 }
-                Ok(Content::Operation(Operation::DowngradeInfoSet(info))) if info.enabled => {
-                    downgrade = Version::parse(&info.ver);
+                Ok(EntryContent::Operation(LogOperation::DowngradeInfoSet(info))) if info.enabled => {
+                    downgrade = MinorVersion::parse(&info.ver);
                 }
                 _ => {}
             }
         }
         if newest > target {
-            let is_downgrading = last <= target || (downgrade == Some(target) && last == Version::own());
-            return Err(if is_downgrading { Rejection::Unsettled } else { Rejection::ClusterNewer(last) });
+            let is_downgrading = last <= target || (downgrade == Some(target) && last == MinorVersion::own());
+            return Err(if is_downgrading { RollbackError::Unsettled } else { RollbackError::ClusterNewer(last) });
         }
         // A new etcd cluster has version 3.0 until all members have reported theirs.
-        if last >= Version::OLDEST && target.1 > last.1 + 1 {
-            return Err(Rejection::ClusterOlder(last));
+        if last >= MinorVersion::OLDEST && target.1 > last.1 + 1 {
+            return Err(RollbackError::ClusterOlder(last));
         }
         match downgrade {
-            Some(other) if target == Version::OLDEST && other != target => {
-                Err(Rejection::OtherDowngrade(other))
+            Some(other) if target == MinorVersion::OLDEST && other != target => {
+                Err(RollbackError::OtherDowngrade(other))
             }
             _ => Ok(()),
         }
@@ -160,7 +160,7 @@ impl Rollback {
     pub fn wal(&self) -> Vec<u8> {
         let mut file = Vec::new();
         let mut writer =
-            Writer::begin(MemberId(self.identity.member_id), self.identity.cluster_id, &mut file);
+            EtcdWalWriter::begin(MemberId(self.identity.member_id), self.identity.cluster_id, &mut file);
         writer.snapshot(&self.snapshot_meta(), &mut file);
         writer.save(&self.tail, Some(self.hard_state), &mut file);
         file
@@ -175,7 +175,7 @@ impl Rollback {
     }
 }
 
-fn is_sole_voter(state: &Applier, identity: Identity) -> bool {
+fn is_sole_voter(state: &Applier, identity: WalIdentity) -> bool {
     let voters = state.members().iter().filter(|member| !member.is_learner);
     voters.map(|voter| voter.id).eq([identity.member_id])
 }

@@ -1,17 +1,17 @@
 //! Synthetic etcd databases for tests.
 
-use super::bolt::{Plan, Writer};
-use super::schema::{Pair, RevisionKey};
+use super::bolt::{LayoutPlan, BoltWriter};
+use super::schema::{TablePair, RevisionKey};
 use etchd_protocol::wire::protobuf as pb;
 
 /// A database with these pairs in its buckets.
-pub(super) fn database(pairs: impl Fn(&str) -> Vec<Pair>, buckets: &[&str]) -> Vec<u8> {
-    let mut plan = Plan::default();
+pub(super) fn database(pairs: impl Fn(&str) -> Vec<TablePair>, buckets: &[&str]) -> Vec<u8> {
+    let mut plan = LayoutPlan::default();
     for name in buckets {
         pairs(name).iter().for_each(|(key, value)| plan.pair(key.len(), value.len()));
         plan.end_bucket(name.as_bytes());
     }
-    let mut writer = Writer::new(plan.finish());
+    let mut writer = BoltWriter::new(plan.finish());
     let mut file = Vec::new();
     for name in buckets {
         pairs(name).into_iter().for_each(|(key, value)| writer.pair(&key, value));

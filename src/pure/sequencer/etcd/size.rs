@@ -2,8 +2,8 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
-use super::schema::{Change, Record};
-use super::source::Source;
+use super::schema::{ChangeKind, KeyRecord};
+use super::source::EtcdSource;
 use crate::node::{MemoryUse, START_BYTES_PER_KEY};
 use etchd_stdx::crc;
 use etchd_store::mvcc::{ChunkCount, bytes_of_key};
@@ -20,7 +20,7 @@ const SAMPLE_BYTES: u64 = 4 << 20;
 /// An upper bound on memory use per byte of etcd database. Data that fits at this ratio need not be read.
 const GROWTH_MAX: u64 = 8;
 
-impl Source<'_> {
+impl EtcdSource<'_> {
     /// Returns the memory usage of a member with this data, if it would reject writes. `bytes` is the size of the
     /// database, and `before` the usage without any data.
     pub fn shortage(&self, bytes: u64, before: MemoryUse) -> Option<MemoryUse> {
@@ -47,17 +47,17 @@ impl Source<'_> {
         let (mut records, mut sample) = (self.records.clone(), BTreeMap::<u32, ChunkCount>::new());
         let (mut guessed, mut counted) = (0, 0);
         while let Ok(Some((key, message))) = records.next()
-            && let Ok(record) = Record::decode(key, message)
+            && let Ok(record) = KeyRecord::decode(key, message)
         {
             let of_key = bytes_of_key(record.key.len()) + if stay_in_files { START_BYTES_PER_KEY } else { 0 };
-            let is_put = matches!(record.change, Change::Put { .. });
+            let is_put = matches!(record.change, ChangeKind::Put { .. });
             bytes += if stay_in_files { 0 } else { OF_RECORD + message.len() as u64 };
             // A compaction leaves at most one version of each key, and startup creates no key for a tombstone.
             if record.main <= compacted && !is_put {
                 continue;
             }
             let is_first =
-                record.main <= compacted || matches!(record.change, Change::Put { version: 1, .. });
+                record.main <= compacted || matches!(record.change, ChangeKind::Put { version: 1, .. });
             let guess = if is_first { of_key } else { OF_VERSION };
             bytes += guess;
             let hash = crc::append(0, &[record.key]);

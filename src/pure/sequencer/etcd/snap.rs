@@ -7,56 +7,56 @@
 
 use serde_json::{Value as Json, json};
 
-use super::membership::Membership;
+use super::membership::EtcdMembership;
 use super::wal::SnapshotMetadata;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::context::decode_member;
 use etchd_consensus::peer_wire::{decode_conf_state, encode_snapshot};
 use etchd_consensus::raft::SnapshotMeta;
-use etchd_protocol::wire::protobuf::{self as pb, Reader, Value};
+use etchd_protocol::wire::protobuf::{self as pb, FieldReader, FieldValue};
 use etchd_stdx::types::{LogIndex, Term};
 
 /// A Raft snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Snapshot {
+pub struct RaftSnapshot {
     /// The last entry that the snapshot covers.
     pub metadata: SnapshotMetadata,
     /// The members at that time. `None` from 3.8 on.
-    pub membership: Option<Membership>,
+    pub membership: Option<EtcdMembership>,
 }
 
-impl Snapshot {
+impl RaftSnapshot {
     /// Decodes a file, and also returns the JSON of its v2 store; `None` if it is corrupt.
-    pub(super) fn decode(file: &[u8]) -> Option<(Snapshot, &[u8])> {
+    pub(super) fn decode(file: &[u8]) -> Option<(RaftSnapshot, &[u8])> {
         let (mut sum, mut data): (u64, &[u8]) = (0, &[]);
-        let mut reader = Reader::new(file);
+        let mut reader = FieldReader::new(file);
         while let Some(field) = reader.next().ok()? {
             match (field.number, field.value) {
-                (1, Value::Varint(crc)) => sum = crc,
-                (2, Value::Bytes(bytes)) => data = bytes,
+                (1, FieldValue::Varint(crc)) => sum = crc,
+                (2, FieldValue::Bytes(bytes)) => data = bytes,
                 _ => return None,
             }
         }
         let is_whole = !data.is_empty() && sum == u64::from(crc32c::crc32c(data));
         let (mut store, mut metadata): (&[u8], _) = (&[], SnapshotMetadata::default());
-        let mut reader = Reader::new(data);
+        let mut reader = FieldReader::new(data);
         while let Some(field) = reader.next().ok()? {
             match (field.number, field.value) {
-                (1, Value::Bytes(json)) => store = json,
-                (2, Value::Bytes(bytes)) => metadata = decode_metadata(bytes)?,
+                (1, FieldValue::Bytes(json)) => store = json,
+                (2, FieldValue::Bytes(bytes)) => metadata = decode_metadata(bytes)?,
                 _ => return None,
             }
         }
         let membership = if store.is_empty() { None } else { Some(decode_store(store)?) };
-        is_whole.then_some((Snapshot { metadata, membership }, store))
+        is_whole.then_some((RaftSnapshot { metadata, membership }, store))
     }
 
     /// The members at the time of the snapshot. `stored` is the database's list, and supplies what the snapshot
     /// lacks.
-    pub fn members_or(&self, stored: Membership) -> Membership {
+    pub fn members_or(&self, stored: EtcdMembership) -> EtcdMembership {
         let mut membership = match self.membership.clone() {
             Some(own) => {
-                Membership { cluster_version: own.cluster_version.or(stored.cluster_version), ..own }
+                EtcdMembership { cluster_version: own.cluster_version.or(stored.cluster_version), ..own }
             }
             None => stored,
         };
@@ -76,12 +76,12 @@ pub(super) fn encode(meta: &SnapshotMeta, store: &[u8]) -> Vec<u8> {
 
 fn decode_metadata(message: &[u8]) -> Option<SnapshotMetadata> {
     let mut metadata = SnapshotMetadata::default();
-    let mut reader = Reader::new(message);
+    let mut reader = FieldReader::new(message);
     while let Some(field) = reader.next().ok()? {
         match (field.number, field.value) {
-            (1, Value::Bytes(state)) => metadata.conf_state = Some(decode_conf_state(state).ok()?),
-            (2, Value::Varint(index)) => metadata.index = LogIndex(index),
-            (3, Value::Varint(term)) => metadata.term = Term(term),
+            (1, FieldValue::Bytes(state)) => metadata.conf_state = Some(decode_conf_state(state).ok()?),
+            (2, FieldValue::Varint(index)) => metadata.index = LogIndex(index),
+            (3, FieldValue::Varint(term)) => metadata.term = Term(term),
             _ => return None,
         }
     }
@@ -135,7 +135,7 @@ pub fn has_v2_keys(json: &[u8]) -> bool {
 
 /// Reads the members, the removed members and the version of the cluster from the tree of the v2 store. Each
 /// of them is a leaf that contains JSON. Returns `None` if the tree can't be read.
-pub fn decode_store(json: &[u8]) -> Option<Membership> {
+pub fn decode_store(json: &[u8]) -> Option<EtcdMembership> {
     let store: Json = serde_json::from_slice(json).ok()?;
     let cluster = store.get("Root")?.get("Children")?.get("0")?;
     let child =
@@ -144,7 +144,7 @@ pub fn decode_store(json: &[u8]) -> Option<Membership> {
         Some(Json::Object(children)) => children,
         _ => serde_json::Map::new(),
     };
-    let mut membership = Membership::default();
+    let mut membership = EtcdMembership::default();
     for (id, node) in children("members") {
         let id = u64::from_str_radix(&id, 16).ok()?;
         let part = |name: &str| serde_json::from_str(child(&node, name)?.get("Value")?.as_str()?).ok();
@@ -179,7 +179,7 @@ mod tests {
         let members = vec![member(5, "m"), member(u64::MAX, "")];
         let store = decode_store(&encode_store(&members, &[7], "3.7.0")).expect("readable");
         let cluster_version = Some("3.7.0".to_owned());
-        assert_eq!(store, Membership { members, removed: vec![7], cluster_version });
+        assert_eq!(store, EtcdMembership { members, removed: vec![7], cluster_version });
         assert!(!String::from_utf8_lossy(&encode_store(&[], &[], "")).contains("version"));
     }
 }

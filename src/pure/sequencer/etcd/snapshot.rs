@@ -12,35 +12,35 @@
 
 use std::sync::Arc;
 
-use super::bolt::{Defragmented, Plan, Writer};
-use super::membership::Membership;
-use super::schema::{Auth, BUCKETS, Downgrade, Lease, Pair, RevisionKey, Tables};
+use super::bolt::{DefragEstimate, LayoutPlan, BoltWriter};
+use super::membership::EtcdMembership;
+use super::schema::{AuthTables, BUCKETS, StoredDowngrade, StoredLease, TablePair, RevisionKey, EtcdTables};
 use crate::node::View;
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, conf_state, major_minor};
 use etchd_state::apply::alarms::kind;
 use etchd_state::lease::LeaseTable;
 use etchd_stdx::limits::response::BYTES_PER_UNIT;
 use etchd_stdx::types::{LeaseId, Revision};
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{KvView, RecordRef, SnapshotWalk};
 
 /// A snapshot that is being generated.
-pub struct Snapshot {
+pub struct SnapshotGenerator {
     /// All pairs from the first one on, for the second pass.
-    pairs: Pairs,
-    stage: Stage,
+    pairs: SnapshotPairs,
+    stage: SnapshotStage,
 }
 
-enum Stage {
-    Measure { pairs: Pairs, plan: Plan },
-    Write { pairs: Pairs, writer: Box<Writer<Stored>> },
+enum SnapshotStage {
+    Measure { pairs: SnapshotPairs, plan: LayoutPlan },
+    Write { pairs: SnapshotPairs, writer: Box<BoltWriter<StoredValue>> },
 }
 
-impl Snapshot {
+impl SnapshotGenerator {
     /// A snapshot of what `view` shows, which an etcd of the cluster's version can start with.
-    pub fn new(view: &View) -> Snapshot {
-        let pairs = Pairs::new(view);
-        Snapshot { stage: Stage::Measure { pairs: pairs.clone(), plan: Plan::default() }, pairs }
+    pub fn new(view: &View) -> SnapshotGenerator {
+        let pairs = SnapshotPairs::new(view);
+        SnapshotGenerator { stage: SnapshotStage::Measure { pairs: pairs.clone(), plan: LayoutPlan::default() }, pairs }
     }
 
     /// The snapshot needs the whole history from this revision on.
@@ -52,8 +52,8 @@ impl Snapshot {
     ///
     /// # Panics
     /// When the snapshot has been measured before.
-    pub fn measure(&mut self, view: &KvView, work: &mut Work) -> Step<u64> {
-        let Stage::Measure { pairs, plan } = &mut self.stage else { panic!("a snapshot is measured once") };
+    pub fn measure(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<u64> {
+        let SnapshotStage::Measure { pairs, plan } = &mut self.stage else { panic!("a snapshot is measured once") };
         loop {
             let measure =
                 |record: &RecordRef| plan.pair(key_of(record).as_bytes().len(), record.stored_value().len());
@@ -64,15 +64,15 @@ impl Snapshot {
                 _ => pairs.next(view, work),
             };
             match next {
-                Step::More => return Step::More,
-                Step::Done(Next::Pair(key, value)) => plan.pair(key.as_ref().len(), value.as_ref().len()),
-                Step::Done(Next::EndOfBucket(name)) => plan.end_bucket(name.as_bytes()),
-                Step::Done(Next::End) => break,
+                SliceStep::More => return SliceStep::More,
+                SliceStep::Done(NextPair::Pair(key, value)) => plan.pair(key.as_ref().len(), value.as_ref().len()),
+                SliceStep::Done(NextPair::EndOfBucket(name)) => plan.end_bucket(name.as_bytes()),
+                SliceStep::Done(NextPair::End) => break,
             }
         }
         let layout = std::mem::take(plan).finish();
-        self.stage = Stage::Write { pairs: self.pairs.clone(), writer: Box::new(Writer::new(layout)) };
-        Step::Done(layout.file_bytes())
+        self.stage = SnapshotStage::Write { pairs: self.pairs.clone(), writer: Box::new(BoltWriter::new(layout)) };
+        SliceStep::Done(layout.file_bytes())
     }
 
     /// Appends at most `bytes_max` bytes of the file to `target`, and returns their number. It is less than
@@ -80,8 +80,8 @@ impl Snapshot {
     ///
     /// # Panics
     /// When the snapshot has not been measured.
-    pub fn read(&mut self, view: &KvView, target: &mut Vec<u8>, bytes_max: usize, work: &mut Work) -> usize {
-        let Stage::Write { pairs, writer } = &mut self.stage else { panic!("a snapshot is measured first") };
+    pub fn read(&mut self, view: &KvView, target: &mut Vec<u8>, bytes_max: usize, work: &mut WorkBudget) -> usize {
+        let SnapshotStage::Write { pairs, writer } = &mut self.stage else { panic!("a snapshot is measured first") };
         let mut taken = 0;
         while taken < bytes_max && !work.is_spent() {
             if !writer.is_empty() {
@@ -94,10 +94,10 @@ impl Snapshot {
                 break;
             }
             match pairs.next(view, work) {
-                Step::More => break,
-                Step::Done(Next::Pair(key, value)) => writer.pair(key.as_ref(), value),
-                Step::Done(Next::EndOfBucket(name)) => writer.end_bucket(name.as_bytes()),
-                Step::Done(Next::End) => writer.finish(),
+                SliceStep::More => break,
+                SliceStep::Done(NextPair::Pair(key, value)) => writer.pair(key.as_ref(), value),
+                SliceStep::Done(NextPair::EndOfBucket(name)) => writer.end_bucket(name.as_bytes()),
+                SliceStep::Done(NextPair::End) => writer.finish(),
             }
         }
         taken
@@ -106,19 +106,19 @@ impl Snapshot {
 
 /// The size that the database of `view` will have once etcd has defragmented it. This walks all records at once.
 pub fn defragmented_bytes(view: &View) -> u64 {
-    let (mut pairs, mut size) = (Pairs::new(view), Defragmented::default());
+    let (mut pairs, mut size) = (SnapshotPairs::new(view), DefragEstimate::default());
     loop {
-        match pairs.next(&view.kv, &mut Work::new(u32::MAX)) {
-            Step::Done(Next::Pair(key, value)) => size.pair(key.as_ref().len(), value.as_ref().len()),
-            Step::Done(Next::End) => return size.file_bytes(),
-            Step::More | Step::Done(Next::EndOfBucket(_)) => {}
+        match pairs.next(&view.kv, &mut WorkBudget::new(u32::MAX)) {
+            SliceStep::Done(NextPair::Pair(key, value)) => size.pair(key.as_ref().len(), value.as_ref().len()),
+            SliceStep::Done(NextPair::End) => return size.file_bytes(),
+            SliceStep::More | SliceStep::Done(NextPair::EndOfBucket(_)) => {}
         }
     }
 }
 
 /// A snapshot file in parts, which are generated slice by slice.
-pub struct Parts {
-    snapshot: Snapshot,
+pub struct SnapshotParts {
+    snapshot: SnapshotGenerator,
     /// Bytes of the file that follow the last complete part; `None` until the file is measured.
     remaining_bytes: Option<u64>,
     /// The beginning of the next part.
@@ -129,17 +129,17 @@ pub struct Parts {
 /// Bytes read between two checks of the work budget.
 const BYTES_AT_ONCE: usize = 4096;
 
-impl Parts {
+impl SnapshotParts {
     /// Starts before the first part. Each part but the last has `part_bytes` bytes.
-    pub fn new(snapshot: Snapshot, part_bytes: usize) -> Parts {
-        Parts { snapshot, remaining_bytes: None, part: Vec::new(), part_bytes }
+    pub fn new(snapshot: SnapshotGenerator, part_bytes: usize) -> SnapshotParts {
+        SnapshotParts { snapshot, remaining_bytes: None, part: Vec::new(), part_bytes }
     }
 
     /// Continues measuring the file for one slice, unless that is done. Once it is, returns the number of bytes
     /// after the last complete part.
-    pub fn measure(&mut self, view: &KvView, work: &mut Work) -> Option<u64> {
+    pub fn measure(&mut self, view: &KvView, work: &mut WorkBudget) -> Option<u64> {
         if self.remaining_bytes.is_none()
-            && let Step::Done(file_bytes) = self.snapshot.measure(view, work)
+            && let SliceStep::Done(file_bytes) = self.snapshot.measure(view, work)
         {
             self.remaining_bytes = Some(file_bytes);
         }
@@ -148,10 +148,10 @@ impl Parts {
 
     /// The few records of the pages that are being written. Each may be replaced by a copy of itself.
     pub fn records_mut(&mut self) -> Vec<&mut RecordRef> {
-        let Stage::Write { writer, .. } = &mut self.snapshot.stage else { return Vec::new() };
+        let SnapshotStage::Write { writer, .. } = &mut self.snapshot.stage else { return Vec::new() };
         let records = writer.values_mut().filter_map(|value| match value {
-            Stored::Record(record) => Some(record),
-            Stored::Bytes(_) => None,
+            StoredValue::Record(record) => Some(record),
+            StoredValue::Bytes(_) => None,
         });
         records.collect()
     }
@@ -162,8 +162,8 @@ impl Parts {
     pub fn step(
         &mut self,
         view: &KvView,
-        work: &mut Work,
-        mut note: impl FnMut(&[u8], &mut Work),
+        work: &mut WorkBudget,
+        mut note: impl FnMut(&[u8], &mut WorkBudget),
     ) -> Option<(Vec<u8>, u64)> {
         let remaining = self.measure(view, work)?;
         let part_bytes = usize::try_from(remaining).map_or(self.part_bytes, |left| left.min(self.part_bytes));
@@ -190,19 +190,19 @@ const PART_BYTES: usize = 4096;
 
 /// All pairs of all buckets in the order of the file.
 #[derive(Clone)]
-struct Pairs {
-    tables: Arc<Tables>,
+struct SnapshotPairs {
+    tables: Arc<EtcdTables>,
     leases: LeaseTable,
     records: SnapshotWalk,
     /// The number of the current bucket, and its remaining pairs if it is a small one.
     bucket: usize,
-    small: Option<std::vec::IntoIter<Pair>>,
+    small: Option<std::vec::IntoIter<TablePair>>,
     /// The smallest id that the next lease may have.
     next_lease: LeaseId,
 }
 
-enum Next {
-    Pair(Key, Stored),
+enum NextPair {
+    Pair(PairKey, StoredValue),
     EndOfBucket(&'static str),
     End,
 }
@@ -212,52 +212,52 @@ fn key_of(record: &RecordRef) -> RevisionKey {
     RevisionKey::new(record.main(), record.sub(), record.is_tombstone())
 }
 
-enum Key {
+enum PairKey {
     Revision(RevisionKey),
     Bytes(Vec<u8>),
 }
 
 /// A value that is read in place.
-enum Stored {
+enum StoredValue {
     Record(RecordRef),
     Bytes(Vec<u8>),
 }
 
-impl AsRef<[u8]> for Key {
+impl AsRef<[u8]> for PairKey {
     fn as_ref(&self) -> &[u8] {
         match self {
-            Key::Revision(key) => key.as_bytes(),
-            Key::Bytes(bytes) => bytes,
+            PairKey::Revision(key) => key.as_bytes(),
+            PairKey::Bytes(bytes) => bytes,
         }
     }
 }
 
-impl AsRef<[u8]> for Stored {
+impl AsRef<[u8]> for StoredValue {
     fn as_ref(&self) -> &[u8] {
         match self {
-            Stored::Record(record) => record.stored_value(),
-            Stored::Bytes(bytes) => bytes,
+            StoredValue::Record(record) => record.stored_value(),
+            StoredValue::Bytes(bytes) => bytes,
         }
     }
 }
 
-impl Pairs {
-    fn new(view: &View) -> Pairs {
+impl SnapshotPairs {
+    fn new(view: &View) -> SnapshotPairs {
         // From 3.6 on, etcd does not start with the storage version of a later release. 3.5 has none, but would
         // keep one.
         let version = view.cluster_version.as_deref().unwrap_or(ETCD_CLUSTER_VERSION);
         let storage_version = (major_minor(version) > Some((3, 5))).then(|| version.to_owned());
         let records = SnapshotWalk::new(&view.kv);
         let compaction = Some(records.compact_revision()).filter(|revision| *revision >= 0);
-        let tables = Tables {
+        let tables = EtcdTables {
             consistent_index: view.applied,
             term: view.term,
             conf_state: Some(conf_state(&view.members)),
             storage_version,
             scheduled_compaction: compaction,
             finished_compaction: compaction,
-            auth: Auth::from(&view.auth),
-            membership: Membership {
+            auth: AuthTables::from(&view.auth),
+            membership: EtcdMembership {
                 members: view.members.to_vec(),
                 removed: view.removed_members.ids.clone(),
                 cluster_version: view.cluster_version.as_deref().map(str::to_owned),
@@ -265,48 +265,48 @@ impl Pairs {
             downgrade: view
                 .downgrade_target
                 .as_deref()
-                .map(|target| Downgrade { target_version: target.to_owned(), is_enabled: true }),
+                .map(|target| StoredDowngrade { target_version: target.to_owned(), is_enabled: true }),
             alarms: view.alarms.list(kind::NONE),
-            ..Tables::default()
+            ..EtcdTables::default()
         };
         let tables = Arc::new(tables);
-        Pairs { tables, leases: view.leases.clone(), records, bucket: 0, small: None, next_lease: 1 }
+        SnapshotPairs { tables, leases: view.leases.clone(), records, bucket: 0, small: None, next_lease: 1 }
     }
 
-    fn next(&mut self, view: &KvView, work: &mut Work) -> Step<Next> {
-        let Some(name) = BUCKETS.get(self.bucket) else { return Step::Done(Next::End) };
+    fn next(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<NextPair> {
+        let Some(name) = BUCKETS.get(self.bucket) else { return SliceStep::Done(NextPair::End) };
         let pair = match *name {
             "key" => match self.records.next(view, work) {
-                Step::More => return Step::More,
-                Step::Done(record) => {
-                    record.map(|record| (Key::Revision(key_of(&record)), Stored::Record(record)))
+                SliceStep::More => return SliceStep::More,
+                SliceStep::Done(record) => {
+                    record.map(|record| (PairKey::Revision(key_of(&record)), StoredValue::Record(record)))
                 }
             },
             "lease" => {
                 work.charge(2);
-                self.next_lease().map(|(key, value)| (Key::Bytes(key), Stored::Bytes(value)))
+                self.next_lease().map(|(key, value)| (PairKey::Bytes(key), StoredValue::Bytes(value)))
             }
             name => {
                 work.charge(1);
                 let small = self.small.get_or_insert_with(|| self.tables.pairs(name).into_iter());
-                small.next().map(|(key, value)| (Key::Bytes(key), Stored::Bytes(value)))
+                small.next().map(|(key, value)| (PairKey::Bytes(key), StoredValue::Bytes(value)))
             }
         };
-        Step::Done(match pair {
-            Some((key, value)) => Next::Pair(key, value),
+        SliceStep::Done(match pair {
+            Some((key, value)) => NextPair::Pair(key, value),
             None => self.end_bucket(name),
         })
     }
 
-    fn end_bucket(&mut self, name: &'static str) -> Next {
+    fn end_bucket(&mut self, name: &'static str) -> NextPair {
         self.bucket += 1;
         self.small = None;
-        Next::EndOfBucket(name)
+        NextPair::EndOfBucket(name)
     }
 
     /// Finds the next lease. Leases are ordered by their ids as unsigned numbers, so negative ids
     /// come last.
-    fn next_lease(&mut self) -> Option<Pair> {
+    fn next_lease(&mut self) -> Option<TablePair> {
         if self.next_lease == 0 {
             return None;
         }
@@ -317,7 +317,7 @@ impl Pairs {
         }?;
         // The greatest id wraps to the least one. After -1 comes 0, which no lease has and which marks the end.
         self.next_lease = lease.id.wrapping_add(1);
-        Some(Lease { id: lease.id, ttl: lease.ttl, remaining_ttl: lease.remaining_ttl }.encode())
+        Some(StoredLease { id: lease.id, ttl: lease.ttl, remaining_ttl: lease.remaining_ttl }.encode())
     }
 }
 

@@ -11,21 +11,21 @@ use std::fmt;
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 
-use super::bolt::{Database, Pairs, TransactionId};
-use super::membership::Membership;
-use super::schema::{self, Tables};
-use super::snap::{Snapshot, has_v2_keys};
-use super::wal::{self, Log, Segment, SegmentName};
+use super::bolt::{BoltDatabase, BucketPairs, TransactionId};
+use super::membership::EtcdMembership;
+use super::schema::{self, EtcdTables};
+use super::snap::{RaftSnapshot, has_v2_keys};
+use super::wal::{self, EtcdWal, EtcdWalSegment, SegmentName};
 use etchd_consensus::cluster::change::publish;
 use etchd_consensus::cluster::major_minor;
 use etchd_consensus::raft::{ConfChange, ConfState, Entry, EntryKind, HardState, MemberId};
-use etchd_state::api::requests::{MemberAttributes, Operation};
-use etchd_state::apply::entries::{self, Content};
+use etchd_state::api::requests::{MemberAttributes, LogOperation};
+use etchd_state::apply::entries::{self, EntryContent};
 use etchd_stdx::types::{LogIndex, Term};
 
 /// The files of a data directory.
 #[derive(Clone, Debug, Default)]
-pub struct Files<'a> {
+pub struct SourceFiles<'a> {
     /// The database, `db`.
     pub database: &'a [u8],
     /// Databases that a leader has sent and that have not replaced `db` yet: `INDEX.snap.db`.
@@ -33,18 +33,18 @@ pub struct Files<'a> {
     /// The Raft snapshots `TERM-INDEX.snap`, the newest first.
     pub snapshots: Vec<Bytes>,
     /// The WAL files, sorted by name.
-    pub log: Vec<Segment>,
+    pub log: Vec<EtcdWalSegment>,
 }
 
 /// The contents of a source of data.
 #[derive(Clone, Debug)]
-pub struct Source<'a> {
+pub struct EtcdSource<'a> {
     /// The member to which the data directory belongs; `None` for a snapshot.
-    pub member: Option<Identity>,
+    pub member: Option<MemberIdentity>,
     /// The contents of the database besides the key space. The members are those after the last entry.
-    pub tables: Tables,
+    pub tables: EtcdTables,
     /// The records of the key space.
-    pub records: Pairs<'a>,
+    pub records: BucketPairs<'a>,
     /// Identifies the state of the database.
     pub transaction_id: TransactionId,
     /// The last entry whose effects are in the database.
@@ -55,7 +55,7 @@ pub struct Source<'a> {
     /// must keep them.
     pub tail: Vec<Entry>,
     /// The members before these entries.
-    pub members_before: Membership,
+    pub members_before: EtcdMembership,
     /// The file and offset of a torn record at the end of the WAL. It was never acknowledged.
     pub torn: Option<(SegmentName, u64)>,
     /// True if the newest Raft snapshot has v2 keys, or the WAL after it sets one.
@@ -64,7 +64,7 @@ pub struct Source<'a> {
 
 /// The identity of a member, and its hard state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct MemberIdentity {
     /// The member's id.
     pub member: MemberId,
     /// The id of the member's cluster.
@@ -75,13 +75,13 @@ pub struct Identity {
 
 /// Why a source cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Error {
+pub enum SourceError {
     /// The database is corrupt.
-    Database(schema::Error),
+    Database(schema::SchemaError),
     /// The WAL is corrupt.
-    Log(wal::Error),
+    Log(wal::EtcdWalError),
     /// An unapplied entry cannot be decoded.
-    Entry(entries::Error),
+    Entry(entries::EntryError),
     /// Entries are missing between the database and the WAL.
     Behind {
         /// The last entry in the database.
@@ -102,49 +102,49 @@ pub enum Error {
     Checksum,
 }
 
-impl From<schema::Error> for Error {
-    fn from(error: schema::Error) -> Error {
-        Error::Database(error)
+impl From<schema::SchemaError> for SourceError {
+    fn from(error: schema::SchemaError) -> SourceError {
+        SourceError::Database(error)
     }
 }
 
-impl From<wal::Error> for Error {
-    fn from(error: wal::Error) -> Error {
-        Error::Log(error)
+impl From<wal::EtcdWalError> for SourceError {
+    fn from(error: wal::EtcdWalError) -> SourceError {
+        SourceError::Log(error)
     }
 }
 
-impl From<entries::Error> for Error {
-    fn from(error: entries::Error) -> Error {
-        Error::Entry(error)
+impl From<entries::EntryError> for SourceError {
+    fn from(error: entries::EntryError) -> SourceError {
+        SourceError::Entry(error)
     }
 }
 
-impl fmt::Display for Error {
+impl fmt::Display for SourceError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::Database(error) => write!(f, "the database is corrupt: {error}"),
-            Error::Log(error) => write!(f, "the WAL is corrupt: {error}"),
-            Error::Entry(error) => write!(f, "{error}"),
-            Error::Behind { database, snapshot } => write!(
+            SourceError::Database(error) => write!(f, "the database is corrupt: {error}"),
+            SourceError::Log(error) => write!(f, "the WAL is corrupt: {error}"),
+            SourceError::Entry(error) => write!(f, "{error}"),
+            SourceError::Behind { database, snapshot } => write!(
                 f,
                 "the database has entries only up to {}, but the WAL begins after {}: entries are missing",
                 database.0, snapshot.0
             ),
-            Error::LogEnds { database, log } => write!(
+            SourceError::LogEnds { database, log } => write!(
                 f,
                 "the WAL ends at entry {}, but the database has entries up to {}: part of the WAL is missing",
                 log.0, database.0
             ),
-            Error::NoChecksum => {
+            SourceError::NoChecksum => {
                 write!(f, "the snapshot has no checksum at its end: it is truncated, or is a copied db file")
             }
-            Error::Checksum => write!(f, "the snapshot is corrupt: checksum mismatch"),
+            SourceError::Checksum => write!(f, "the snapshot is corrupt: checksum mismatch"),
         }
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for SourceError {}
 
 const CHECKSUM_BYTES: usize = 32;
 
@@ -152,25 +152,25 @@ const CHECKSUM_BYTES: usize = 32;
 ///
 /// # Errors
 /// The checksum is missing or wrong.
-pub fn check_snapshot(file: &[u8]) -> Result<&[u8], Error> {
+pub fn check_snapshot(file: &[u8]) -> Result<&[u8], SourceError> {
     // Page sizes are multiples of 512 bytes, so the file's length shows whether a checksum is present.
     if file.len() % 512 != CHECKSUM_BYTES {
-        return Err(Error::NoChecksum);
+        return Err(SourceError::NoChecksum);
     }
     let (database, sum) = file.split_at(file.len() - CHECKSUM_BYTES);
-    if digest(&SHA256, database).as_ref() == sum { Ok(database) } else { Err(Error::Checksum) }
+    if digest(&SHA256, database).as_ref() == sum { Ok(database) } else { Err(SourceError::Checksum) }
 }
 
-impl<'a> Source<'a> {
+impl<'a> EtcdSource<'a> {
     /// Reads a database alone, for example that of a snapshot.
     ///
     /// # Errors
     /// The database is corrupt.
-    pub fn of_database(database: &'a [u8]) -> Result<Source<'a>, Error> {
-        let database = Database::open(database).map_err(schema::Error::Bolt)?;
+    pub fn of_database(database: &'a [u8]) -> Result<EtcdSource<'a>, SourceError> {
+        let database = BoltDatabase::open(database).map_err(schema::SchemaError::Bolt)?;
         let (tables, records) = schema::read(&database)?;
         let (applied, transaction_id) = ((tables.term, tables.consistent_index), database.transaction_id());
-        Ok(Source {
+        Ok(EtcdSource {
             member: None,
             tables,
             records,
@@ -178,7 +178,7 @@ impl<'a> Source<'a> {
             applied,
             entries: Vec::new(),
             tail: Vec::new(),
-            members_before: Membership::default(),
+            members_before: EtcdMembership::default(),
             torn: None,
             has_v2_keys: false,
         })
@@ -188,37 +188,37 @@ impl<'a> Source<'a> {
     ///
     /// # Errors
     /// A file is corrupt, or the files are inconsistent with each other.
-    pub fn of_member(files: &Files<'a>) -> Result<Source<'a>, Error> {
-        let log = Log::read(&files.log)?;
-        let mut source = Source::of_database(files.database)?;
+    pub fn of_member(files: &SourceFiles<'a>) -> Result<EtcdSource<'a>, SourceError> {
+        let log = EtcdWal::read(&files.log)?;
+        let mut source = EtcdSource::of_database(files.database)?;
         let is_valid = |metadata: &wal::SnapshotMetadata| {
             log.snapshots.iter().any(|known| (known.index, known.term) == (metadata.index, metadata.term))
                 && metadata.index <= log.hard_state.commit
         };
-        let mut snapshots = files.snapshots.iter().filter_map(|file| Snapshot::decode(file));
+        let mut snapshots = files.snapshots.iter().filter_map(|file| RaftSnapshot::decode(file));
         let (snapshot, store) = snapshots.find(|(snapshot, _)| is_valid(&snapshot.metadata)).unzip();
         let cut = snapshot.as_ref().map_or(LogIndex(0), |snapshot| snapshot.metadata.index);
         if source.applied.1 < cut {
             // The member was stopped after it had received a database and before it replaced its own.
             let received = files.received.iter().find(|(index, _)| *index == cut);
             let (_, database) =
-                received.ok_or(Error::Behind { database: source.applied.1, snapshot: cut })?;
-            source = Source::of_database(database)?;
+                received.ok_or(SourceError::Behind { database: source.applied.1, snapshot: cut })?;
+            source = EtcdSource::of_database(database)?;
         }
         // Everything in the database was written to the WAL first.
         if log.last_index() < source.applied.1 {
-            return Err(Error::LogEnds { database: source.applied.1, log: log.last_index() });
+            return Err(SourceError::LogEnds { database: source.applied.1, log: log.last_index() });
         }
         source.has_v2_keys = store.is_some_and(has_v2_keys);
         source.resume(&log, snapshot)?;
         source.torn = log.torn;
         source.member =
-            Some(Identity { member: log.member, cluster: log.cluster, hard_state: log.hard_state });
+            Some(MemberIdentity { member: log.member, cluster: log.cluster, hard_state: log.hard_state });
         Ok(source)
     }
 
     /// Reads the WAL entries that follow the database, and derives the members from both.
-    pub(super) fn resume(&mut self, log: &Log, snapshot: Option<Snapshot>) -> Result<(), Error> {
+    pub(super) fn resume(&mut self, log: &EtcdWal, snapshot: Option<RaftSnapshot>) -> Result<(), SourceError> {
         // Up to 3.5, the database's member list misses some changes, so the authoritative list is the snapshot's
         // plus the changes in the WAL. The storage version alone does not identify the release: etcd 3.5 keeps
         // that of a later release if it was restored from such a database.
@@ -231,7 +231,7 @@ impl<'a> Source<'a> {
             (membership, log.entries_after(self.applied.1)?)
         } else {
             let cut = snapshot.as_ref().map_or(LogIndex(0), |old| old.metadata.index);
-            let membership = snapshot.map(|old| old.members_or(Membership::default()));
+            let membership = snapshot.map(|old| old.members_or(EtcdMembership::default()));
             (membership.unwrap_or_default(), log.entries_after(cut)?)
         };
         self.has_v2_keys |= entries.iter().any(entries::sets_v2_key);
@@ -258,9 +258,9 @@ impl<'a> Source<'a> {
     /// Raft's configuration after the last entry in the database, if the snapshot and the WAL determine it. A 3.6
     /// database may have inherited wrong members and voter flags from 3.5, and the configuration that it stores is
     /// outdated after a restore.
-    fn conf_state(&self, log: &Log, snapshot: Option<Snapshot>) -> Option<ConfState> {
+    fn conf_state(&self, log: &EtcdWal, snapshot: Option<RaftSnapshot>) -> Option<ConfState> {
         let (cut, at_cut) = match snapshot {
-            Some(Snapshot { metadata, .. }) => (metadata.index, metadata.conf_state?),
+            Some(RaftSnapshot { metadata, .. }) => (metadata.index, metadata.conf_state?),
             None => (LogIndex(0), ConfState::default()),
         };
         let entries = log.entries_after(cut).ok()?;
@@ -273,27 +273,27 @@ impl<'a> Source<'a> {
         Some(conf_state).filter(|conf_state| !conf_state.voters.is_empty())
     }
 
-    fn take(&mut self, entry: Entry, is_new: bool, membership: &mut Membership) -> Result<(), Error> {
+    fn take(&mut self, entry: Entry, is_new: bool, membership: &mut EtcdMembership) -> Result<(), SourceError> {
         let content = match entries::decode(&entry) {
             // The effects of this entry are in the database already.
-            Err(_) if !is_new => Content::Nothing,
+            Err(_) if !is_new => EntryContent::Nothing,
             content => content?,
         };
         let mut changes_more = false;
         match content {
-            Content::Members(change) => {
-                let undecodable = entries::Error { index: entry.index, reason: entries::Reason::Undecodable };
+            EntryContent::Members(change) => {
+                let undecodable = entries::EntryError { index: entry.index, reason: entries::EntryErrorReason::Undecodable };
                 membership.apply(&change).ok_or(undecodable)?;
             }
-            Content::Operation(Operation::ClusterMemberAttrSet(attributes)) => {
+            EntryContent::Operation(LogOperation::ClusterMemberAttrSet(attributes)) => {
                 let MemberAttributes { member_id, name, client_urls } = &attributes;
                 publish(&mut membership.members, *member_id, name, client_urls);
             }
-            Content::Operation(Operation::ClusterVersionSet(version)) => {
+            EntryContent::Operation(LogOperation::ClusterVersionSet(version)) => {
                 membership.cluster_version = Some(version);
             }
-            Content::Operation(_) => changes_more = true,
-            Content::Nothing => {}
+            EntryContent::Operation(_) => changes_more = true,
+            EntryContent::Nothing => {}
         }
         if is_new {
             let payload = if changes_more { entry.payload } else { Bytes::new() };
@@ -305,6 +305,6 @@ impl<'a> Source<'a> {
 
 /// True if the member commits entries without any other member. Then everything in its WAL is valid, because
 /// clients may have received responses before the member saved the commit index.
-fn is_alone(membership: &Membership, member: MemberId) -> bool {
+fn is_alone(membership: &EtcdMembership, member: MemberId) -> bool {
     membership.members.iter().all(|other| other.is_learner || other.id == member.0)
 }

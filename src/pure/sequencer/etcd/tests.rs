@@ -5,33 +5,33 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::import::{self, Import, ImportAs, Imported};
-use super::membership::Membership;
+use super::import::{self, EtcdImport, ImportAs, ImportedState};
+use super::membership::EtcdMembership;
 use super::received::InstallMark;
 use super::samples::{database, long_database};
 use super::schema::tests::bytes;
-use super::schema::{Auth, Lease, Record, RevisionKey};
-use super::snap::Snapshot;
-use super::source::{Error, Files, Source, check_snapshot};
-use super::wal::{self, Log, RecordError, Segment, SegmentName};
-use super::wal_writer::{Writer, message_of};
+use super::schema::{AuthTables, StoredLease, KeyRecord, RevisionKey};
+use super::snap::RaftSnapshot;
+use super::source::{SourceError, SourceFiles, EtcdSource, check_snapshot};
+use super::wal::{self, EtcdWal, RecordError, EtcdWalSegment, SegmentName};
+use super::wal_writer::{EtcdWalWriter, message_of};
 use etchd_consensus::cluster::{Member, cluster_id};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, ConfState, Entry, EntryKind, HardState, MemberId};
-use etchd_consensus::wal::Identity;
+use etchd_consensus::wal::WalIdentity;
 use etchd_protocol::wire::protobuf as pb;
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::{
-    AuthOperation, InternalRequest, LeaseGrantRequest, LeaseRevokeRequest, MemberAttributes, Operation,
+    AuthOperation, InternalRequest, LeaseGrantRequest, LeaseRevokeRequest, MemberAttributes, LogOperation,
     PutRequest,
 };
 use etchd_state::api::responses::AlarmMember;
 use etchd_state::apply::Applier;
-use etchd_state::apply::entries::{self, Content};
+use etchd_state::apply::entries::{self, EntryContent};
 use etchd_state::auth::Caller;
-use etchd_state::checkpoint::{Restore, check_segment};
+use etchd_state::checkpoint::{CheckpointReader, check_segment};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::types::{LogIndex, Term};
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
 use etchd_store::mvcc::{CheckedImage, HashWalk, SealedSegment};
@@ -65,13 +65,13 @@ const MEMBER: MemberId = MemberId(13195394291058371180);
 const SNAPSHOT: LogIndex = LogIndex(26);
 const LAST: LogIndex = LogIndex(47);
 
-fn segment(sequence: u64, bytes: &[u8]) -> Segment {
-    Segment { name: SegmentName { sequence, index: 0 }, bytes: Bytes::copy_from_slice(bytes) }
+fn segment(sequence: u64, bytes: &[u8]) -> EtcdWalSegment {
+    EtcdWalSegment { name: SegmentName { sequence, index: 0 }, bytes: Bytes::copy_from_slice(bytes) }
 }
 
 impl Case {
-    fn files(&self) -> Files<'_> {
-        Files {
+    fn files(&self) -> SourceFiles<'_> {
+        SourceFiles {
             database: &self.database,
             received: Vec::new(),
             snapshots: vec![Bytes::copy_from_slice(&self.snapshot)],
@@ -87,7 +87,7 @@ fn what_members_have_left_is_understood() {
         (case!("3.7.3"), Some("3.7.0"), "3.7.0", [0x6a6c_a284_4c74_f629, 0x6a6c_a284_4c74_f653]),
     ];
     for (case, storage, version, leases) in cases {
-        let source = Source::of_member(&case.files()).unwrap();
+        let source = EtcdSource::of_member(&case.files()).unwrap();
         let identity = source.member.unwrap();
         assert_eq!((identity.member, identity.cluster), (MEMBER, 2037210783374497686));
         assert_eq!((identity.hard_state.term, identity.hard_state.vote), (Term(2), MEMBER));
@@ -115,62 +115,62 @@ fn what_members_have_left_is_understood() {
         let mut records = source.records.clone();
         let mut revisions = Vec::new();
         while let Some((key, value)) = records.next().unwrap() {
-            revisions.push(Record::decode(key, value).unwrap().main);
+            revisions.push(KeyRecord::decode(key, value).unwrap().main);
         }
         // Requests after the last database commit. 3.7.3 commits at once when a lease is revoked.
-        let operations: Vec<Operation> = requests(&source.entries).map(|one| one.operation).collect();
-        let revoke = Operation::LeaseRevoke(LeaseRevokeRequest { id: leases[0] });
+        let operations: Vec<LogOperation> = requests(&source.entries).map(|one| one.operation).collect();
+        let revoke = LogOperation::LeaseRevoke(LeaseRevokeRequest { id: leases[0] });
         if storage.is_none() {
-            assert_eq!(tables.leases, [Lease { id: leases[0], ttl: 3_000, remaining_ttl: 0 }]);
+            assert_eq!(tables.leases, [StoredLease { id: leases[0], ttl: 3_000, remaining_ttl: 0 }]);
             assert_eq!((revisions.last(), &operations[0]), (Some(&31), &revoke));
         } else {
             assert_eq!((&tables.leases[..], revisions.last()), (&[][..], Some(&32)));
         }
         let [.., txn, grant, put, delete] = &operations[..] else { panic!("there are four") };
-        assert!(matches!(txn, Operation::Txn(txn) if txn.success.len() == 3));
-        assert_eq!(*grant, Operation::LeaseGrant(LeaseGrantRequest::new(500, leases[1])));
+        assert!(matches!(txn, LogOperation::Txn(txn) if txn.success.len() == 3));
+        assert_eq!(*grant, LogOperation::LeaseGrant(LeaseGrantRequest::new(500, leases[1])));
         let request =
             PutRequest { key: "t3".into(), value: "z".into(), lease: leases[1], ..PutRequest::default() };
-        assert_eq!(*put, Operation::Put(request));
-        assert!(matches!(delete, Operation::DeleteRange(_)));
+        assert_eq!(*put, LogOperation::Put(request));
+        assert!(matches!(delete, LogOperation::DeleteRange(_)));
     }
 }
 
 #[test]
 fn a_storage_version_that_a_restore_has_left_does_not_hide_the_members_of_the_log() {
     let case = case!("3.5.1");
-    let mut source = Source::of_database(&case.database).unwrap();
+    let mut source = EtcdSource::of_database(&case.database).unwrap();
     source.tables.storage_version = Some("3.7.0".to_owned());
     source.tables.membership.members[0].client_urls.clear();
-    let log = Log::read(&[segment(0, &case.log)]).unwrap();
-    source.resume(&log, Snapshot::decode(&case.snapshot).map(|(snapshot, _)| snapshot)).unwrap();
+    let log = EtcdWal::read(&[segment(0, &case.log)]).unwrap();
+    source.resume(&log, RaftSnapshot::decode(&case.snapshot).map(|(snapshot, _)| snapshot)).unwrap();
     assert_eq!(source.tables.membership.members[0].client_urls, ["http://127.0.0.1:2379"]);
 }
 
 #[test]
 fn a_log_may_end_anywhere_in_its_last_file() {
     let case = case!("3.5.1");
-    let whole = Log::read(&[segment(0, &case.log)]).unwrap();
+    let whole = EtcdWal::read(&[segment(0, &case.log)]).unwrap();
     let entries = whole.entries_after(LogIndex(0)).unwrap();
     assert_eq!((entries.len() as u64, whole.torn), (LAST.0, None));
     assert_eq!(entries[0].kind, EntryKind::ConfChange);
     let end = case.log.iter().rposition(|byte| *byte != 0).unwrap();
     let mut lengths = Vec::new();
     for length in (end - 300..end).rev() {
-        let log = Log::read(&[segment(0, &case.log[..length])]).unwrap();
+        let log = EtcdWal::read(&[segment(0, &case.log[..length])]).unwrap();
         let found = log.entries_after(LogIndex(0)).unwrap();
         assert_eq!(found, entries[..found.len()], "cut at {length}");
         lengths.push(found.len());
         // Some sectors at the end were never written.
         let mut zeros = case.log.clone();
         zeros[length / 512 * 512..].fill(0);
-        let found = Log::read(&[segment(0, &zeros)]).unwrap().entries_after(LogIndex(0)).unwrap();
+        let found = EtcdWal::read(&[segment(0, &zeros)]).unwrap().entries_after(LogIndex(0)).unwrap();
         assert_eq!(found, entries[..found.len()], "zeros from {length}");
     }
     assert!(lengths.is_sorted_by(|a, b| a >= b) && lengths[299] < lengths[0]);
     // Only the last file may end within a record.
     let segments = [segment(0, &case.log[..end - 5]), segment(1, &case.log)];
-    let error = Log::read(&segments).unwrap_err().to_string();
+    let error = EtcdWal::read(&segments).unwrap_err().to_string();
     assert!(error.starts_with("0000000000000000-0000000000000000.wal: the record at byte "), "{error}");
     assert!(error.ends_with(" is truncated"), "{error}");
 }
@@ -178,25 +178,25 @@ fn a_log_may_end_anywhere_in_its_last_file() {
 #[test]
 fn a_corrupt_log_is_rejected() {
     let case = case!("3.7.3");
-    let whole = Source::of_member(&case.files()).unwrap();
+    let whole = EtcdSource::of_member(&case.files()).unwrap();
     let end = case.log.iter().rposition(|byte| *byte != 0).unwrap();
     let mut accepted = 0;
     for at in 0..end {
         let mut corrupt = case.clone();
         corrupt.log[at] ^= 4;
         // A record with a wrong length may look like an incomplete last record.
-        if let Ok(found) = Source::of_member(&corrupt.files()) {
+        if let Ok(found) = EtcdSource::of_member(&corrupt.files()) {
             assert_eq!(found.entries, whole.entries[..found.entries.len()], "byte {at}");
             accepted += usize::from(found.entries.len() < whole.entries.len());
         }
     }
     assert!(accepted < 100, "{accepted} of {end}, in the last records");
-    let record = |error| wal::Error::Record { segment: segment(0, b"").name, offset: 80, error };
+    let record = |error| wal::EtcdWalError::Record { segment: segment(0, b"").name, offset: 80, error };
     let mut corrupt = case.log.clone();
     corrupt[100] ^= 4;
-    assert_eq!(Log::read(&[segment(0, &corrupt)]).unwrap_err(), record(RecordError::Checksum));
-    assert_eq!(Log::read(&[]).unwrap_err(), wal::Error::Empty);
-    let missing = Log::read(&[segment(0, &case.log), segment(2, &case.log)]).unwrap_err();
+    assert_eq!(EtcdWal::read(&[segment(0, &corrupt)]).unwrap_err(), record(RecordError::Checksum));
+    assert_eq!(EtcdWal::read(&[]).unwrap_err(), wal::EtcdWalError::Empty);
+    let missing = EtcdWal::read(&[segment(0, &case.log), segment(2, &case.log)]).unwrap_err();
     assert_eq!(
         missing.to_string(),
         "0000000000000002-0000000000000000.wal does not follow the previous WAL file"
@@ -222,10 +222,10 @@ fn names_of_log_files_are_read() {
 fn a_member_goes_on_from_what_it_has() {
     // Up to 3.5 the members are read from the Raft snapshot, or from the beginning of the WAL.
     let case = case!("3.5.1");
-    let whole = Source::of_member(&case.files()).unwrap();
+    let whole = EtcdSource::of_member(&case.files()).unwrap();
     let mut files = case.files();
     files.snapshots[0] = Bytes::from_static(b"damaged");
-    let replayed = Source::of_member(&files).unwrap();
+    let replayed = EtcdSource::of_member(&files).unwrap();
     assert_eq!((&replayed.tables, &replayed.entries), (&whole.tables, &whole.entries));
 
     // The leader has sent a database that has not replaced the old one yet.
@@ -233,10 +233,10 @@ fn a_member_goes_on_from_what_it_has() {
     let mut files = case.files();
     let empty = database(|_| Vec::new(), &["key", "meta"]);
     files.database = &empty;
-    let behind = Error::Behind { database: LogIndex(0), snapshot: SNAPSHOT };
-    assert_eq!(Source::of_member(&files).unwrap_err(), behind);
+    let behind = SourceError::Behind { database: LogIndex(0), snapshot: SNAPSHOT };
+    assert_eq!(EtcdSource::of_member(&files).unwrap_err(), behind);
     files.received = vec![(LogIndex(1), &old.database), (SNAPSHOT, &case.database)];
-    assert_eq!(Source::of_member(&files).unwrap().tables, whole.tables);
+    assert_eq!(EtcdSource::of_member(&files).unwrap().tables, whole.tables);
 }
 
 #[test]
@@ -245,13 +245,13 @@ fn a_snapshot_is_known_by_its_checksum() {
     let database = case!("3.7.3").database;
     let file = [database.clone(), digest(&SHA256, &database).as_ref().to_vec()].concat();
     assert_eq!(check_snapshot(&file).unwrap(), database);
-    let source = Source::of_database(&database).unwrap();
+    let source = EtcdSource::of_database(&database).unwrap();
     assert_eq!((source.member, source.entries.len(), source.applied.1), (None, 0, LogIndex(43)));
-    assert_eq!(check_snapshot(&database).unwrap_err(), Error::NoChecksum);
+    assert_eq!(check_snapshot(&database).unwrap_err(), SourceError::NoChecksum);
     for at in [0, database.len() / 2, file.len() - 1] {
         let mut corrupt = file.clone();
         corrupt[at] ^= 1;
-        assert_eq!(check_snapshot(&corrupt).unwrap_err(), Error::Checksum);
+        assert_eq!(check_snapshot(&corrupt).unwrap_err(), SourceError::Checksum);
     }
 }
 
@@ -265,10 +265,10 @@ fn requests_that_etchd_does_not_know_are_reported_by_name() {
     };
     let normal = |hex: &str| decode(EntryKind::Normal, &bytes(hex));
     let header = "a2060b 0884f2de83c2bfa8b39101";
-    assert_eq!(normal(""), Ok(Content::Nothing));
+    assert_eq!(normal(""), Ok(EntryContent::Nothing));
     assert_eq!(
         normal(&format!("{header} c23e00")),
-        Ok(Content::Operation(Operation::Auth(AuthOperation::Enable)))
+        Ok(EntryContent::Operation(LogOperation::Auth(AuthOperation::Enable)))
     );
     assert_eq!(
         normal(&format!("{header} e24406 0a0175 120170")).unwrap_err(),
@@ -292,7 +292,7 @@ fn requests_that_etchd_does_not_know_are_reported_by_name() {
     };
     let attributes = r#"{"name":"m1","clientURLs":["http://127.0.0.1:42371"]}"#;
     let attributes = v2("PUT", "/0/members/70ccd75877af4a1c/attributes", attributes);
-    let expected = Content::Operation(Operation::ClusterMemberAttrSet(MemberAttributes {
+    let expected = EntryContent::Operation(LogOperation::ClusterMemberAttrSet(MemberAttributes {
         member_id: 0x70cc_d758_77af_4a1c,
         name: "m1".to_owned(),
         client_urls: vec!["http://127.0.0.1:42371".to_owned()],
@@ -300,15 +300,15 @@ fn requests_that_etchd_does_not_know_are_reported_by_name() {
     assert_eq!(decode(EntryKind::Normal, &attributes), Ok(expected.clone()));
     let wrapped = [&[0x12, attributes.len() as u8][..], &attributes].concat();
     assert_eq!(decode(EntryKind::Normal, &wrapped), Ok(expected));
-    let version = Content::Operation(Operation::ClusterVersionSet("3.5.0".to_owned()));
+    let version = EntryContent::Operation(LogOperation::ClusterVersionSet("3.5.0".to_owned()));
     assert_eq!(decode(EntryKind::Normal, &v2("PUT", "/0/version", "3.5.0")), Ok(version));
-    assert_eq!(decode(EntryKind::Normal, &v2("SYNC", "", "")), Ok(Content::Nothing));
-    assert_eq!(decode(EntryKind::Normal, &v2("PUT", "/1/key", "value")), Ok(Content::Nothing));
+    assert_eq!(decode(EntryKind::Normal, &v2("SYNC", "", "")), Ok(EntryContent::Nothing));
+    assert_eq!(decode(EntryKind::Normal, &v2("PUT", "/1/key", "value")), Ok(EntryContent::Nothing));
 }
 
 #[test]
 fn members_change_as_in_etcd() {
-    let mut membership = Membership::default();
+    let mut membership = EtcdMembership::default();
     let mut change = |kind, id: u64, context: &str| {
         let context = Bytes::copy_from_slice(context.as_bytes());
         membership.apply(&ConfChange { id: 0, kind, member: MemberId(id), context }).expect("readable");
@@ -338,16 +338,16 @@ fn requests(entries: &[Entry]) -> impl Iterator<Item = InternalRequest> {
 /// A member that has started with the imported data.
 struct Started {
     state: Applier,
-    identity: Identity,
+    identity: WalIdentity,
     hard_state: HardState,
     applied: (Term, LogIndex),
 }
 
-fn options(import_as: ImportAs, revision_bump: i64) -> import::Options {
-    import::Options { import_as, revision_bump, pages: PageSource::HEAP }
+fn options(import_as: ImportAs, revision_bump: i64) -> import::ImportOptions {
+    import::ImportOptions { import_as, revision_bump, pages: PageSource::HEAP }
 }
 
-fn segments(import: &mut Import<'_>) -> Result<Vec<SealedSegment>, import::Error> {
+fn segments(import: &mut EtcdImport<'_>) -> Result<Vec<SealedSegment>, import::ImportError> {
     std::iter::from_fn(|| import.next_segment().transpose()).collect()
 }
 
@@ -356,13 +356,13 @@ fn check(segment: &SealedSegment) -> CheckedImage {
     check_segment(name, bytes, Arc::clone(&segment.image)).unwrap()
 }
 
-fn start(source: Source<'_>, import_as: ImportAs, revision_bump: i64) -> Result<Started, import::Error> {
-    let mut import = Import::new(source, options(import_as, revision_bump))?;
+fn start(source: EtcdSource<'_>, import_as: ImportAs, revision_bump: i64) -> Result<Started, import::ImportError> {
+    let mut import = EtcdImport::new(source, options(import_as, revision_bump))?;
     let segments = segments(&mut import)?;
-    let Imported { manifest, replicated, hard_state, entries } = import.finish();
+    let ImportedState { manifest, replicated, hard_state, entries } = import.finish();
 
     let name = FileName::Manifest(1);
-    let mut restore = Restore::new(name, &manifest.encode(), 1, PageSource::HEAP).unwrap();
+    let mut restore = CheckpointReader::new(name, &manifest.encode(), 1, PageSource::HEAP).unwrap();
     restore.add_state(&replicated.encode()).unwrap();
     for (nth, segment) in segments.iter().enumerate() {
         restore.add_segment(restore.scan(nth).finish(Arc::clone(&segment.image))).unwrap();
@@ -372,7 +372,7 @@ fn start(source: Source<'_>, import_as: ImportAs, revision_bump: i64) -> Result<
     for request in requests(&entries) {
         let caller = Caller { name: &request.username, revision: request.auth_revision };
         if state.begin(caller, request.operation).is_none() {
-            while !matches!(state.step(&mut Work::new(u32::MAX)), Step::Done(_)) {}
+            while !matches!(state.step(&mut WorkBudget::new(u32::MAX)), SliceStep::Done(_)) {}
         }
     }
     let applied = entries.last().map_or(restored.applied, |last| (last.term, last.index));
@@ -381,9 +381,9 @@ fn start(source: Source<'_>, import_as: ImportAs, revision_bump: i64) -> Result<
 
 fn hash_at(state: &mut Applier, revision: i64) -> u32 {
     let view = state.store_mut().view();
-    match HashWalk::new(&view, revision).step(&view, &mut Work::new(u32::MAX)) {
-        Step::Done(hash) => hash,
-        Step::More => unreachable!("there was work enough"),
+    match HashWalk::new(&view, revision).step(&view, &mut WorkBudget::new(u32::MAX)) {
+        SliceStep::Done(hash) => hash,
+        SliceStep::More => unreachable!("there was work enough"),
     }
 }
 
@@ -395,7 +395,7 @@ fn an_imported_member_goes_on_as_it_would_have() {
         (case!("3.7.3"), [2360583926, 1295925666, 249018174, 2404194698], 0x6a6c_a284_4c74_f653),
     ];
     for (case, hashes, lease) in cases {
-        let source = Source::of_member(&case.files()).unwrap();
+        let source = EtcdSource::of_member(&case.files()).unwrap();
         let auth = source.tables.auth.clone();
         let Started { mut state, identity, hard_state, applied } =
             start(source, ImportAs::Itself, 0).unwrap();
@@ -404,14 +404,14 @@ fn an_imported_member_goes_on_as_it_would_have() {
         assert_eq!(applied, (Term(2), LAST));
         assert_eq!((state.store().revision(), state.store().compact_revision()), (35, 13));
         assert_eq!([14, 20, 31, 35].map(|revision| hash_at(&mut state, revision)), hashes);
-        while state.store_mut().clean(13, true, &mut Work::new(1_000)) != Step::Done(()) {}
+        while state.store_mut().clean(13, true, &mut WorkBudget::new(1_000)) != SliceStep::Done(()) {}
         assert_eq!([14, 20, 31, 35].map(|revision| hash_at(&mut state, revision)), hashes, "after cleaning");
 
         let leases = state.leases();
         let keys = leases.get(lease).unwrap().keys.iter().map(|(key, _)| &key[..]);
         assert_eq!((leases.len(), keys.collect::<Vec<_>>()), (1, vec![&b"t3"[..]]));
         assert_eq!((state.members().len(), state.removed_members().ids.len()), (1, 1));
-        assert_eq!((auth.revision, Auth::from(state.auth())), (5, auth));
+        assert_eq!((auth.revision, AuthTables::from(state.auth())), (5, auth));
     }
 }
 
@@ -420,11 +420,11 @@ fn a_snapshot_becomes_a_new_cluster() {
     let database = case!("3.7.3").database;
     let alarm = AlarmMember { member_id: MEMBER.0, alarm: 2 };
     let source = || {
-        let mut source = Source::of_database(&database).unwrap();
+        let mut source = EtcdSource::of_database(&database).unwrap();
         source.tables.alarms.push(alarm);
         source
     };
-    assert_eq!(start(source(), ImportAs::Itself, 0).err(), Some(import::Error::NoMember));
+    assert_eq!(start(source(), ImportAs::Itself, 0).err(), Some(import::ImportError::NoMember));
     let member = Member { id: 7, name: "m".to_owned(), ..Member::default() };
     let import_as = ImportAs::New { own: MemberId(7), members: vec![member.clone()] };
     let Started { mut state, identity, hard_state, applied } = start(source(), import_as.clone(), 0).unwrap();
@@ -438,10 +438,10 @@ fn a_snapshot_becomes_a_new_cluster() {
     assert_eq!(bumped.store().live(b"last").map(|version| version.main), Some(31));
     // Another import keeps the marker record, and with it the hash.
     let hash = hash_at(&mut bumped, 1_032);
-    let record = Record::decode(RevisionKey::new(1_032, 0, false).as_bytes(), b"").unwrap();
+    let record = KeyRecord::decode(RevisionKey::new(1_032, 0, false).as_bytes(), b"").unwrap();
     assert_eq!((record.key, record.main), (&b""[..], 1_032));
     assert_ne!(hash, hash_at(&mut state, 32));
-    assert_eq!(start(source(), import_as, i64::MAX).err(), Some(import::Error::RevisionBump));
+    assert_eq!(start(source(), import_as, i64::MAX).err(), Some(import::ImportError::RevisionBump));
 }
 
 /// The index, the term, the vote and the ids are those that `etcdutl snapshot restore` produces.
@@ -452,8 +452,8 @@ fn a_snapshot_becomes_each_member_of_a_new_cluster() {
     let ids = [7, 8, 9];
     for own in ids {
         let import_as = ImportAs::New { own: MemberId(own), members: members.to_vec() };
-        let started = start(Source::of_database(&database).unwrap(), import_as, 0).unwrap();
-        assert_eq!(started.identity, Identity { cluster_id: cluster_id(&ids), member_id: own });
+        let started = start(EtcdSource::of_database(&database).unwrap(), import_as, 0).unwrap();
+        assert_eq!(started.identity, WalIdentity { cluster_id: cluster_id(&ids), member_id: own });
         assert_eq!(started.applied, (Term(1), LogIndex(3)));
         assert_eq!(started.hard_state, HardState { term: Term(1), vote: MemberId(7), commit: LogIndex(3) });
         assert!(started.state.members().iter().map(|member| member.id).eq(ids), "as Raft's voters are");
@@ -463,7 +463,7 @@ fn a_snapshot_becomes_each_member_of_a_new_cluster() {
 #[test]
 fn who_needs_others_is_rejected() {
     let case = case!("3.5.1");
-    let source = || Source::of_member(&case.files()).unwrap();
+    let source = || EtcdSource::of_member(&case.files()).unwrap();
     let mut several = source();
     several.tables.membership.members.push(Member { id: 9, ..Member::default() });
     let rejected = start(several.clone(), ImportAs::Itself, 0).err().unwrap();
@@ -471,15 +471,15 @@ fn who_needs_others_is_rejected() {
     let rejection = |version: &str, import_as| {
         let mut old = several.clone();
         old.tables.membership.cluster_version = Some(version.to_owned());
-        Import::new(old, options(import_as, 0)).err()
+        EtcdImport::new(old, options(import_as, 0)).err()
     };
-    let old = import::Error::OldCluster("3.4.0".to_owned());
+    let old = import::ImportError::OldCluster("3.4.0".to_owned());
     assert_eq!(rejection("3.4.0", ImportAs::ItselfInPlace), Some(old), "its members would end");
     assert_eq!(rejection("3.5.0", ImportAs::ItselfInPlace), None);
     assert_eq!(rejection("3.4.0", ImportAs::ItselfAlone), None);
     assert_eq!(
         rejection("3.8.0", ImportAs::ItselfInPlace),
-        Some(import::Error::NewCluster("3.8.0".to_owned()))
+        Some(import::ImportError::NewCluster("3.8.0".to_owned()))
     );
     let alone = start(several, ImportAs::ItselfAlone, 0).unwrap();
     assert_eq!(alone.identity.member_id, MEMBER.0);
@@ -511,9 +511,9 @@ fn a_single_member_that_is_taken_over_may_keep_a_version_that_etchd_can_have() {
         ("3.4.0", ImportAs::ItselfInPlace, None),
         ("3.5.0", ImportAs::ItselfAlone, None),
     ] {
-        let mut source = Source::of_member(&case.files()).unwrap();
+        let mut source = EtcdSource::of_member(&case.files()).unwrap();
         source.tables.membership.cluster_version = Some(version.to_owned());
-        let imported = Import::new(source, options(import_as, 0)).unwrap().finish();
+        let imported = EtcdImport::new(source, options(import_as, 0)).unwrap().finish();
         assert_eq!(imported.replicated.cluster_version.as_deref(), kept);
     }
 }
@@ -521,17 +521,17 @@ fn a_single_member_that_is_taken_over_may_keep_a_version_that_etchd_can_have() {
 #[test]
 fn a_member_that_is_not_in_its_own_list_does_not_go_on_alone() {
     let case = case!("3.5.1");
-    let mut source = Source::of_member(&case.files()).unwrap();
+    let mut source = EtcdSource::of_member(&case.files()).unwrap();
     source.tables.membership.members = vec![listed(9, false)];
     source.members_before = source.tables.membership.clone();
-    let import = |source| Import::new(source, options(ImportAs::ItselfInPlace, 0));
+    let import = |source| EtcdImport::new(source, options(ImportAs::ItselfInPlace, 0));
     assert_eq!(
         votes(&import(source.clone()).unwrap().finish().replicated.members),
         "9",
         "it has just joined"
     );
     source.tables.membership.removed.push(MEMBER.0);
-    assert_eq!(import(source).err(), Some(import::Error::Removed));
+    assert_eq!(import(source).err(), Some(import::ImportError::Removed));
 }
 
 #[test]
@@ -540,19 +540,19 @@ fn the_members_of_a_received_database_are_those_of_its_message() {
     let stored = vec![listed(1, true), listed(2, true), listed(3, false), listed(4, false)];
     let moved =
         Member { name: "moved".to_owned(), peer_urls: vec!["http://new:1".to_owned()], ..listed(1, false) };
-    let reported = Membership {
+    let reported = EtcdMembership {
         members: vec![moved.clone(), listed(2, false), listed(3, false)],
         removed: vec![4],
         cluster_version: None,
     };
     let installed = |membership| {
-        let mut source = Source::of_database(&case.database).unwrap();
+        let mut source = EtcdSource::of_database(&case.database).unwrap();
         source.tables.membership.members = stored.clone();
         source.tables.membership.removed = vec![2];
         let conf_state = Some(conf_state(&[1, 2, 5], &[3]));
         let metadata = wal::SnapshotMetadata { index: LogIndex(99), term: Term(7), conf_state };
         let (identity, message) =
-            (Identity { cluster_id: 8, member_id: 3 }, Snapshot { metadata, membership });
+            (WalIdentity { cluster_id: 8, member_id: 3 }, RaftSnapshot { metadata, membership });
         let mark = InstallMark {
             identity,
             term: Term(7),
@@ -562,7 +562,7 @@ fn the_members_of_a_received_database_are_those_of_its_message() {
         };
         mark.import(source, PageSource::HEAP).unwrap().finish()
     };
-    let Imported { manifest, replicated, .. } = installed(Some(reported));
+    let ImportedState { manifest, replicated, .. } = installed(Some(reported));
     assert_eq!((votes(&replicated.members), &replicated.members[0]), ("1 2 3? 5".to_owned(), &moved));
     assert_eq!((manifest.applied, &replicated.removed_members.ids[..]), ((Term(7), LogIndex(99)), &[4][..]));
     assert_eq!(replicated.cluster_version.as_deref(), Some("3.5.0"));
@@ -578,11 +578,11 @@ fn the_members_of_a_received_database_are_those_of_its_message() {
 fn a_take_over_corrects_the_members_by_the_configuration_of_raft() {
     for case in [case!("3.5.1"), case!("3.7.3")] {
         let wrong = vec![listed(9, false), listed(MEMBER.0, true)];
-        let mut source = Source::of_database(&case.database).unwrap();
-        let (mut snapshot, _) = Snapshot::decode(&case.snapshot).unwrap();
+        let mut source = EtcdSource::of_database(&case.database).unwrap();
+        let (mut snapshot, _) = RaftSnapshot::decode(&case.snapshot).unwrap();
         source.tables.membership.members.clone_from(&wrong);
         snapshot.membership.as_mut().unwrap().members = wrong;
-        source.resume(&Log::read(&[segment(0, &case.log)]).unwrap(), Some(snapshot)).unwrap();
+        source.resume(&EtcdWal::read(&[segment(0, &case.log)]).unwrap(), Some(snapshot)).unwrap();
         assert_eq!(votes(&source.members_before.members), MEMBER.0.to_string());
     }
 }
@@ -591,7 +591,7 @@ fn a_take_over_corrects_the_members_by_the_configuration_of_raft() {
 fn the_list_shows_which_changes_of_the_configuration_were_rejected() {
     use ConfChangeKind::{AddLearnerNode, AddNode, RemoveNode, UpdateNode};
     let membership =
-        Membership { members: [1, 3, 4].map(|id| listed(id, false)).into(), ..Membership::default() };
+        EtcdMembership { members: [1, 3, 4].map(|id| listed(id, false)).into(), ..EtcdMembership::default() };
     let made = [(RemoveNode, 2), (AddLearnerNode, 3), (AddNode, 3), (AddLearnerNode, 4), (UpdateNode, 4)];
     let rejected = [(RemoveNode, 1), (AddLearnerNode, 3), (AddLearnerNode, 5), (AddNode, 6)];
     let change = |(kind, id)| ConfChange { kind, member: MemberId(id), ..ConfChange::default() };
@@ -603,7 +603,7 @@ fn the_list_shows_which_changes_of_the_configuration_were_rejected() {
 /// Builds a WAL file with records of these types and data, continuing from the checksum `sum`. Returns the file
 /// and its checksum.
 fn log_file(sum: u32, records: &[(u64, Vec<u8>)]) -> (Vec<u8>, u32) {
-    let (mut file, mut writer) = (Vec::new(), Writer { sum });
+    let (mut file, mut writer) = (Vec::new(), EtcdWalWriter { sum });
     records.iter().for_each(|(kind, data)| writer.record(*kind, data, &mut file));
     (file, writer.sum)
 }
@@ -631,7 +631,7 @@ fn what_a_leader_has_replaced_is_gone() {
         ],
     );
     let (second, _) = log_file(sum, &[head.clone(), identity.clone(), entry(2, 3), entry(3, 3), entry(3, 4)]);
-    let log = Log::read(&[segment(0, &first), segment(1, &second)]).unwrap();
+    let log = EtcdWal::read(&[segment(0, &first), segment(1, &second)]).unwrap();
     assert_eq!((log.member, log.cluster, log.last_index()), (MemberId(7), 8, LogIndex(4)));
     assert_eq!(log.hard_state, HardState { term: Term(2), vote: MemberId(7), commit: LogIndex(2) });
     let payloads = |after| {
@@ -641,16 +641,16 @@ fn what_a_leader_has_replaced_is_gone() {
     assert_eq!(payloads(0), ["1.1", "2.2", "3.3", "3.4"]);
     assert_eq!(payloads(2), ["3.3", "3.4"]);
     // The second file alone is a complete WAL that begins later.
-    let log = Log::read(&[segment(1, &second)]).unwrap();
-    assert_eq!(log.entries_after(LogIndex(0)).unwrap_err(), wal::Error::Gap(LogIndex(0)));
+    let log = EtcdWal::read(&[segment(1, &second)]).unwrap();
+    assert_eq!(log.entries_after(LogIndex(0)).unwrap_err(), wal::EtcdWalError::Gap(LogIndex(0)));
     assert_eq!(log.entries_after(LogIndex(2)).unwrap().len(), 2);
 
     let strange = log_file(0, &[head.clone(), (1, message_of(&[7, 9]))]).0;
     for (second, expected) in
         [(strange, RecordError::Checksum), (log_file(sum, &[head, (9, vec![])]).0, RecordError::Kind(9))]
     {
-        let error = Log::read(&[segment(0, &first), segment(1, &second)]).unwrap_err();
-        assert!(matches!(error, wal::Error::Record { error: found, .. } if found == expected), "{error}");
+        let error = EtcdWal::read(&[segment(0, &first), segment(1, &second)]).unwrap_err();
+        assert!(matches!(error, wal::EtcdWalError::Record { error: found, .. } if found == expected), "{error}");
     }
 }
 
@@ -659,7 +659,7 @@ fn an_import_goes_on_behind_any_segment() {
     let import_as = ImportAs::New { own: MemberId(7), members: vec![Member { id: 7, ..Member::default() }] };
     let (database, other) = (long_database(1), long_database(2));
     let begin = |database| {
-        Import::new(Source::of_database(database).unwrap(), options(import_as.clone(), 5)).unwrap()
+        EtcdImport::new(EtcdSource::of_database(database).unwrap(), options(import_as.clone(), 5)).unwrap()
     };
     let mut whole = begin(&database);
     let (mut segments, mut manifests) = (Vec::new(), Vec::new());
@@ -700,11 +700,11 @@ fn an_import_goes_on_behind_any_segment() {
 #[test]
 fn a_log_is_written_as_etcd_writes_it() {
     let case = case!("3.5.1");
-    let log = Log::read(&[segment(0, &case.log)]).unwrap();
+    let log = EtcdWal::read(&[segment(0, &case.log)]).unwrap();
     let entries = log.entries_after(LogIndex(0)).unwrap();
     let state = |term, vote, commit| Some(HardState { term: Term(term), vote, commit: LogIndex(commit) });
     let mut file = Vec::new();
-    let mut writer = Writer::begin(log.member, log.cluster, &mut file);
+    let mut writer = EtcdWalWriter::begin(log.member, log.cluster, &mut file);
     writer.save(&entries[..1], state(1, MemberId(0), 1), &mut file);
     writer.save(&entries[1..2], state(2, MEMBER, 2), &mut file);
     writer.save(&entries[2..4], state(2, MEMBER, 4), &mut file);
@@ -713,11 +713,11 @@ fn a_log_is_written_as_etcd_writes_it() {
     // A crash left half a record, and the next start continues before it.
     let whole = file.len();
     writer.save(&entries[4..5], None, &mut file);
-    let cut = Log::read(&[segment(0, &file[..whole + 20])]).unwrap();
+    let cut = EtcdWal::read(&[segment(0, &file[..whole + 20])]).unwrap();
     assert_eq!((cut.end.offset, cut.last_index()), (whole as u64, LogIndex(4)));
     file.truncate(whole);
-    Writer::resume(&cut).save(&entries[4..6], state(2, MEMBER, 5), &mut file);
-    let log = Log::read(&[segment(0, &file)]).unwrap();
+    EtcdWalWriter::resume(&cut).save(&entries[4..6], state(2, MEMBER, 5), &mut file);
+    let log = EtcdWal::read(&[segment(0, &file)]).unwrap();
     assert_eq!((log.torn, log.end.offset), (None, file.len() as u64));
     assert_eq!(
         (log.entries_after(LogIndex(0)).unwrap(), log.hard_state.commit),

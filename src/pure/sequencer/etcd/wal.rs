@@ -16,12 +16,12 @@ use bytes::Bytes;
 
 use etchd_consensus::peer_wire::{decode_conf_state, decode_entry, decode_hard_state};
 use etchd_consensus::raft::{ConfState, Entry, HardState, MemberId};
-use etchd_protocol::wire::protobuf::{Reader, Value};
+use etchd_protocol::wire::protobuf::{FieldReader, FieldValue};
 use etchd_stdx::types::{LogIndex, Term};
 
 /// One WAL file.
 #[derive(Clone, Debug)]
-pub struct Segment {
+pub struct EtcdWalSegment {
     /// The name, which has the file's number and the index of the first entry that it may contain.
     pub name: SegmentName,
     /// The contents of the file.
@@ -62,7 +62,7 @@ pub fn hex16(digits: &str) -> Option<u64> {
 
 /// The contents of a WAL.
 #[derive(Clone, Debug, Default)]
-pub struct Log {
+pub struct EtcdWal {
     /// The member that wrote the WAL.
     pub member: MemberId,
     /// The id of the member's cluster.
@@ -77,12 +77,12 @@ pub struct Log {
     /// The file and offset of a torn record at the end.
     pub torn: Option<(SegmentName, u64)>,
     /// The end of the last complete record.
-    pub end: End,
+    pub end: AppendPoint,
 }
 
 /// The position at which appending to a WAL can continue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct End {
+pub struct AppendPoint {
     /// Bytes of complete records in the last file.
     pub offset: u64,
     /// The checksum of all records.
@@ -102,7 +102,7 @@ pub struct SnapshotMetadata {
 
 /// What is wrong with a WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Error {
+pub enum EtcdWalError {
     /// There are no files.
     Empty,
     /// This file does not follow the one before it.
@@ -137,16 +137,16 @@ pub enum RecordError {
     Identity,
 }
 
-impl fmt::Display for Error {
+impl fmt::Display for EtcdWalError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::Empty => write!(f, "there are no WAL files"),
-            Error::Sequence(name) => write!(f, "{name} does not follow the previous WAL file"),
-            Error::Record { segment, offset, error } => {
+            EtcdWalError::Empty => write!(f, "there are no WAL files"),
+            EtcdWalError::Sequence(name) => write!(f, "{name} does not follow the previous WAL file"),
+            EtcdWalError::Record { segment, offset, error } => {
                 write!(f, "{segment}: the record at byte {offset} {error}")
             }
-            Error::Nameless => write!(f, "the WAL does not identify the member that wrote it"),
-            Error::Gap(index) => write!(f, "the WAL has no entry {}", index.0 + 1),
+            EtcdWalError::Nameless => write!(f, "the WAL does not identify the member that wrote it"),
+            EtcdWalError::Gap(index) => write!(f, "the WAL has no entry {}", index.0 + 1),
         }
     }
 }
@@ -163,7 +163,7 @@ impl fmt::Display for RecordError {
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for EtcdWalError {}
 
 /// The type of the record that names the member and its cluster. The other types of records follow.
 pub(super) const METADATA: u64 = 1;
@@ -175,20 +175,20 @@ pub(super) const SNAPSHOT: u64 = 5;
 /// Bytes of a sector. An interrupted write leaves out whole sectors.
 const SECTOR_BYTES: usize = 512;
 
-impl Log {
+impl EtcdWal {
     /// Reads the WAL files, sorted by name. The oldest files may have been removed.
     ///
     /// # Errors
     /// A file is missing or corrupt. A torn record at the end is not an error.
-    pub fn read(segments: &[Segment]) -> Result<Log, Error> {
-        let (mut log, mut crc, mut identity) = (Log::default(), None, None);
+    pub fn read(segments: &[EtcdWalSegment]) -> Result<EtcdWal, EtcdWalError> {
+        let (mut log, mut crc, mut identity) = (EtcdWal::default(), None, None);
         for (number, segment) in segments.iter().enumerate() {
             if number > 0 && segment.name.sequence != segments[number - 1].name.sequence + 1 {
-                return Err(Error::Sequence(segment.name));
+                return Err(EtcdWalError::Sequence(segment.name));
             }
             let is_last = number + 1 == segments.len();
             let mut at = 0;
-            while let Some(frame) = Frame::at(&segment.bytes, at) {
+            while let Some(frame) = RecordFrame::at(&segment.bytes, at) {
                 let error = match frame.and_then(|frame| log.take(segment, &frame, &mut crc, &mut identity)) {
                     Ok(end) => {
                         at = end;
@@ -197,29 +197,29 @@ impl Log {
                     Err(error) => error,
                 };
                 if !is_last || !is_torn(&segment.bytes, at, error) {
-                    return Err(Error::Record { segment: segment.name, offset: at as u64, error });
+                    return Err(EtcdWalError::Record { segment: segment.name, offset: at as u64, error });
                 }
                 log.torn = Some((segment.name, at as u64));
                 break;
             }
-            log.end = End { offset: at as u64, sum: crc.unwrap_or(0) };
+            log.end = AppendPoint { offset: at as u64, sum: crc.unwrap_or(0) };
         }
         match identity {
-            _ if segments.is_empty() => Err(Error::Empty),
-            None => Err(Error::Nameless),
-            Some((member, cluster)) => Ok(Log { member: MemberId(member), cluster, ..log }),
+            _ if segments.is_empty() => Err(EtcdWalError::Empty),
+            None => Err(EtcdWalError::Nameless),
+            Some((member, cluster)) => Ok(EtcdWal { member: MemberId(member), cluster, ..log }),
         }
     }
 
     /// Reads a record, and returns the position of the next one.
     fn take(
         &mut self,
-        segment: &Segment,
-        frame: &Frame,
+        segment: &EtcdWalSegment,
+        frame: &RecordFrame,
         crc: &mut Option<u32>,
         identity: &mut Option<(u64, u64)>,
     ) -> Result<usize, RecordError> {
-        let record = Record::decode(&segment.bytes, frame).ok_or(RecordError::Undecodable)?;
+        let record = EtcdWalRecord::decode(&segment.bytes, frame).ok_or(RecordError::Undecodable)?;
         if record.kind == CRC {
             // The WAL may begin with any file, because each file's first record has the checksum of all earlier
             // files.
@@ -264,12 +264,12 @@ impl Log {
     ///
     /// # Errors
     /// An entry is missing.
-    pub fn entries_after(&self, snapshot: LogIndex) -> Result<Vec<Entry>, Error> {
+    pub fn entries_after(&self, snapshot: LogIndex) -> Result<Vec<Entry>, EtcdWalError> {
         let mut entries: Vec<Entry> = Vec::new();
         for entry in self.written.iter().filter(|entry| entry.index > snapshot) {
             let place = usize::try_from(entry.index.0 - snapshot.0 - 1).unwrap_or(usize::MAX);
             if place > entries.len() {
-                return Err(Error::Gap(entries.last().map_or(snapshot, |last| last.index)));
+                return Err(EtcdWalError::Gap(entries.last().map_or(snapshot, |last| last.index)));
             }
             entries.truncate(place);
             entries.push(entry.clone());
@@ -279,14 +279,14 @@ impl Log {
 }
 
 /// The position of a record and its end with the padding.
-struct Frame {
+struct RecordFrame {
     record: std::ops::Range<usize>,
     end: usize,
 }
 
-impl Frame {
+impl RecordFrame {
     /// Finds the frame that begins at `at`; `None` at the end of what was written.
-    fn at(bytes: &[u8], at: usize) -> Option<Result<Frame, RecordError>> {
+    fn at(bytes: &[u8], at: usize) -> Option<Result<RecordFrame, RecordError>> {
         let rest = &bytes[at..];
         if rest.is_empty() {
             return None;
@@ -302,25 +302,25 @@ impl Frame {
             return Some(Err(RecordError::CutShort));
         }
         let from = at + size_of::<u64>();
-        Some(Ok(Frame { record: from..from + record, end: from + record + padding }))
+        Some(Ok(RecordFrame { record: from..from + record, end: from + record + padding }))
     }
 }
 
-struct Record {
+struct EtcdWalRecord {
     kind: u64,
     crc: u32,
     data: Bytes,
 }
 
-impl Record {
-    fn decode(bytes: &Bytes, frame: &Frame) -> Option<Record> {
-        let mut record = Record { kind: 0, crc: 0, data: Bytes::new() };
-        let mut reader = Reader::new(&bytes[frame.record.clone()]);
+impl EtcdWalRecord {
+    fn decode(bytes: &Bytes, frame: &RecordFrame) -> Option<EtcdWalRecord> {
+        let mut record = EtcdWalRecord { kind: 0, crc: 0, data: Bytes::new() };
+        let mut reader = FieldReader::new(&bytes[frame.record.clone()]);
         while let Some(field) = reader.next().ok()? {
             match (field.number, field.value) {
-                (1, Value::Varint(kind)) => record.kind = kind,
-                (2, Value::Varint(crc)) => record.crc = u32::try_from(crc).ok()?,
-                (3, Value::Bytes(data)) => record.data = bytes.slice_ref(data),
+                (1, FieldValue::Varint(kind)) => record.kind = kind,
+                (2, FieldValue::Varint(crc)) => record.crc = u32::try_from(crc).ok()?,
+                (3, FieldValue::Bytes(data)) => record.data = bytes.slice_ref(data),
                 _ => return None,
             }
         }
@@ -331,7 +331,7 @@ impl Record {
 /// True if a corrupt record looks like a torn write: the file ends within the record, or one of its sectors was
 /// never written.
 fn is_torn(bytes: &[u8], at: usize, error: RecordError) -> bool {
-    let Some(Ok(frame)) = Frame::at(bytes, at) else { return error == RecordError::CutShort };
+    let Some(Ok(frame)) = RecordFrame::at(bytes, at) else { return error == RecordError::CutShort };
     let mut from = frame.record.start;
     while from < frame.end {
         let to = ((from / SECTOR_BYTES + 1) * SECTOR_BYTES).min(frame.end);
@@ -346,12 +346,12 @@ fn is_torn(bytes: &[u8], at: usize, error: RecordError) -> bool {
 impl SnapshotMetadata {
     fn decode(message: &[u8]) -> Option<SnapshotMetadata> {
         let mut metadata = SnapshotMetadata::default();
-        let mut reader = Reader::new(message);
+        let mut reader = FieldReader::new(message);
         while let Some(field) = reader.next().ok()? {
             match (field.number, field.value) {
-                (1, Value::Varint(index)) => metadata.index = LogIndex(index),
-                (2, Value::Varint(term)) => metadata.term = Term(term),
-                (3, Value::Bytes(state)) => metadata.conf_state = Some(decode_conf_state(state).ok()?),
+                (1, FieldValue::Varint(index)) => metadata.index = LogIndex(index),
+                (2, FieldValue::Varint(term)) => metadata.term = Term(term),
+                (3, FieldValue::Bytes(state)) => metadata.conf_state = Some(decode_conf_state(state).ok()?),
                 _ => return None,
             }
         }
@@ -362,9 +362,9 @@ impl SnapshotMetadata {
 /// Reads the first three fields of a message that consists of numbers.
 pub(super) fn numbers(message: &[u8]) -> Option<[u64; 3]> {
     let mut numbers = [0; 3];
-    let mut reader = Reader::new(message);
+    let mut reader = FieldReader::new(message);
     while let Some(field) = reader.next().ok()? {
-        let Value::Varint(number) = field.value else { return None };
+        let FieldValue::Varint(number) = field.value else { return None };
         *numbers.get_mut(field.number as usize - 1)? = number;
     }
     Some(numbers)

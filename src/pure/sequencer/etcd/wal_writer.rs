@@ -4,7 +4,7 @@
 //! Always true: numbers are written even if they are 0, as etcd did up to 3.5.
 //! Not here: files and their names.
 
-use super::wal::{CRC, ENTRY, Log, METADATA, SNAPSHOT, STATE};
+use super::wal::{CRC, ENTRY, EtcdWal, METADATA, SNAPSHOT, STATE};
 use etchd_consensus::peer_wire::{conf_state_len, encode_conf_state};
 use etchd_consensus::raft::{Entry, HardState, MemberId, SnapshotMeta};
 use etchd_protocol::wire::protobuf as pb;
@@ -14,14 +14,14 @@ const ALIGN: usize = 8;
 
 /// Encodes records. The checksum of each record covers all records before it.
 #[derive(Debug)]
-pub struct Writer {
+pub struct EtcdWalWriter {
     pub(super) sum: u32,
 }
 
-impl Writer {
+impl EtcdWalWriter {
     /// Starts a WAL whose first entry will be entry 1, unless a snapshot record follows.
-    pub fn begin(member: MemberId, cluster: u64, out: &mut Vec<u8>) -> Writer {
-        let mut writer = Writer { sum: 0 };
+    pub fn begin(member: MemberId, cluster: u64, out: &mut Vec<u8>) -> EtcdWalWriter {
+        let mut writer = EtcdWalWriter { sum: 0 };
         writer.record(CRC, &[], out);
         writer.record(METADATA, &message_of(&[member.0, cluster]), out);
         writer.record(SNAPSHOT, &message_of(&[0, 0]), out);
@@ -29,8 +29,8 @@ impl Writer {
     }
 
     /// Continues a WAL after its last complete record.
-    pub fn resume(log: &Log) -> Writer {
-        Writer { sum: log.end.sum }
+    pub fn resume(log: &EtcdWal) -> EtcdWalWriter {
+        EtcdWalWriter { sum: log.end.sum }
     }
 
     /// Appends a snapshot record. etcd ignores it until a hard state has committed its index.

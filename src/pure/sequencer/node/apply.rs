@@ -4,22 +4,22 @@
 
 use std::time::Duration;
 
-use super::core::Core;
-use super::messages::Rejection;
-use super::reports::Report;
-use super::requests::Waiter;
-use super::storage::{MayApply, Memory};
+use super::core::NodeState;
+use super::messages::RequestRejection;
+use super::reports::NodeReport;
+use super::requests::RequestWaiter;
+use super::storage::{MayApply, MemoryPolicy};
 use etchd_consensus::raft::{Entry, EntryKind};
 use etchd_state::api::log_payload;
-use etchd_state::api::requests::{InternalRequest, Operation, RequestOp};
-use etchd_state::apply::Outcome;
-use etchd_state::apply::entries::{self, Content};
+use etchd_state::api::requests::{InternalRequest, LogOperation, RequestOp};
+use etchd_state::apply::ApplyOutcome;
+use etchd_state::apply::entries::{self, EntryContent};
 use etchd_state::auth::{Caller, ROOT};
-use etchd_stdx::fetch::Wait;
+use etchd_stdx::fetch::FetchWait;
 use etchd_stdx::prefetch;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Term};
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::LOOK_AHEAD;
 
 /// The payload of the entry this far ahead is prefetched, up to `PREFETCH_BYTES_MAX` bytes.
@@ -27,9 +27,9 @@ const PREFETCH_DISTANCE: usize = 4;
 const PREFETCH_BYTES_MAX: usize = 512;
 
 /// The result of a step, which tells the node what to do next.
-pub(super) enum Next {
+pub(super) enum ApplyStep {
     /// An entry has taken effect. `id` is that of its request, if it has one.
-    Applied { index: LogIndex, id: Option<u64>, outcome: Outcome },
+    Applied { index: LogIndex, id: Option<u64>, outcome: ApplyOutcome },
     /// A leader's first entry, which is empty, was applied. Its term begins here.
     TermBegins { index: LogIndex, term: Term },
     /// An entry changes the members.
@@ -40,27 +40,27 @@ pub(super) enum Next {
 }
 
 /// The progress of applying entries.
-pub(super) struct Apply {
+pub(super) struct ApplyProgress {
     /// The keys of all entries up to this one were prefetched.
     prefetched: LogIndex,
     /// The last entry that had to wait for its values to be fetched.
     fetched: LogIndex,
     /// No entry is applied while records are fetched for one.
-    pub(super) wait: Wait,
+    pub(super) wait: FetchWait,
     /// No entry is applied while a test simulates a slow member.
     #[cfg(any(test, feature = "testing"))]
     pub(super) is_held: bool,
     /// A request that begins as soon as the state is published.
     next: Option<(LogIndex, InternalRequest)>,
     /// The entry that is half applied.
-    running: Option<Running>,
+    running: Option<RunningEntry>,
     /// The work units that the latest entry has used so far.
     units: u32,
 }
 
 /// An entry that has begun to be applied.
 #[derive(Clone, Copy, Debug)]
-struct Running {
+struct RunningEntry {
     index: LogIndex,
     id: Option<u64>,
     /// The operation's name.
@@ -68,12 +68,12 @@ struct Running {
     since: Monotonic,
 }
 
-impl Apply {
-    pub(super) fn new(applied: LogIndex) -> Apply {
-        Apply {
+impl ApplyProgress {
+    pub(super) fn new(applied: LogIndex) -> ApplyProgress {
+        ApplyProgress {
             prefetched: applied,
             fetched: applied,
-            wait: Wait::default(),
+            wait: FetchWait::default(),
             #[cfg(any(test, feature = "testing"))]
             is_held: false,
             next: None,
@@ -88,7 +88,7 @@ impl Apply {
     }
 
     /// True if a slice would find work.
-    pub(super) fn has_work(&self, core: &Core) -> bool {
+    pub(super) fn has_work(&self, core: &NodeState) -> bool {
         (self.is_running() || !core.committed.is_empty()) && self.may_go_on()
     }
 
@@ -108,7 +108,7 @@ impl Apply {
 
     /// Continues until something happens that the node has to handle. Returns `None` if the slice is over, no
     /// entry is left, or there is not enough memory for the next one.
-    pub(super) fn next(&mut self, core: &mut Core, memory: &mut Memory, work: &mut Work) -> Option<Next> {
+    pub(super) fn next(&mut self, core: &mut NodeState, memory: &mut MemoryPolicy, work: &mut WorkBudget) -> Option<ApplyStep> {
         let before = work.used();
         let next = self.resume(core, memory, work);
         self.units = self.units.saturating_add(work.used() - before);
@@ -116,7 +116,7 @@ impl Apply {
     }
 
     #[inline]
-    fn resume(&mut self, core: &mut Core, memory: &mut Memory, work: &mut Work) -> Option<Next> {
+    fn resume(&mut self, core: &mut NodeState, memory: &mut MemoryPolicy, work: &mut WorkBudget) -> Option<ApplyStep> {
         if let Some((index, request)) = self.next.take()
             && let Some(applied) = self.begin(core, index, request)
         {
@@ -161,7 +161,7 @@ impl Apply {
             core.counters.puts += 1;
             core.counters.apply_times.add_put(&outcome);
             core.committed.pop_front();
-            return Some(Next::Applied { index, id, outcome });
+            return Some(ApplyStep::Applied { index, id, outcome });
         }
         let request =
             (entry.kind == EntryKind::Normal).then(|| log_payload::decode(&entry.payload).ok()).flatten();
@@ -180,7 +180,7 @@ impl Apply {
                 MayApply::No => return None,
                 // The client gets the same error as after a timeout: the request may have taken effect.
                 MayApply::WithoutResponse => match core.requests.take_waiter(*id) {
-                    Some(Waiter::Client(ticket)) => core.reject(ticket, Rejection::TimedOut),
+                    Some(RequestWaiter::Client(ticket)) => core.reject(ticket, RequestRejection::TimedOut),
                     _ => unreachable!("only clients ask for lists"),
                 },
             }
@@ -191,22 +191,22 @@ impl Apply {
     }
 
     /// Continues the entry that is half applied.
-    fn step(&mut self, core: &mut Core, running: Running, work: &mut Work) -> Option<Next> {
-        let Running { index, id, operation, since } = running;
-        let Step::Done(outcome) = core.applier.step(work) else { return None };
+    fn step(&mut self, core: &mut NodeState, running: RunningEntry, work: &mut WorkBudget) -> Option<ApplyStep> {
+        let RunningEntry { index, id, operation, since } = running;
+        let SliceStep::Done(outcome) = core.applier.step(work) else { return None };
         self.running = None;
         let took = core.now.since(since);
         // An entry that fits into one slice never counts as slow.
         if took > core.config.settings.slow_apply {
             core.counters.slow_applies += 1;
-            core.report(Report::SlowApply { operation, took });
+            core.report(NodeReport::SlowApply { operation, took });
         }
         core.counters.apply_times.add(operation, &outcome, took);
-        Some(Next::Applied { index, id, outcome })
+        Some(ApplyStep::Applied { index, id, outcome })
     }
 
     /// Prefetches the keys of the next plain puts in one batch.
-    fn prefetch(&mut self, core: &mut Core) {
+    fn prefetch(&mut self, core: &mut NodeState) {
         let next = core.committed.iter().take(LOOK_AHEAD);
         self.prefetched = LogIndex(core.applied.0 + next.len() as u64);
         core.applier.prefetch(next.filter_map(|entry| log_payload::peek_put_key(&entry.payload)));
@@ -215,38 +215,38 @@ impl Apply {
     /// Applies an entry that is not a plain put, if it is short.
     fn apply_other(
         &mut self,
-        core: &mut Core,
+        core: &mut NodeState,
         entry: Entry,
         request: Option<InternalRequest>,
-        work: &mut Work,
-    ) -> Next {
+        work: &mut WorkBudget,
+    ) -> ApplyStep {
         let (index, term) = (entry.index, entry.term);
         if entry.kind != EntryKind::Normal {
-            return Next::ChangeMembers(entry);
+            return ApplyStep::ChangeMembers(entry);
         }
         if entry.payload.is_empty() {
-            return Next::TermBegins { index, term };
+            return ApplyStep::TermBegins { index, term };
         }
         let Some(request) = request else {
-            return Next::Applied { index, id: None, outcome: apply_legacy(core, &entry, work) };
+            return ApplyStep::Applied { index, id: None, outcome: apply_legacy(core, &entry, work) };
         };
         let request = with_bugs(core, request);
-        if let Operation::DeleteRange(_) = &request.operation {
+        if let LogOperation::DeleteRange(_) = &request.operation {
             core.counters.deletes += 1;
         }
         if !request.operation.is_bounded() {
             self.next = Some((index, request));
-            return Next::Publish;
+            return ApplyStep::Publish;
         }
         let (id, operation) = (Some(request.id), request.operation.name());
         let caller = Caller { name: &request.username, revision: request.auth_revision };
         let outcome = apply_at_once(core, caller, request.operation, work);
         core.counters.apply_times.add(operation, &outcome, Duration::ZERO);
-        Next::Applied { index, id, outcome }
+        ApplyStep::Applied { index, id, outcome }
     }
 
     /// Begins an operation that may take several slices. Returns its outcome if it has already ended.
-    fn begin(&mut self, core: &mut Core, index: LogIndex, request: InternalRequest) -> Option<Next> {
+    fn begin(&mut self, core: &mut NodeState, index: LogIndex, request: InternalRequest) -> Option<ApplyStep> {
         let (id, operation) = (Some(request.id), request.operation.name());
         let caller = Caller { name: &request.username, revision: request.auth_revision };
         let Some(outcome) = core.applier.begin(caller, request.operation) else {
@@ -254,28 +254,28 @@ impl Apply {
             if core.requests.waiter(request.id).is_none() {
                 core.applier.forgo_response();
             }
-            self.running = Some(Running { index, id, operation, since: core.now });
+            self.running = Some(RunningEntry { index, id, operation, since: core.now });
             return None;
         };
         core.counters.apply_times.add(operation, &outcome, Duration::ZERO);
-        Some(Next::Applied { index, id, outcome })
+        Some(ApplyStep::Applied { index, id, outcome })
     }
 }
 
 /// Applies an entry in one of the formats in which etcd published a member's attributes before 3.6.
-fn apply_legacy(core: &mut Core, entry: &Entry, work: &mut Work) -> Outcome {
+fn apply_legacy(core: &mut NodeState, entry: &Entry, work: &mut WorkBudget) -> ApplyOutcome {
     match entries::decode(entry) {
-        Ok(Content::Operation(operation)) => {
+        Ok(EntryContent::Operation(operation)) => {
             let caller = Caller { name: ROOT, revision: core.applier.auth().revision() };
             apply_at_once(core, caller, operation, work)
         }
-        Ok(Content::Nothing) => {
+        Ok(EntryContent::Nothing) => {
             if entries::sets_v2_key(entry) {
-                core.report(Report::DroppedV2Key);
+                core.report(NodeReport::DroppedV2Key);
             }
-            Outcome::Nothing
+            ApplyOutcome::Nothing
         }
-        Ok(Content::Members(_)) => unreachable!("changes of members have a kind of their own"),
+        Ok(EntryContent::Members(_)) => unreachable!("changes of members have a kind of their own"),
         Err(error) => panic!(
             "{error}: it was written by a newer version, or the WAL is corrupt; start the version that wrote it, or \
              replace this member. In a single-member cluster, restore a backup"
@@ -284,25 +284,25 @@ fn apply_legacy(core: &mut Core, entry: &Entry, work: &mut Work) -> Outcome {
 }
 
 /// Applies an operation in one piece. Its work is bounded by its size.
-fn apply_at_once(core: &mut Core, caller: Caller<'_>, operation: Operation, work: &mut Work) -> Outcome {
+fn apply_at_once(core: &mut NodeState, caller: Caller<'_>, operation: LogOperation, work: &mut WorkBudget) -> ApplyOutcome {
     if let Some(outcome) = core.applier.begin(caller, operation) {
         return outcome;
     }
-    let mut unlimited = Work::new(u32::MAX);
+    let mut unlimited = WorkBudget::new(u32::MAX);
     match core.applier.step(&mut unlimited) {
-        Step::Done(outcome) => {
+        SliceStep::Done(outcome) => {
             work.charge(unlimited.used());
             outcome
         }
-        Step::More => unreachable!("the work is bounded"),
+        SliceStep::More => unreachable!("the work is bounded"),
     }
 }
 
 /// Applies the injected bug M14: a transaction from a client of another member loses its reads.
-fn with_bugs(core: &Core, mut request: InternalRequest) -> InternalRequest {
+fn with_bugs(core: &NodeState, mut request: InternalRequest) -> InternalRequest {
     if core.bugs().reads_for_own_only
         && core.requests.waiter(request.id).is_none()
-        && let Operation::Txn(txn) = &mut request.operation
+        && let LogOperation::Txn(txn) = &mut request.operation
     {
         let is_no_read = |op: &RequestOp| !matches!(op, RequestOp::Range(_));
         txn.success.retain(is_no_read);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use etchd_state::apply::Outcome;
+use etchd_state::apply::ApplyOutcome;
 use etchd_stdx::histogram::Histogram;
 
 /// The name of the most frequent operation.
@@ -10,7 +10,7 @@ const PUT: &str = "Put";
 
 /// The entries of one kind that were applied since this process began.
 #[derive(Clone, Debug)]
-pub struct Applies {
+pub struct ApplyStats {
     /// The operation's name, such as `Put`.
     pub operation: &'static str,
     /// False for entries whose operation failed.
@@ -23,7 +23,7 @@ pub struct Applies {
 #[derive(Clone, Default)]
 pub struct ApplyTimes {
     /// There are only a few kinds. The most frequent ones usually come first.
-    kinds: Vec<Applies>,
+    kinds: Vec<ApplyStats>,
     /// The duration that is assumed for an entry that ends within a turn.
     short_apply: Duration,
     /// The number of entries of all kinds.
@@ -34,15 +34,15 @@ pub struct ApplyTimes {
 
 impl ApplyTimes {
     /// Counts an entry. `took` is zero if it ended within the turn in which it began.
-    pub(super) fn add(&mut self, operation: &'static str, outcome: &Outcome, took: Duration) {
-        self.add_many(operation, !matches!(outcome, Outcome::Failed(_)), took, 1);
+    pub(super) fn add(&mut self, operation: &'static str, outcome: &ApplyOutcome, took: Duration) {
+        self.add_many(operation, !matches!(outcome, ApplyOutcome::Failed(_)), took, 1);
     }
 
     /// Counts a put. Successful ones are batched, and appear only after [`ApplyTimes::end_slice`].
     #[inline]
-    pub(super) fn add_put(&mut self, outcome: &Outcome) {
+    pub(super) fn add_put(&mut self, outcome: &ApplyOutcome) {
         match outcome {
-            Outcome::Failed(_) => self.add(PUT, outcome, Duration::ZERO),
+            ApplyOutcome::Failed(_) => self.add(PUT, outcome, Duration::ZERO),
             _ => self.puts += 1,
         }
     }
@@ -57,10 +57,10 @@ impl ApplyTimes {
 
     fn add_many(&mut self, operation: &'static str, success: bool, took: Duration, entries: u64) {
         self.count += entries;
-        let is_same = |kind: &Applies| kind.operation == operation && kind.success == success;
+        let is_same = |kind: &ApplyStats| kind.operation == operation && kind.success == success;
         let place = self.kinds.iter().position(is_same).unwrap_or_else(|| {
             // The buckets are etcd's: from 0.1 ms to 52 s.
-            self.kinds.push(Applies { operation, success, seconds: Histogram::doubling(0.0001, 20) });
+            self.kinds.push(ApplyStats { operation, success, seconds: Histogram::doubling(0.0001, 20) });
             self.kinds.len() - 1
         });
         self.kinds[place].seconds.observe_many(took.max(self.short_apply).as_secs_f64(), entries);
@@ -73,7 +73,7 @@ impl ApplyTimes {
     }
 
     /// The durations for each operation.
-    pub fn kinds(&self) -> &[Applies] {
+    pub fn kinds(&self) -> &[ApplyStats] {
         &self.kinds
     }
 

@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::core::Core;
-use super::reports::Report;
-use super::requests::Waiter;
+use super::core::NodeState;
+use super::reports::NodeReport;
+use super::requests::RequestWaiter;
 use super::settings::AutoCompaction;
-use etchd_state::api::requests::{CompactionRequest, Operation};
-use etchd_state::apply::{ApplyError, Outcome};
+use etchd_state::api::requests::{CompactionRequest, LogOperation};
+use etchd_state::apply::{ApplyError, ApplyOutcome};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
@@ -58,7 +58,7 @@ impl AutoCompactor {
 
     /// Restarts once the member has replayed its log, or when the setting has changed. All existing history counts
     /// as new.
-    pub(super) fn begin(&mut self, core: &Core) {
+    pub(super) fn begin(&mut self, core: &NodeState) {
         *self = AutoCompactor::new(
             core.config.settings.auto_compaction,
             core.applier.store().revision(),
@@ -116,20 +116,20 @@ impl AutoCompactor {
     }
 
     /// Compacts if it is time.
-    pub(super) fn turn(&mut self, core: &mut Core) {
+    pub(super) fn turn(&mut self, core: &mut NodeState) {
         let (present, leads, now) = (core.applier.store().revision(), core.leads(), core.now);
         let Some(revision) = self.poll(present, leads && self.awaited_until <= now, now) else { return };
         self.awaited_until = now + core.request_timeout();
         let request = CompactionRequest { revision, physical: false };
-        core.propose(Operation::Compaction(request), Some(Waiter::AutoCompaction(revision, now)));
-        core.report(Report::AutoCompactionBegins { kept: self.kept, revision });
+        core.propose(LogOperation::Compaction(request), Some(RequestWaiter::AutoCompaction(revision, now)));
+        core.report(NodeReport::AutoCompactionBegins { kept: self.kept, revision });
     }
 
     /// Handles the end of a compaction to `revision` that began at `since`. If a client has already compacted
     /// as far, this counts as a success.
-    pub(super) fn ended(&mut self, core: &mut Core, revision: Revision, since: Monotonic, outcome: &Outcome) {
+    pub(super) fn ended(&mut self, core: &mut NodeState, revision: Revision, since: Monotonic, outcome: &ApplyOutcome) {
         let error = match outcome {
-            Outcome::Failed(error) if *error != ApplyError::Compacted => Some(*error),
+            ApplyOutcome::Failed(error) if *error != ApplyError::Compacted => Some(*error),
             _ => None,
         };
         self.awaited_until = core.now;
@@ -137,7 +137,7 @@ impl AutoCompactor {
             self.succeeded(revision, core.now);
         }
         let (kept, took) = (self.kept, core.now.since(since));
-        core.report(Report::AutoCompactionEnds { kept, revision, took, error });
+        core.report(NodeReport::AutoCompactionEnds { kept, revision, took, error });
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::settings::Settings;
+use super::settings::RuntimeSettings;
 use etchd_consensus::cluster::ETCD_CLUSTER_VERSION;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
@@ -12,7 +12,7 @@ const CHECKPOINT_LOG_BYTES: u64 = 32 << 20;
 
 /// The configuration of a member.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct NodeConfig {
     /// This member's id.
     pub member_id: u64,
     /// The member's name, `--name`.
@@ -28,7 +28,7 @@ pub struct Config {
     /// True if other members could reach this one.
     pub can_be_joined: bool,
     /// The settings that can change while the member runs.
-    pub settings: Settings,
+    pub settings: RuntimeSettings,
     /// The shortest lease, in seconds. Shorter ones are raised to it.
     pub ttl_seconds_min: i64,
     /// `--auth-token-ttl`: how long a token lasts after its last use.
@@ -46,13 +46,13 @@ pub struct Config {
     pub delete_order_seed: Option<u64>,
 }
 
-impl Config {
+impl NodeConfig {
     /// A configuration with etcd's defaults. Only the size of the WAL triggers checkpoints.
     ///
     /// The server, the simulator, the tests and the benches start from it and set what they need, so that a
     /// new field is written once.
-    pub fn standard(member_id: u64) -> Config {
-        Config {
+    pub fn standard(member_id: u64) -> NodeConfig {
+        NodeConfig {
             member_id,
             name: String::new(),
             client_urls: Vec::new(),
@@ -60,7 +60,7 @@ impl Config {
             election_timeout: Duration::from_secs(1),
             heartbeat: Duration::from_millis(100),
             can_be_joined: true,
-            settings: Settings::STANDARD,
+            settings: RuntimeSettings::STANDARD,
             ttl_seconds_min: 2,
             token_ttl: Duration::from_secs(300),
             checkpoint_log_bytes: CHECKPOINT_LOG_BYTES,

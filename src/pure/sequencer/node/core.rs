@@ -8,30 +8,30 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::config::{ClusterPolicy, Config};
-use super::counters::Counters;
-use super::effects::Effect;
+use super::config::{ClusterPolicy, NodeConfig};
+use super::counters::NodeCounters;
+use super::effects::NodeEffect;
 use super::fatal_error::FatalError;
 use super::injected_bugs::InjectedBugs;
 #[cfg(any(test, feature = "testing"))]
 use super::injected_bugs::MessageLog;
-use super::messages::{FromSequencer, QueryOrigin, Rejection, Reply, Ticket};
-use super::reports::Report;
-use super::requests::{Requests, Waiter};
+use super::messages::{FromSequencer, QueryOrigin, RequestRejection, SequencerReply, Ticket};
+use super::reports::NodeReport;
+use super::requests::{PendingRequests, RequestWaiter};
 use super::settings::{Operator, SettingsChange, SettingsChanged};
-use super::startup::Startup;
+use super::startup::StartupSequence;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::peers::{LockRules, PeerQuery};
-use etchd_consensus::raft::{Entry, MemberId, Raft, RaftStatus, Repair, Role};
+use etchd_consensus::raft::{Entry, MemberId, Raft, RaftStatus, RepairState, RaftRole};
 use etchd_consensus::repair::RepairMarker;
 use etchd_state::api::log_payload;
-use etchd_state::api::requests::{InternalRequest, Operation};
+use etchd_state::api::requests::{InternalRequest, LogOperation};
 use etchd_state::apply::Applier;
 use etchd_state::auth::ROOT;
-use etchd_stdx::fetch::Wait;
+use etchd_stdx::fetch::FetchWait;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Term};
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 use etchd_store::files::{FileJob, JobToken};
 
 /// The base request timeout. As in etcd, two election timeouts are added to allow for a leader change.
@@ -39,7 +39,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The progress of the member's shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stop {
+pub(super) enum StopState {
     /// The member serves.
     No,
     /// It finishes its pending requests.
@@ -49,14 +49,14 @@ pub(super) enum Stop {
 }
 
 /// The shared state. Only the node and its parts change it.
-pub struct Core {
-    pub(super) config: Config,
+pub struct NodeState {
+    pub(super) config: NodeConfig,
     pub(super) policy: ClusterPolicy,
-    /// True if the member was started as a shadow; see [`Core::is_shadow`].
+    /// True if the member was started as a shadow; see [`NodeState::is_shadow`].
     pub(super) started_as_shadow: bool,
     pub(super) raft: Raft,
     pub(super) applier: Applier,
-    pub(super) requests: Requests,
+    pub(super) requests: PendingRequests,
     /// Entries in ascending order that are committed, but not applied yet.
     pub(super) committed: VecDeque<Entry>,
     /// The last entry that was in the log when the process began. Its effect and those of all entries before
@@ -65,7 +65,7 @@ pub struct Core {
     /// The last entry that was applied, and its term.
     pub(super) applied: LogIndex,
     pub(super) applied_term: Term,
-    pub(super) startup: Startup,
+    pub(super) startup: StartupSequence,
     pub(super) has_confirmed_members: bool,
     /// The time at which a write of another member's client was last applied.
     pub(super) others_wrote_at: Option<Monotonic>,
@@ -84,7 +84,7 @@ pub struct Core {
     /// True if this member was the whole cluster when the last turn began, so that there is no other member to
     /// notify or query.
     pub(super) is_alone: bool,
-    pub(super) stop: Stop,
+    pub(super) stop: StopState,
     /// True if something that views show has changed since the last one was published.
     pub(super) is_view_outdated: bool,
     pub(super) fatal_error: Option<FatalError>,
@@ -94,10 +94,10 @@ pub struct Core {
     pub(super) repair: Option<RepairMarker>,
     /// Replies that are sent after the next view was published.
     pub(super) replies: Vec<FromSequencer>,
-    pub(super) effects: VecDeque<Effect>,
+    pub(super) effects: VecDeque<NodeEffect>,
     /// The number of file jobs in flight.
     pub(super) file_jobs: usize,
-    pub(super) counters: Counters,
+    pub(super) counters: NodeCounters,
     #[cfg(any(test, feature = "testing"))]
     pub(super) bugs: InjectedBugs,
     #[cfg(any(test, feature = "testing"))]
@@ -105,16 +105,16 @@ pub struct Core {
 }
 
 /// The status of the member, for the event loop.
-impl Core {
+impl NodeState {
     /// True once the member has published its attributes and trusts its member list, so that clients may be
     /// served.
     pub fn is_ready(&self) -> bool {
-        self.startup == Startup::Ready && !self.doubts_members()
+        self.startup == StartupSequence::Ready && !self.doubts_members()
             || self.bugs().serves_during_repair && self.repair.is_some()
     }
 
     /// The part of a repair that Raft carries out, until the log has reached the floor.
-    pub fn repair(&self) -> Option<&Repair> {
+    pub fn repair(&self) -> Option<&RepairState> {
         self.raft.repair()
     }
 
@@ -132,12 +132,12 @@ impl Core {
     /// True from the time when this member has applied everything that was in its log until it is ready.
     /// During this time the state shows the attributes from the previous start.
     pub fn is_publishing(&self) -> bool {
-        matches!(self.startup, Startup::Publishing(_))
+        matches!(self.startup, StartupSequence::Publishing(_))
     }
 
     /// True if the data with which this member started differs from its peers'. It must not serve.
     pub fn has_other_data(&self) -> bool {
-        self.startup == Startup::DataDiffers
+        self.startup == StartupSequence::DataDiffers
     }
 
     /// Why this member has to exit, if it does.
@@ -147,7 +147,7 @@ impl Core {
 
     /// True if this member leads, as far as it knows.
     pub fn leads(&self) -> bool {
-        self.raft.role() == Role::Leader
+        self.raft.role() == RaftRole::Leader
     }
 
     /// The leader, if it is known.
@@ -195,7 +195,7 @@ impl Core {
         if settings != before {
             self.config.settings = settings;
             self.is_view_outdated = true;
-            self.report(Report::SettingsChanged(Box::new(SettingsChanged { before, after: settings, by })));
+            self.report(NodeReport::SettingsChanged(Box::new(SettingsChanged { before, after: settings, by })));
         }
         settings.auto_compaction != before.auto_compaction
     }
@@ -211,12 +211,12 @@ impl Core {
     }
 
     /// The counters for the metrics.
-    pub fn counters(&self) -> &Counters {
+    pub fn counters(&self) -> &NodeCounters {
         &self.counters
     }
 }
 
-impl Core {
+impl NodeState {
     /// The bugs that a test has injected.
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn bugs(&self) -> &InjectedBugs {
@@ -273,37 +273,37 @@ impl Core {
     }
 
     /// Reports the effect of the entry `index`, unless the entry is replayed.
-    pub(super) fn report_effect(&mut self, index: LogIndex, effect: Report) {
+    pub(super) fn report_effect(&mut self, index: LogIndex, effect: NodeReport) {
         if index > self.reported_to {
             self.report(effect);
         }
     }
 
     /// Queues a reply until the next view is published, so that the client can read its own write.
-    pub(super) fn reply(&mut self, ticket: Ticket, reply: Reply) {
+    pub(super) fn reply(&mut self, ticket: Ticket, reply: SequencerReply) {
         self.replies.push(FromSequencer::new(ticket, reply));
     }
 
-    pub(super) fn reject(&mut self, ticket: Ticket, rejection: Rejection) {
-        self.reply(ticket, Reply::Rejected(rejection));
+    pub(super) fn reject(&mut self, ticket: Ticket, rejection: RequestRejection) {
+        self.reply(ticket, SequencerReply::Rejected(rejection));
     }
 
-    pub(super) fn report(&mut self, report: Report) {
-        self.effects.push_back(Effect::Report(report));
+    pub(super) fn report(&mut self, report: NodeReport) {
+        self.effects.push_back(NodeEffect::Report(report));
     }
 
     pub(super) fn start_job(&mut self, token: JobToken, job: FileJob) {
         self.file_jobs += 1;
-        self.effects.push_back(Effect::File(token, job));
+        self.effects.push_back(NodeEffect::File(token, job));
     }
 
     /// Starts fetching the records on which a slice has blocked, if any. The operation gets no further slice until
     /// `wait` is over.
     #[inline]
-    pub(super) fn fetch(&mut self, work: &mut Work, wait: &mut Wait) {
+    pub(super) fn fetch(&mut self, work: &mut WorkBudget, wait: &mut FetchWait) {
         if let Some(fetch) = work.take_fetch() {
             *wait = fetch.wait();
-            self.effects.push_back(Effect::Fetch(fetch));
+            self.effects.push_back(NodeEffect::Fetch(fetch));
         }
     }
 
@@ -312,7 +312,7 @@ impl Core {
         let (own, before) = (self.own_id(), self.effects.len());
         let others = self.applier.members().iter().map(|member| MemberId(member.id));
         let requested = others.filter(|member| *member != own);
-        self.effects.extend(requested.map(|member| Effect::Query {
+        self.effects.extend(requested.map(|member| NodeEffect::Query {
             member,
             requester,
             query: query.clone(),
@@ -321,12 +321,12 @@ impl Core {
     }
 
     /// Registers `waiter` for the request with this id. It is notified when the request is applied or abandoned.
-    pub(super) fn wait_for(&mut self, id: u64, waiter: Waiter) {
+    pub(super) fn wait_for(&mut self, id: u64, waiter: RequestWaiter) {
         self.wait_with_reserve(id, waiter, 0);
     }
 
-    /// Like [`Core::wait_for`], and reserves `bytes` of memory until then.
-    pub(super) fn wait_with_reserve(&mut self, id: u64, waiter: Waiter, bytes: u64) {
+    /// Like [`NodeState::wait_for`], and reserves `bytes` of memory until then.
+    pub(super) fn wait_with_reserve(&mut self, id: u64, waiter: RequestWaiter, bytes: u64) {
         let deadline = (!self.is_alone).then(|| self.now + self.request_timeout());
         self.requests.wait(id, waiter, bytes, deadline);
     }
@@ -347,7 +347,7 @@ impl Core {
     }
 
     /// Proposes an operation of the member itself.
-    pub(super) fn propose(&mut self, operation: Operation, waiter: Option<Waiter>) {
+    pub(super) fn propose(&mut self, operation: LogOperation, waiter: Option<RequestWaiter>) {
         let (id, payload) = self.encode(operation);
         self.requests.push(id, payload);
         if let Some(waiter) = waiter {
@@ -358,7 +358,7 @@ impl Core {
     /// Encodes a request of the member itself, and returns it with its id. The member acts as root, so it may do
     /// anything. That user exists whenever authentication is enabled, even if it is enabled just before the entry
     /// is applied.
-    pub(super) fn encode(&mut self, operation: Operation) -> (u64, Bytes) {
+    pub(super) fn encode(&mut self, operation: LogOperation) -> (u64, Bytes) {
         let id = self.requests.next_id();
         let (username, auth_revision) = (ROOT.to_owned(), self.applier.auth().revision());
         let request = InternalRequest { id, username, auth_revision, operation };
@@ -400,13 +400,13 @@ impl Core {
 
     /// The rejection for an abandoned request. A stopping member abandons requests early if it cannot get their
     /// results.
-    pub(super) fn late_rejection(&self) -> Rejection {
-        if self.stop == Stop::No { Rejection::TimedOut } else { Rejection::Stopped }
+    pub(super) fn late_rejection(&self) -> RequestRejection {
+        if self.stop == StopState::No { RequestRejection::TimedOut } else { RequestRejection::Stopped }
     }
 
     /// Why a proposal was not applied in time.
-    pub(super) fn timeout_rejection(&self) -> Rejection {
+    pub(super) fn timeout_rejection(&self) -> RequestRejection {
         let lost_leader = self.requests.timeouts.lost_leader_within(self.request_timeout(), self.now);
-        if lost_leader && self.stop == Stop::No { Rejection::LeaderFailed } else { self.late_rejection() }
+        if lost_leader && self.stop == StopState::No { RequestRejection::LeaderFailed } else { self.late_rejection() }
     }
 }

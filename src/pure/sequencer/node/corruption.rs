@@ -8,16 +8,16 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::core::Core;
+use super::core::NodeState;
 use super::fatal_error::FatalError;
-use super::hashes::{Hashes, Requester};
+use super::hashes::{HashCache, HashRequester};
 use super::messages::QueryOrigin;
-use super::read_index::{ReadIndex, Reader};
-use super::reports::{Compared, Report};
-use super::startup::Startup;
-use etchd_consensus::peers::{PeerQuery, Reply};
+use super::read_index::{ReadIndex, ReadIndexRequester};
+use super::reports::{ComparedData, NodeReport};
+use super::startup::StartupSequence;
+use etchd_consensus::peers::{PeerQuery, PeerReply};
 use etchd_consensus::raft::MemberId;
-use etchd_state::api::requests::{AlarmRequest, Operation};
+use etchd_state::api::requests::{AlarmRequest, LogOperation};
 use etchd_state::apply::alarms::{action, kind};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
@@ -29,7 +29,7 @@ const ALARM_DOUBLINGS_MAX: u32 = 8;
 /// Compares this member's data with its peers', one comparison at a time.
 #[derive(Default)]
 pub(super) struct CorruptionChecker {
-    running: Option<Running>,
+    running: Option<RunningComparison>,
     /// True if the data with which this member started matches its peers'.
     is_start_same: bool,
     present_at: Option<Monotonic>,
@@ -44,8 +44,8 @@ pub(super) struct CorruptionChecker {
 }
 
 /// A comparison in progress.
-struct Running {
-    what: Compared,
+struct RunningComparison {
+    what: ComparedData,
     /// This member's hash, once it is known.
     own: Option<HistoryHash>,
     /// Hashes of compactions that are compared if the current data can't be. The newest is the last.
@@ -54,7 +54,7 @@ struct Running {
     count: usize,
     /// The number of members that have not responded.
     awaited: usize,
-    responses: Vec<(MemberId, Option<Theirs>)>,
+    responses: Vec<(MemberId, Option<PeerHash>)>,
     /// True if a mismatch is inconclusive, so that a later comparison has to decide. After a compaction that left
     /// no key, etcd has two different hashes, that of the compaction and that of the current data, and a member
     /// may return either. Data that was compacted further can't be compared at all.
@@ -62,9 +62,9 @@ struct Running {
 }
 
 /// The current revision and the hash of another member.
-type Theirs = (Revision, HistoryHash);
+type PeerHash = (Revision, HistoryHash);
 
-impl Running {
+impl RunningComparison {
     fn own(&self) -> HistoryHash {
         self.own.expect("the others are asked with it")
     }
@@ -83,7 +83,7 @@ fn is_comparable(own: &HistoryHash, theirs: &HistoryHash) -> bool {
 }
 
 /// True if there are other members. A cluster of one member has nothing to compare, so it computes no hashes.
-fn has_others(core: &Core) -> bool {
+fn has_others(core: &NodeState) -> bool {
     core.members().len() > 1
 }
 
@@ -97,25 +97,25 @@ impl CorruptionChecker {
     }
 
     /// True if this member may serve. If it has to compare its data before that, this begins the comparison.
-    pub(super) fn may_serve(&mut self, core: &mut Core, hashes: &mut Hashes) -> bool {
+    pub(super) fn may_serve(&mut self, core: &mut NodeState, hashes: &mut HashCache) -> bool {
         // A shadow must serve especially when its data differs, in order to report that.
         let is_wanted = core.policy.corruption_checks.at_start || core.repair.is_some();
         if !is_wanted || !has_others(core) || core.is_shadow() {
             return true;
         }
         if !self.is_start_same && self.running.is_none() {
-            self.begin(core, hashes, Compared::Start);
+            self.begin(core, hashes, ComparedData::Start);
         }
         self.is_start_same
     }
 
     /// Begins a comparison that is due, if this member leads.
-    pub(super) fn turn(&mut self, core: &mut Core, hashes: &mut Hashes) {
+    pub(super) fn turn(&mut self, core: &mut NodeState, hashes: &mut HashCache) {
         if self.running.is_some() {
             return;
         }
         if self.is_due_for_alarm(core) {
-            return self.begin(core, hashes, Compared::Alarm);
+            return self.begin(core, hashes, ComparedData::Alarm);
         }
         let (checks, now) = (core.policy.corruption_checks, core.now);
         let is_due = |at: &mut Option<Monotonic>, interval: Option<Duration>| {
@@ -126,14 +126,14 @@ impl CorruptionChecker {
         // If both comparisons are due, the second stays due until the first has ended.
         let present = !compactions && is_due(&mut self.present_at, checks.present).is_some();
         if core.leads() && compactions {
-            self.begin(core, hashes, Compared::Compactions);
+            self.begin(core, hashes, ComparedData::Compactions);
         } else if core.leads() && present && has_others(core) {
-            self.begin(core, hashes, Compared::Present);
+            self.begin(core, hashes, ComparedData::Present);
         }
     }
 
     #[inline]
-    fn is_due_for_alarm(&mut self, core: &Core) -> bool {
+    fn is_due_for_alarm(&mut self, core: &NodeState) -> bool {
         let has_alarm = core.applier.alarms().has(kind::CORRUPT);
         if !(has_alarm && core.policy.self_repair && core.is_ready() && has_others(core)) || core.is_shadow()
         {
@@ -148,25 +148,25 @@ impl CorruptionChecker {
         at <= core.now
     }
 
-    fn begin(&mut self, core: &mut Core, hashes: &mut Hashes, what: Compared) {
+    fn begin(&mut self, core: &mut NodeState, hashes: &mut HashCache, what: ComparedData) {
         let taken = hashes.taken().iter().filter(|hash| hash.revision > self.same_at);
-        let earlier = taken.filter(|_| what == Compared::Compactions).copied().collect();
+        let earlier = taken.filter(|_| what == ComparedData::Compactions).copied().collect();
         let (own, awaited, responses) = (None, 0, Vec::new());
-        self.running = Some(Running { what, own, earlier, count: 0, awaited, responses, is_vague: false });
+        self.running = Some(RunningComparison { what, own, earlier, count: 0, awaited, responses, is_vague: false });
         match (what, &self.alarm_search) {
-            (Compared::Compactions, _) => self.compare_next(core),
-            (Compared::Alarm, Some(search)) => {
-                hashes.send_request(Requester::Comparison, search.start.midpoint(search.end))
+            (ComparedData::Compactions, _) => self.compare_next(core),
+            (ComparedData::Alarm, Some(search)) => {
+                hashes.send_request(HashRequester::Comparison, search.start.midpoint(search.end))
             }
-            _ => hashes.send_request(Requester::Comparison, 0),
+            _ => hashes.send_request(HashRequester::Comparison, 0),
         }
     }
 
-    fn running(&mut self) -> &mut Running {
+    fn running(&mut self) -> &mut RunningComparison {
         self.running.as_mut().expect("only a comparison asks for this")
     }
 
-    fn compare_next(&mut self, core: &mut Core) {
+    fn compare_next(&mut self, core: &mut NodeState) {
         match self.running().earlier.pop() {
             Some(own) => self.compare(core, own),
             None => self.end(core),
@@ -174,7 +174,7 @@ impl CorruptionChecker {
     }
 
     /// Requests the other members' hashes of the revision for which this member has the hash `own`.
-    pub(super) fn compare(&mut self, core: &mut Core, own: HistoryHash) {
+    pub(super) fn compare(&mut self, core: &mut NodeState, own: HistoryHash) {
         let awaited =
             core.query_others(QueryOrigin::Comparison, &PeerQuery::HashKv { revision: own.revision });
         let running = self.running();
@@ -190,10 +190,10 @@ impl CorruptionChecker {
     /// Handles a member's response; `None` if the query failed.
     pub(super) fn handle_hash(
         &mut self,
-        core: &mut Core,
+        core: &mut NodeState,
         reads: &mut ReadIndex,
         member: MemberId,
-        response: Option<&Reply>,
+        response: Option<&PeerReply>,
     ) {
         let running = self.running();
         let theirs = response.and_then(|response| response.hash_kv(running.own().revision));
@@ -202,14 +202,14 @@ impl CorruptionChecker {
         match (running.awaited, running.what) {
             // A follower must not be ahead of the commit index, so the leader first confirms that with a
             // ReadIndex.
-            (0, Compared::Present) => reads.add(core, Reader::Comparison),
+            (0, ComparedData::Present) => reads.add(core, ReadIndexRequester::Comparison),
             (0, _) => self.evaluate(core),
             _ => {}
         }
     }
 
     /// Evaluates the comparison once all members have responded.
-    pub(super) fn evaluate(&mut self, core: &mut Core) {
+    pub(super) fn evaluate(&mut self, core: &mut NodeState) {
         let running = self.running.as_mut().expect("only a comparison asks for this");
         let (what, own) = (running.what, running.own());
         if running.others().next().is_some() {
@@ -218,16 +218,16 @@ impl CorruptionChecker {
             running.is_vague = own.revision < compacted || compacted > 0 && !view.has_keys_at(own.revision);
         }
         for (member, theirs) in running.others() {
-            core.report(Report::DataDiffers { what, own, member, theirs });
+            core.report(NodeReport::DataDiffers { what, own, member, theirs });
         }
         match what {
-            Compared::Start | Compared::Alarm if is_outvoted(core, running) => {
+            ComparedData::Start | ComparedData::Alarm if is_outvoted(core, running) => {
                 core.found_corruption = Some(FatalError::HashMismatch { revision: own.revision });
                 // Nothing may follow this comparison.
-                core.startup = if what == Compared::Start { Startup::Outvoted } else { core.startup };
+                core.startup = if what == ComparedData::Start { StartupSequence::Outvoted } else { core.startup };
                 self.end(core);
             }
-            Compared::Alarm => {
+            ComparedData::Alarm => {
                 // An alarm that no repair explains is for the operator to clear.
                 let is_repaired = core.repair.as_ref().is_some_and(|marker| marker.is_mismatch);
                 let others = core.raft.conf_state().voters.iter().filter(|id| **id != core.own_id());
@@ -249,7 +249,7 @@ impl CorruptionChecker {
                 }
                 self.end(core);
             }
-            Compared::Start => {
+            ComparedData::Start => {
                 // During an alarm the outlier needs a running majority in order to repair itself.
                 let has_majority = votes_for(core, running, own.hash) + 1 >= core.raft.conf_state().quorum();
                 let awaits_repair = core.policy.self_repair && core.applier.alarms().has(kind::CORRUPT);
@@ -257,13 +257,13 @@ impl CorruptionChecker {
                 self.is_start_same =
                     running.others().next().is_none() || awaits_repair && is_voter && has_majority;
                 if !self.is_start_same {
-                    core.startup = Startup::DataDiffers;
-                } else if core.startup == Startup::Replaying {
-                    core.startup = Startup::DataCompared;
+                    core.startup = StartupSequence::DataDiffers;
+                } else if core.startup == StartupSequence::Replaying {
+                    core.startup = StartupSequence::DataCompared;
                 }
                 self.end(core);
             }
-            Compared::Present => {
+            ComparedData::Present => {
                 let store = core.applier.store();
                 let present = (store.revision(), store.compact_revision());
                 // As in etcd, only one alarm is raised at a time.
@@ -272,11 +272,11 @@ impl CorruptionChecker {
                 }
                 self.end(core);
             }
-            Compared::Compactions => self.check_compaction(core),
+            ComparedData::Compactions => self.check_compaction(core),
         }
     }
 
-    fn check_compaction(&mut self, core: &mut Core) {
+    fn check_compaction(&mut self, core: &mut NodeState) {
         let running = self.running();
         if running.is_vague {
             return self.end(core);
@@ -298,10 +298,10 @@ impl CorruptionChecker {
         self.end(core);
     }
 
-    fn end(&mut self, core: &mut Core) {
-        let Running { what, count, responses, .. } = self.running.take().expect("it has not ended before");
+    fn end(&mut self, core: &mut NodeState) {
+        let RunningComparison { what, count, responses, .. } = self.running.take().expect("it has not ended before");
         let members = responses.iter().filter(|(_, theirs)| theirs.is_some()).count();
-        core.report(Report::DataCompared { what, members, compactions: count });
+        core.report(NodeReport::DataCompared { what, members, compactions: count });
     }
 
     /// Abandons the comparison, because its ReadIndex timed out or its revision is gone.
@@ -312,15 +312,15 @@ impl CorruptionChecker {
 
 /// The number of other voters with this hash. Only those of this release count, because a difference between
 /// releases is not corruption.
-fn votes_for(core: &Core, running: &Running, hash: u32) -> usize {
+fn votes_for(core: &NodeState, running: &RunningComparison, hash: u32) -> usize {
     let own = running.own();
-    let agrees = |theirs: Theirs| is_comparable(&own, &theirs.1) && theirs.1.hash == hash;
+    let agrees = |theirs: PeerHash| is_comparable(&own, &theirs.1) && theirs.1.hash == hash;
     let of_release = running.responses.iter().filter(|(id, _)| core.voters_of_release.contains(id));
     of_release.filter(|(_, theirs)| theirs.is_some_and(agrees)).count()
 }
 
 /// True if this member may repair itself, because a majority of all voters agrees on another hash.
-fn is_outvoted(core: &Core, running: &Running) -> bool {
+fn is_outvoted(core: &NodeState, running: &RunningComparison) -> bool {
     if core.bugs().follows_alarm {
         return core
             .applier
@@ -337,24 +337,24 @@ fn is_outvoted(core: &Core, running: &Running) -> bool {
     core.policy.self_repair && !is_mixed && has_majority
 }
 
-fn clear_alarms(core: &mut Core) {
+fn clear_alarms(core: &mut NodeState) {
     for alarm in core.applier.alarms().list(kind::CORRUPT) {
-        core.report(Report::ClearingCorruptAlarm);
+        core.report(NodeReport::ClearingCorruptAlarm);
         let request =
             AlarmRequest { action: action::DEACTIVATE, member_id: alarm.member_id, alarm: kind::CORRUPT };
-        core.propose(Operation::Alarm(request), None);
+        core.propose(LogOperation::Alarm(request), None);
     }
 }
 
-fn raise_alarm(core: &mut Core, member_id: u64) {
+fn raise_alarm(core: &mut NodeState, member_id: u64) {
     let alarm = AlarmRequest { action: action::ACTIVATE, member_id, alarm: kind::CORRUPT };
-    core.propose(Operation::Alarm(alarm), None);
+    core.propose(LogOperation::Alarm(alarm), None);
 }
 
 /// The first member whose data differs from the leader's, or is ahead of it. `present` is the leader's revision
 /// and compact revision.
-fn first_other(running: &Running, present: (Revision, Revision)) -> Option<MemberId> {
-    let is_ahead = |(revision, theirs): Theirs| revision > present.0 || theirs.compact_revision > present.1;
+fn first_other(running: &RunningComparison, present: (Revision, Revision)) -> Option<MemberId> {
+    let is_ahead = |(revision, theirs): PeerHash| revision > present.0 || theirs.compact_revision > present.1;
     let is_other = |id| running.others().any(|(other, _)| other == id);
     let mut responses = running.responses.iter();
     responses.find(|(id, theirs)| theirs.is_some_and(is_ahead) || is_other(*id)).map(|(id, _)| *id)
@@ -378,10 +378,10 @@ mod tests {
         HistoryHash { revision: 9, compact_revision, hash }
     }
 
-    fn running(responses: &[Option<Theirs>]) -> Running {
+    fn running(responses: &[Option<PeerHash>]) -> RunningComparison {
         let responses = responses.iter().zip(1..).map(|(theirs, id)| (MemberId(id), *theirs)).collect();
-        Running {
-            what: Compared::Present,
+        RunningComparison {
+            what: ComparedData::Present,
             own: Some(hash(7, 4)),
             earlier: Vec::new(),
             count: 1,

@@ -8,7 +8,7 @@ use etchd_stdx::histogram::Histogram;
 
 /// Counters since the process began. They never decrease.
 #[derive(Clone)]
-pub struct Counters {
+pub struct NodeCounters {
     /// Proposals that this member rejected for a local reason, plus its own proposals that were lost. The shards
     /// count lost client proposals.
     pub proposals_failed: u64,
@@ -59,9 +59,9 @@ pub struct Counters {
     pub apply_times: ApplyTimes,
 }
 
-impl Default for Counters {
-    fn default() -> Counters {
-        Counters {
+impl Default for NodeCounters {
+    fn default() -> NodeCounters {
+        NodeCounters {
             proposals_failed: 0,
             read_indexes_failed: 0,
             slow_read_indexes: 0,
@@ -90,7 +90,7 @@ impl Default for Counters {
     }
 }
 
-impl Counters {
+impl NodeCounters {
     /// Counts the operations of a transaction. etcd's metrics also count its puts and deletes, and Kubernetes
     /// writes only with transactions.
     pub(super) fn add_txn(&mut self, response: &TxnResponse) {

@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use super::core::Core;
-use super::read_index::{ReadIndex, Reader};
-use super::reports::Report;
+use super::core::NodeState;
+use super::read_index::{ReadIndex, ReadIndexRequester};
+use super::reports::NodeReport;
 use etchd_stdx::time::Monotonic;
 
 /// The time between two ReadIndex requests, unless a quarter of the limit is shorter.
@@ -31,14 +31,14 @@ pub(super) struct DataAge {
 
 impl DataAge {
     /// The time of the next request, or that at which the data becomes too stale.
-    pub(crate) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
+    pub(crate) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
         let too_old_at = (self.fresh_at? + core.policy.learner_age_max?, !self.is_too_old);
         let times = [too_old_at, (self.send_at, self.open < OPEN_MAX)];
         times.into_iter().filter(|(at, counts)| *counts && *at < Monotonic(u64::MAX)).map(|(at, _)| at).min()
     }
 
     /// Requests a ReadIndex through `read_index` if one is due, and checks the age against the limit.
-    pub(crate) fn turn(&mut self, core: &mut Core, read_index: Option<&mut ReadIndex>) {
+    pub(crate) fn turn(&mut self, core: &mut NodeState, read_index: Option<&mut ReadIndex>) {
         let Some(limit) = core.policy.learner_age_max else { return };
         let began = *self.began.get_or_insert(core.now);
         let fresh_at = (core.is_serving_learner() && core.is_ready()).then(|| self.fresh_at.unwrap_or(began));
@@ -47,7 +47,7 @@ impl DataAge {
             && self.send_at <= core.now
             && self.open < OPEN_MAX
         {
-            read_index.add(core, Reader::Age(core.now));
+            read_index.add(core, ReadIndexRequester::Age(core.now));
             self.send_at = core.now + INTERVAL.min(limit / 4);
             self.open += 1;
         }
@@ -55,12 +55,12 @@ impl DataAge {
         core.is_view_outdated |= (fresh_at, is_too_old) != (self.fresh_at, self.is_too_old);
         self.fresh_at = fresh_at;
         if std::mem::replace(&mut self.is_too_old, is_too_old) != is_too_old {
-            core.report(Report::DataAge { is_too_old, limit });
+            core.report(NodeReport::DataAge { is_too_old, limit });
         }
     }
 
     /// Handles the end of a request. `requested` is the time at which it was made, if its index is now applied.
-    pub(crate) fn note_response(&mut self, core: &mut Core, requested: Option<Monotonic>) {
+    pub(crate) fn note_response(&mut self, core: &mut NodeState, requested: Option<Monotonic>) {
         self.open -= 1;
         let requested =
             requested.map(|requested| if core.bugs().ages_from_response { core.now } else { requested });

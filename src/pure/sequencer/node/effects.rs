@@ -5,31 +5,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::messages::{FromSequencer, QueryOrigin};
-use super::reports::Report;
+use super::reports::NodeReport;
 use super::view::View;
 use etchd_consensus::peers::{self, CallFailed, PeerQuery, PeerRequest, PeerResponse};
 use etchd_consensus::raft::{HardState, MemberId, Message};
-use etchd_consensus::wal::Writer;
+use etchd_consensus::wal::WalWriter;
 use etchd_state::apply::Applier;
-use etchd_state::checkpoint::Restored;
+use etchd_state::checkpoint::RestoredState;
 use etchd_state::lease::Lease;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 use etchd_store::files::{FileJob, JobToken, StoredFile};
-use etchd_store::mvcc::Retired;
+use etchd_store::mvcc::RetiredMemory;
 
-/// An event that the loop reports with `Node::handle_event`. Requests, messages and disk completions have their
+/// An event that the loop reports with `SequencerNode::handle_event`. Requests, messages and disk completions have their
 /// own methods.
-pub enum Event {
-    /// Another member has responded to an [`Effect::Query`], or the query failed.
+pub enum NodeEvent {
+    /// Another member has responded to an [`NodeEffect::Query`], or the query failed.
     Responded {
         /// The member that was queried.
         member: MemberId,
         /// The component that sent the query.
         requester: QueryOrigin,
         /// The response.
-        response: Result<peers::Reply, CallFailed>,
+        response: Result<peers::PeerReply, CallFailed>,
     },
     /// For each connected peer, the time since which it has been continuously connected.
     Connected(Vec<(MemberId, Monotonic)>),
@@ -51,10 +51,10 @@ pub enum Event {
     /// The leader's snapshot, which ends with this entry, could not be stored, possibly for lack of disk space or
     /// memory.
     SnapshotRejected(LogIndex),
-    /// [`Effect::AcceptSnapshot`] was carried out, and this is the writer of the new WAL.
-    WalReplaced(Box<Writer>),
-    /// [`Effect::InstallSnapshot`] was carried out. `None` if the new state does not fit next to the old one.
-    SnapshotLoaded(Option<Box<Restored>>),
+    /// [`NodeEffect::AcceptSnapshot`] was carried out, and this is the writer of the new WAL.
+    WalReplaced(Box<WalWriter>),
+    /// [`NodeEffect::InstallSnapshot`] was carried out. `None` if the new state does not fit next to the old one.
+    SnapshotLoaded(Option<Box<RestoredState>>),
     /// The scrubber has found a file corrupt, as the text describes. Its job ends as usual.
     FileCorrupt(StoredFile, String),
     /// The scrubber has found a file missing. Its job ends as usual.
@@ -77,32 +77,32 @@ pub enum Event {
 
 /// A command for the event loop, which carries them out in order.
 #[must_use]
-pub enum Effect {
-    /// Run this file job on another thread, and reply with `Node::handle_file_done`.
+pub enum NodeEffect {
+    /// Run this file job on another thread, and reply with `SequencerNode::handle_file_done`.
     File(JobToken, FileJob),
     /// Fetch records from their files on another thread, and run a turn afterwards.
     Fetch(Fetch),
     /// Publish a new view.
     Publish(Box<View>),
     /// Keep this memory until every reader has left the current epoch, and then drop it.
-    Retire(Vec<Retired>),
+    Retire(Vec<RetiredMemory>),
     /// Keep this revoked lease as `Retire` keeps memory. It has many keys, so drop it on another thread.
     RetireLease(Arc<Lease>),
     /// Send a message to another member.
     Send(Message),
-    /// Send the state that `Node::state_for` returns to a member that is too far behind.
+    /// Send the state that `SequencerNode::state_for` returns to a member that is too far behind.
     SendSnapshot(Message),
     /// Make the next start use the received snapshot with this term and vote, replace the WAL, and reply with
-    /// [`Event::WalReplaced`].
+    /// [`NodeEvent::WalReplaced`].
     AcceptSnapshot(HardState),
-    /// Install and load that snapshot, and reply with [`Event::SnapshotLoaded`].
+    /// Install and load that snapshot, and reply with [`NodeEvent::SnapshotLoaded`].
     InstallSnapshot {
         /// True if the old state is still in memory.
         has_old_state: bool,
     },
-    /// Call [`Garbage::free`] on another thread.
-    Free(Box<Garbage>),
-    /// Query another member, and reply with [`Event::Responded`].
+    /// Call [`ReplacedState::free`] on another thread.
+    Free(Box<ReplacedState>),
+    /// Query another member, and reply with [`NodeEvent::Responded`].
     Query {
         /// The member to query.
         member: MemberId,
@@ -111,24 +111,24 @@ pub enum Effect {
         /// The query.
         query: PeerQuery,
     },
-    /// Cancel the queries to the leader, because it has changed. Each still gets its [`Event::Responded`].
+    /// Cancel the queries to the leader, because it has changed. Each still gets its [`NodeEvent::Responded`].
     WithdrawQueries,
-    /// Send a deferred response to another member's request (see `Node::respond_to_member`).
+    /// Send a deferred response to another member's request (see `SequencerNode::respond_to_member`).
     Response(PeerRequest, PeerResponse),
     /// Send these replies to their shards, in this order.
     Replies(Vec<FromSequencer>),
     /// Write a message to the operator's log.
-    Report(Report),
+    Report(NodeReport),
 }
 
 /// A state that a snapshot has replaced.
-pub struct Garbage {
+pub struct ReplacedState {
     pub(super) state: Applier,
     /// The node notices when this is dropped.
     pub(super) token: Arc<()>,
 }
 
-impl Garbage {
+impl ReplacedState {
     /// Frees the state, in time proportional to its keys.
     pub fn free(self) {
         self.state.discard();

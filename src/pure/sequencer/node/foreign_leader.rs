@@ -10,9 +10,9 @@
 
 use std::time::Duration;
 
-use super::core::Core;
+use super::core::NodeState;
 use super::fatal_error::FatalError;
-use super::reports::Report;
+use super::reports::NodeReport;
 use etchd_consensus::raft::{MemberId, MessageKind};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Term;
@@ -28,11 +28,11 @@ const SILENT_ELECTIONS: u32 = 10;
 pub(super) struct ForeignLeader {
     report_at: Monotonic,
     /// `Some` while this member is superseded.
-    silence: Option<Silence>,
+    silence: Option<LeaderSilence>,
 }
 
 /// The time since a leader's last message. It is counted in ticks, so that a pause of this member counts as one.
-struct Silence {
+struct LeaderSilence {
     elections: u32,
     next_tick: Monotonic,
 }
@@ -47,7 +47,7 @@ impl ForeignLeader {
     }
 
     /// Handles a message that Raft has ignored as the sole voter.
-    pub(super) fn ignored(&mut self, core: &mut Core, from: MemberId, kind: MessageKind) {
+    pub(super) fn ignored(&mut self, core: &mut NodeState, from: MemberId, kind: MessageKind) {
         // A member that replays its log, or promotes its first learner, is the sole voter only for a moment.
         if !core.leads() || core.raft.commits_change_after(core.applied) {
             return;
@@ -55,7 +55,7 @@ impl ForeignLeader {
         core.counters.foreign_leader_messages += 1;
         let is_from_leader = !matches!(kind, MessageKind::Vote | MessageKind::PreVote);
         if is_from_leader && !core.policy.is_restored && !core.policy.is_forced {
-            let silence = Silence { elections: 0, next_tick: core.now + core.config.election_timeout };
+            let silence = LeaderSilence { elections: 0, next_tick: core.now + core.config.election_timeout };
             if self.silence.replace(silence).is_none() {
                 core.is_view_outdated = true;
                 self.report_at = core.now;
@@ -63,15 +63,15 @@ impl ForeignLeader {
         }
         if self.report_at <= core.now {
             self.report_at = core.now + REPORT_INTERVAL;
-            core.report(Report::ForeignLeader { peer: from, is_superseded: self.is_superseded() });
+            core.report(NodeReport::ForeignLeader { peer: from, is_superseded: self.is_superseded() });
         }
     }
 
-    pub(super) fn turn(&mut self, core: &mut Core) {
+    pub(super) fn turn(&mut self, core: &mut NodeState) {
         // Before it is ready, the member may be replaying the membership from before the restore.
         if core.policy.is_restored && core.is_ready() && !core.raft.is_sole() {
             core.policy.is_restored = false;
-            core.report(Report::RestoredClusterGrew);
+            core.report(NodeReport::RestoredClusterGrew);
         }
         let Some(silence) = self.silence.as_mut().filter(|silence| silence.next_tick <= core.now) else {
             return;
@@ -81,7 +81,7 @@ impl ForeignLeader {
         if silence.elections == SILENT_ELECTIONS {
             self.silence = None;
             core.is_view_outdated = true;
-            core.report(Report::ForeignLeaderSilent);
+            core.report(NodeReport::ForeignLeaderSilent);
         }
     }
 }
@@ -89,7 +89,7 @@ impl ForeignLeader {
 /// Stops a follower that has reached its leader's term and is still the sole voter. The entry that made the leader
 /// a voter came earlier, so this member has a different one at that index. Raft misses that if both sides have led
 /// a term with the same number.
-pub(super) fn check_history(core: &mut Core) {
+pub(super) fn check_history(core: &mut NodeState) {
     // The entries of term 1 add the first members one by one.
     if !core.leads()
         && core.raft.is_sole()

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use super::core::Core;
+use super::core::NodeState;
 use etchd_stdx::time::Monotonic;
 
 /// The longest wait, from the beginning of the write.
@@ -18,7 +18,7 @@ const UNCOMMITTED_MIN: u64 = 3;
 const PROPOSALS_MAX: usize = 32;
 
 /// The latest time until which the queued proposals wait, or `None` if there are none or they need not wait.
-pub(super) fn waits_until(core: &Core, writing_since: Option<Monotonic>) -> Option<Monotonic> {
+pub(super) fn waits_until(core: &NodeState, writing_since: Option<Monotonic>) -> Option<Monotonic> {
     let began = writing_since?;
     if core.is_alone || !core.leads() {
         return None;

@@ -9,11 +9,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::core::Core;
-use super::effects::Effect;
+use super::core::NodeState;
+use super::effects::NodeEffect;
 use etchd_consensus::peers::{PeerRequest, PeerResponse};
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{CompactionHashWalk, HashKv, HashWalk, HistoryHash, OutOfReach, Store};
 
 /// The number of hashes of compactions that are kept, as in etcd.
@@ -21,12 +21,12 @@ const KEPT: usize = 10;
 
 /// The hashes that are known, and those that were requested.
 #[derive(Default)]
-pub(super) struct Hashes {
+pub(super) struct HashCache {
     /// The hashes of the newest compactions, sorted by revision.
     taken: Arc<Vec<HistoryHash>>,
     taking: Option<CompactionHashWalk>,
     /// The requested hashes. The first one may have begun.
-    requested: VecDeque<(Requester, Revision)>,
+    requested: VecDeque<(HashRequester, Revision)>,
     walk: Option<Box<HashWalk>>,
     /// True from the completion of a requested hash to the end of the cleaner's next pass. Hashing data on disk
     /// can take longer than the comparison interval, so the cleaner could otherwise starve and never free
@@ -38,7 +38,7 @@ pub(super) struct Hashes {
 
 /// The requester of a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Requester {
+pub(super) enum HashRequester {
     /// Another member.
     Member(PeerRequest),
     /// The comparison of the members' data.
@@ -48,12 +48,12 @@ pub(super) enum Requester {
 }
 
 /// A hash, or the reason why the revision can't be read.
-pub(super) type Found = Result<HistoryHash, OutOfReach>;
+pub(super) type HashResult = Result<HistoryHash, OutOfReach>;
 
-impl Hashes {
+impl HashCache {
     /// True if a compaction should be hashed. No member requests the hashes of replayed ones. A hash reads all
     /// records, so with records in files it is computed only if members compare such hashes.
-    pub(super) fn is_wanted_for_compactions(core: &Core) -> bool {
+    pub(super) fn is_wanted_for_compactions(core: &NodeState) -> bool {
         let are_compared = core.policy.corruption_checks.compactions.is_some() || core.is_shadow();
         core.is_ready() && (core.counters.bytes_in_files == 0 || are_compared)
     }
@@ -67,17 +67,17 @@ impl Hashes {
     }
 
     /// Requests the hash of a revision. 0 stands for the current revision.
-    pub(super) fn send_request(&mut self, requester: Requester, revision: Revision) {
+    pub(super) fn send_request(&mut self, requester: HashRequester, revision: Revision) {
         self.requested.push_back((requester, revision));
     }
 
     /// Drops everything that refers to the store, which a snapshot is replacing. This member's own requests
     /// restart with the new store.
-    pub(super) fn begin_install(&mut self, core: &mut Core) {
+    pub(super) fn begin_install(&mut self, core: &mut NodeState) {
         for (requester, revision) in std::mem::take(self).requested {
             match requester {
-                Requester::Member(request) => core.effects.push_back(Effect::Response(request, outdated())),
-                Requester::Comparison | Requester::Shadow => self.send_request(requester, revision),
+                HashRequester::Member(request) => core.effects.push_back(NodeEffect::Response(request, outdated())),
+                HashRequester::Comparison | HashRequester::Shadow => self.send_request(requester, revision),
             }
         }
     }
@@ -95,9 +95,9 @@ impl Hashes {
     }
 
     /// Continues for a slice. Returns a requested hash when it is complete.
-    pub(super) fn step(&mut self, store: &mut Store, work: &mut Work) -> Option<(Requester, Found)> {
+    pub(super) fn step(&mut self, store: &mut Store, work: &mut WorkBudget) -> Option<(HashRequester, HashResult)> {
         if let Some(walk) = &mut self.taking {
-            if let Step::Done(hash) = walk.step(store, work) {
+            if let SliceStep::Done(hash) = walk.step(store, work) {
                 self.had_keys = walk.has_keys();
                 self.taking = None;
                 let taken = Arc::make_mut(&mut self.taken);
@@ -115,12 +115,12 @@ impl Hashes {
         };
         let found = match begun {
             Ok(HashKv::Walk(mut walk)) => match walk.step(&view, work) {
-                Step::Done(hash) => {
+                SliceStep::Done(hash) => {
                     self.had_keys = walk.has_keys();
                     let (revision, compact_revision) = (walk.revision(), walk.compact_revision());
                     Ok(HistoryHash { revision, compact_revision, hash })
                 }
-                Step::More => {
+                SliceStep::More => {
                     self.walk = Some(walk);
                     return None;
                 }
@@ -143,7 +143,7 @@ impl Hashes {
 }
 
 /// The response to another member. `present` is the current revision of this member.
-pub(super) fn response_of(found: Found, present: Revision) -> PeerResponse {
+pub(super) fn response_of(found: HashResult, present: Revision) -> PeerResponse {
     let rejected = |text: &str| PeerResponse::Failed { status: 400, text: text.to_owned() };
     match found {
         Ok(hash) => PeerResponse::HashKv { present, hash },

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 #[cfg(any(test, feature = "testing"))]
-use super::effects::Effect;
+use super::effects::NodeEffect;
 #[cfg(any(test, feature = "testing"))]
 use etchd_consensus::raft::{self, Message, MessageKind};
 
@@ -150,9 +150,9 @@ const RECEIVED_MAX: usize = 16;
 
 #[cfg(any(test, feature = "testing"))]
 impl MessageLog {
-    pub(super) fn note_effect(&mut self, effect: Option<&Effect>) {
+    pub(super) fn note_effect(&mut self, effect: Option<&NodeEffect>) {
         use MessageKind::{AppendResponse, HeartbeatResponse, PreVote, PreVoteResponse, Vote, VoteResponse};
-        if let Some(Effect::Send(message)) = effect
+        if let Some(NodeEffect::Send(message)) = effect
             && self.is_on
             && matches!(
                 message.kind,

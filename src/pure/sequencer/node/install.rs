@@ -7,20 +7,20 @@
 //!
 //! Always true: Raft gets all messages and ticks. Nothing is applied, cleaned or checkpointed, so every view
 //! of the old state shows the same keys.
-//! Not here: the files (`etcd::received`), and the swap itself (`Node::replace_state`).
+//! Not here: the files (`etcd::received`), and the swap itself (`SequencerNode::replace_state`).
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::core::Core;
-use super::effects::{Effect, Garbage};
-use super::reports::Report;
-use super::storage::Storage;
-use super::view::Install;
+use super::core::NodeState;
+use super::effects::{NodeEffect, ReplacedState};
+use super::reports::NodeReport;
+use super::storage::StorageManager;
+use super::view::InstallPhase;
 use etchd_consensus::raft::HardState;
-use etchd_consensus::wal::Writer;
+use etchd_consensus::wal::WalWriter;
 use etchd_state::apply::Applier;
-use etchd_state::checkpoint::Restored;
+use etchd_state::checkpoint::RestoredState;
 use etchd_stdx::time::Monotonic;
 
 /// Neither the shards nor the background thread report when they release a state, so that is polled.
@@ -30,8 +30,8 @@ const ORPHANS_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The progress of an install, and the states that installs have replaced.
 #[derive(Default)]
-pub(super) struct Installer {
-    stage: Option<Stage>,
+pub(super) struct InstallProgress {
+    stage: Option<InstallStage>,
     /// The number of stores that were replaced.
     generation: u32,
     has_no_data: bool,
@@ -41,7 +41,7 @@ pub(super) struct Installer {
     freeing: Option<Weak<()>>,
 }
 
-enum Stage {
+enum InstallStage {
     /// Waits until no write, file job or partly applied entry uses the old files.
     Draining(HardState),
     ReplacingWal,
@@ -49,34 +49,34 @@ enum Stage {
     /// Waits until the old state's memory is free. The deadline is set once only its orphaned segments remain.
     Releasing(Option<Monotonic>),
     /// Waits until Raft knows that the snapshot is durable.
-    Loaded(Box<Restored>),
+    Loaded(Box<RestoredState>),
 }
 
-impl Installer {
+impl InstallProgress {
     /// Begins to install the snapshot that Raft has accepted with this hard state.
-    pub(super) fn begin(&mut self, core: &mut Core, hard_state: HardState) {
+    pub(super) fn begin(&mut self, core: &mut NodeState, hard_state: HardState) {
         assert!(self.stage.is_none(), "further snapshots are rejected during an install");
-        self.stage = Some(Stage::Draining(hard_state));
+        self.stage = Some(InstallStage::Draining(hard_state));
         core.is_view_outdated = true;
     }
 
     /// The store's generation and the progress of the install, for views.
-    pub(super) fn shown(&self) -> (u32, Install) {
+    pub(super) fn shown(&self) -> (u32, InstallPhase) {
         let install = match self.stage {
-            None => Install::None,
-            Some(_) if self.has_no_data => Install::NoData,
-            Some(_) => Install::OldData,
+            None => InstallPhase::None,
+            Some(_) if self.has_no_data => InstallPhase::NoData,
+            Some(_) => InstallPhase::OldData,
         };
         (self.generation, install)
     }
 
     /// True while completing file jobs still belong to the old WAL or checkpoint.
     pub(super) fn is_draining(&self) -> bool {
-        matches!(self.stage, Some(Stage::Draining(_)))
+        matches!(self.stage, Some(InstallStage::Draining(_)))
     }
 
-    pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
-        let polls = self.is_freeing() || matches!(self.stage, Some(Stage::Releasing(_)));
+    pub(super) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
+        let polls = self.is_freeing() || matches!(self.stage, Some(InstallStage::Releasing(_)));
         polls.then(|| core.now + POLL_INTERVAL)
     }
 
@@ -84,24 +84,24 @@ impl Installer {
         !self.replaced.is_empty() || self.freeing.is_some()
     }
 
-    pub(super) fn wal_replaced(&mut self, core: &mut Core, storage: &mut Storage, writer: Writer) {
+    pub(super) fn wal_replaced(&mut self, core: &mut NodeState, storage: &mut StorageManager, writer: WalWriter) {
         storage.wal_replaced(core, writer);
         self.load(core);
     }
 
-    fn load(&mut self, core: &mut Core) {
-        self.stage = Some(Stage::Loading);
-        core.effects.push_back(Effect::InstallSnapshot { has_old_state: !self.has_no_data });
+    fn load(&mut self, core: &mut NodeState) {
+        self.stage = Some(InstallStage::Loading);
+        core.effects.push_back(NodeEffect::InstallSnapshot { has_old_state: !self.has_no_data });
     }
 
     /// Takes the new state, or drops the old one if the new one did not fit next to it.
-    pub(super) fn loaded(&mut self, core: &mut Core, storage: &mut Storage, state: Option<Box<Restored>>) {
+    pub(super) fn loaded(&mut self, core: &mut NodeState, storage: &mut StorageManager, state: Option<Box<RestoredState>>) {
         if let Some(state) = state {
-            self.stage = Some(Stage::Loaded(state));
+            self.stage = Some(InstallStage::Loaded(state));
             return;
         }
         assert!(!self.has_no_data, "nothing else is in the way");
-        core.report(Report::DroppingOldState);
+        core.report(NodeReport::DroppingOldState);
         let mut replicated = core.applier.replicated();
         // Only the permission check of a keepalive needs the keys of leases.
         if !replicated.auth.is_enabled() {
@@ -111,11 +111,11 @@ impl Installer {
         storage.memory.store_replaced(core);
         self.retire(core, old);
         self.has_no_data = true;
-        self.stage = Some(Stage::Releasing(None));
+        self.stage = Some(InstallStage::Releasing(None));
     }
 
     /// Keeps a state that was replaced until its last view is gone.
-    pub(super) fn retire(&mut self, core: &mut Core, old: Applier) {
+    pub(super) fn retire(&mut self, core: &mut NodeState, old: Applier) {
         self.generation += 1;
         self.replaced.push(old);
         core.is_view_outdated = true;
@@ -123,19 +123,19 @@ impl Installer {
 
     /// Advances the install. Returns the new state once it has to replace the current one.
     #[inline]
-    pub(super) fn turn(&mut self, core: &mut Core, storage: &Storage) -> Option<Box<Restored>> {
+    pub(super) fn turn(&mut self, core: &mut NodeState, storage: &StorageManager) -> Option<Box<RestoredState>> {
         if self.is_freeing() {
             self.free_replaced(core);
         }
         let is_freeing = self.is_freeing();
         match self.stage.as_mut()? {
-            Stage::Draining(hard_state) => {
+            InstallStage::Draining(hard_state) => {
                 if core.file_jobs == 0 && storage.log.writing_since().is_none() && !core.applier.is_busy() {
-                    core.effects.push_back(Effect::AcceptSnapshot(*hard_state));
-                    self.stage = Some(Stage::ReplacingWal);
+                    core.effects.push_back(NodeEffect::AcceptSnapshot(*hard_state));
+                    self.stage = Some(InstallStage::ReplacingWal);
                 }
             }
-            Stage::Releasing(until) if !is_freeing => {
+            InstallStage::Releasing(until) if !is_freeing => {
                 let orphans = core.applier.store().orphans();
                 let are_few = storage.permanent_memory().is_none_or(|memory| {
                     orphans.bytes(false) + orphans.bytes(true) <= memory.orphans_beside_load()
@@ -144,27 +144,27 @@ impl Installer {
                     self.load(core);
                 }
             }
-            Stage::Loaded(state) if state.applied.1 <= core.raft.persisted() => {
-                let Some(Stage::Loaded(state)) = self.stage.take() else {
+            InstallStage::Loaded(state) if state.applied.1 <= core.raft.persisted() => {
+                let Some(InstallStage::Loaded(state)) = self.stage.take() else {
                     unreachable!("it was just matched")
                 };
                 self.has_no_data = false;
                 return Some(state);
             }
-            Stage::ReplacingWal | Stage::Loading | Stage::Releasing(_) | Stage::Loaded(_) => {}
+            InstallStage::ReplacingWal | InstallStage::Loading | InstallStage::Releasing(_) | InstallStage::Loaded(_) => {}
         }
         None
     }
 
     #[cold]
-    fn free_replaced(&mut self, core: &mut Core) {
+    fn free_replaced(&mut self, core: &mut NodeState) {
         self.freeing.take_if(|freeing| freeing.strong_count() == 0);
         if self.freeing.is_none()
             && let Some(unused) = self.replaced.iter_mut().position(|old| !old.store_mut().has_views())
         {
             let token = Arc::new(());
             self.freeing = Some(Arc::downgrade(&token));
-            core.effects.push_back(Effect::Free(Box::new(Garbage {
+            core.effects.push_back(NodeEffect::Free(Box::new(ReplacedState {
                 state: self.replaced.swap_remove(unused),
                 token,
             })));

@@ -9,22 +9,22 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::core::Core;
-use super::effects::Effect;
-use super::leases::Leases;
-use super::membership::Membership;
-use super::messages::{QueryOrigin, Recipient, Rejection, Reply, Ticket};
+use super::core::NodeState;
+use super::effects::NodeEffect;
+use super::leases::LeaseExpiry;
+use super::membership::MembershipChanges;
+use super::messages::{QueryOrigin, ReplyRecipient, RequestRejection, SequencerReply, Ticket};
 use super::pending_revokes::PendingRevokes;
-use super::read_index::{ReadIndex, Reader};
-use super::requests::Waiter;
+use super::read_index::{ReadIndex, ReadIndexRequester};
+use super::requests::RequestWaiter;
 use etchd_consensus::peers::{self, CallFailed, LeaseLeft, PeerQuery, PeerResponse};
-use etchd_state::api::requests::{LeaseCheckpoint, Operation};
+use etchd_state::api::requests::{LeaseCheckpoint, LogOperation};
 use etchd_state::api::status;
-use etchd_state::lease::Renewal;
+use etchd_state::lease::RenewalResult;
 use etchd_stdx::limits::slice::LEASE_LIST_UNITS;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LeaseId, LogIndex};
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 
 /// How long another member's lease query waits for the leader to apply what is committed, as in etcd. After that
 /// it is rejected and retried, so that it does not block the responses queued behind it.
@@ -37,17 +37,17 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// first confirm its leadership.
 #[derive(Default)]
 pub(super) struct LeaderQueries {
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<PendingLeaderQuery>,
     /// Client queries in flight to the leader, by number. The first one times out first.
-    requested: BTreeMap<u64, Waiting>,
+    requested: BTreeMap<u64, PendingLeaderQuery>,
     /// The number of queries received so far.
     count: u64,
     revokes: PendingRevokes,
 }
 
-struct Waiting {
+struct PendingLeaderQuery {
     number: u64,
-    recipient: Recipient,
+    recipient: ReplyRecipient,
     query: PeerQuery,
     came: Monotonic,
     /// The commit index when the query arrived. Once it is applied, this member knows all leases that were granted
@@ -62,13 +62,13 @@ struct Waiting {
 }
 
 /// The components that a leader needs to serve queries.
-struct Leader<'a> {
-    leases: &'a mut Leases,
+struct LeaderServices<'a> {
+    leases: &'a mut LeaseExpiry,
     reads: &'a mut ReadIndex,
-    membership: &'a mut Membership,
+    membership: &'a mut MembershipChanges,
     revokes: &'a mut PendingRevokes,
     /// The remaining work budget for listing lease keys.
-    listing: Work,
+    listing: WorkBudget,
 }
 
 impl LeaderQueries {
@@ -78,14 +78,14 @@ impl LeaderQueries {
     }
 
     /// Cancels the queries to the previous leader, so that they are retried with the next one.
-    pub(super) fn leader_changed(&self, core: &mut Core) {
+    pub(super) fn leader_changed(&self, core: &mut NodeState) {
         if !self.requested.is_empty() {
-            core.effects.push_back(Effect::WithdrawQueries);
+            core.effects.push_back(NodeEffect::WithdrawQueries);
         }
     }
 
     /// Fails all queries.
-    pub(super) fn give_up_all(&mut self, core: &mut Core) {
+    pub(super) fn give_up_all(&mut self, core: &mut NodeState) {
         let requested = std::mem::take(&mut self.requested).into_values();
         self.waiting.drain(..).chain(requested).for_each(|waiting| give_up(core, &waiting));
     }
@@ -93,18 +93,18 @@ impl LeaderQueries {
     /// Marks the queries whose clients have gone.
     pub(super) fn abandon(&mut self, is_gone: impl Fn(Ticket) -> bool) {
         for waiting in self.waiting.iter_mut().chain(self.requested.values_mut()) {
-            waiting.is_abandoned |= matches!(waiting.recipient, Recipient::Client(ticket) if is_gone(ticket));
+            waiting.is_abandoned |= matches!(waiting.recipient, ReplyRecipient::Client(ticket) if is_gone(ticket));
         }
     }
 
     /// Serves the query if this member can. Otherwise queues it until the leader has responded.
     pub(super) fn send_request(
         &mut self,
-        core: &mut Core,
-        leases: &mut Leases,
+        core: &mut NodeState,
+        leases: &mut LeaseExpiry,
         reads: &mut ReadIndex,
-        membership: &mut Membership,
-        recipient: Recipient,
+        membership: &mut MembershipChanges,
+        recipient: ReplyRecipient,
         query: PeerQuery,
     ) {
         if matches!(query, PeerQuery::RenewLease(_)) && core.leads() {
@@ -112,12 +112,12 @@ impl LeaderQueries {
         }
         // Keys are listed only in turns, where earlier queries go first.
         let mut leader =
-            Leader { leases, reads, membership, revokes: &mut self.revokes, listing: Work::new(0) };
+            LeaderServices { leases, reads, membership, revokes: &mut self.revokes, listing: WorkBudget::new(0) };
         let (came, committed, until) = (core.now, core.raft.committed(), core.now + core.request_timeout());
         self.count += 1;
         let (number, send_at) = (self.count, came);
         let waiting =
-            Waiting { number, recipient, query, came, committed, until, send_at, is_abandoned: false };
+            PendingLeaderQuery { number, recipient, query, came, committed, until, send_at, is_abandoned: false };
         if !leader.respond(core, &waiting) {
             self.waiting.push_back(waiting);
         }
@@ -127,10 +127,10 @@ impl LeaderQueries {
     /// must follow at once.
     pub(super) fn turn(
         &mut self,
-        core: &mut Core,
-        leases: &mut Leases,
+        core: &mut NodeState,
+        leases: &mut LeaseExpiry,
         reads: &mut ReadIndex,
-        membership: &mut Membership,
+        membership: &mut MembershipChanges,
     ) -> bool {
         while let Some(late) = self.requested.first_entry().filter(|first| first.get().until <= core.now) {
             give_up(core, &late.remove());
@@ -138,8 +138,8 @@ impl LeaderQueries {
         if self.waiting.is_empty() {
             return false;
         }
-        let listing = Work::new(LEASE_LIST_UNITS);
-        let mut leader = Leader { leases, reads, membership, revokes: &mut self.revokes, listing };
+        let listing = WorkBudget::new(LEASE_LIST_UNITS);
+        let mut leader = LeaderServices { leases, reads, membership, revokes: &mut self.revokes, listing };
         let other = core.leader().filter(|found| *found != core.own_id());
         for mut waiting in std::mem::take(&mut self.waiting) {
             if leader.respond(core, &waiting) {
@@ -149,7 +149,7 @@ impl LeaderQueries {
             let leads = leader.leases.deadlines.is_some() && core.leads();
             let is_slow = core.applied < waiting.committed
                 && core.now.since(waiting.came) >= Duration::from_millis(APPLY_WAIT_MILLISECONDS);
-            let is_sent_away = matches!(waiting.recipient, Recipient::Member(_)) && (!leads || is_slow);
+            let is_sent_away = matches!(waiting.recipient, ReplyRecipient::Member(_)) && (!leads || is_slow);
             if waiting.until <= core.now || is_sent_away {
                 give_up(core, &waiting);
                 continue;
@@ -158,7 +158,7 @@ impl LeaderQueries {
                 waiting.send_at = core.now + RETRY_INTERVAL;
                 if let Some(member) = other {
                     let (requester, query) = (QueryOrigin::Client(waiting.number), waiting.query.clone());
-                    core.effects.push_back(Effect::Query { member, requester, query });
+                    core.effects.push_back(NodeEffect::Query { member, requester, query });
                     self.requested.insert(waiting.number, waiting);
                     continue;
                 }
@@ -171,43 +171,43 @@ impl LeaderQueries {
     /// Handles the leader's response to a client's query, or the query's failure.
     pub(super) fn handle_response(
         &mut self,
-        core: &mut Core,
+        core: &mut NodeState,
         reads: &mut ReadIndex,
         number: u64,
-        response: Result<peers::Reply, CallFailed>,
+        response: Result<peers::PeerReply, CallFailed>,
     ) {
         // The query may have timed out.
         let Some(requested) = self.requested.remove(&number) else { return };
-        let Recipient::Client(ticket) = requested.recipient else {
+        let ReplyRecipient::Client(ticket) = requested.recipient else {
             unreachable!("other members are sent away")
         };
         let Some(reply) = response.ok().and_then(|response| reply_of(&requested.query, &response)) else {
             if requested.is_abandoned {
                 return give_up(core, &requested);
             }
-            return self.waiting.push_back(Waiting { send_at: core.now + RETRY_INTERVAL, ..requested });
+            return self.waiting.push_back(PendingLeaderQuery { send_at: core.now + RETRY_INTERVAL, ..requested });
         };
-        if matches!(reply, Reply::Renewed(0)) {
+        if matches!(reply, SequencerReply::Renewed(0)) {
             // The responses to earlier renewals may still be in flight. They must not report the lease as
             // alive after this one has reported its end.
             let earlier = self.requested.range(..number).filter(|(_, other)| other.query == requested.query);
             for number in earlier.map(|(number, _)| *number).collect::<Vec<_>>() {
                 let earlier = self.requested.remove(&number).expect("it was just listed");
-                notify(core, earlier.recipient, &earlier.query, Reply::Renewed(0));
+                notify(core, earlier.recipient, &earlier.query, SequencerReply::Renewed(0));
             }
         }
         match reply {
             // The response includes the member list, and this member may not have applied the change yet.
-            Reply::Done => reads.add(core, Reader::Client(ticket)),
+            SequencerReply::Done => reads.add(core, ReadIndexRequester::Client(ticket)),
             reply => core.reply(ticket, reply),
         }
     }
 }
 
-impl Leader<'_> {
+impl LeaderServices<'_> {
     /// Serves the query. Returns false if this member cannot, or not yet.
-    fn respond(&mut self, core: &mut Core, waiting: &Waiting) -> bool {
-        let Waiting { recipient, query, came, committed, .. } = waiting;
+    fn respond(&mut self, core: &mut NodeState, waiting: &PendingLeaderQuery) -> bool {
+        let PendingLeaderQuery { recipient, query, came, committed, .. } = waiting;
         let Some(deadlines) = self.leases.deadlines.as_mut() else { return false };
         let knows_enough = core.applied >= *committed
             || matches!(query, PeerQuery::RenewLease(id) if core.applier.leases().get(*id).is_some()
@@ -226,25 +226,25 @@ impl Leader<'_> {
                 return false;
             }
             PeerQuery::RenewLease(id) => match (deadlines.renew(*id, core.lease_time()), recipient) {
-                (Renewal::Renewed(ttl), _) => {
+                (RenewalResult::Renewed(ttl), _) => {
                     core.counters.leases_renewed += 1;
                     if self.leases.is_time_noted(core, *id) {
                         // The next leader must not use the remaining TTL that was checkpointed in the log, so the
                         // response waits until that checkpoint is cleared.
                         let cleared = LeaseCheckpoint { id: *id, remaining_ttl: 0 };
-                        let waiter = Waiter::KeepAlive(*recipient, *id, core.raft.term());
-                        core.propose(Operation::LeaseCheckpoint(vec![cleared]), Some(waiter));
+                        let waiter = RequestWaiter::KeepAlive(*recipient, *id, core.raft.term());
+                        core.propose(LogOperation::LeaseCheckpoint(vec![cleared]), Some(waiter));
                         return true;
                     }
-                    Reply::Renewed(ttl)
+                    SequencerReply::Renewed(ttl)
                 }
-                (Renewal::Unknown, _) => Reply::Renewed(0),
-                (Renewal::Expiring, Recipient::Client(ticket)) => {
+                (RenewalResult::Unknown, _) => SequencerReply::Renewed(0),
+                (RenewalResult::Expiring, ReplyRecipient::Client(ticket)) => {
                     self.leases.wait_for_revoke(*ticket, *id);
                     return true;
                 }
                 // The other member retries until the lease is revoked.
-                (Renewal::Expiring, Recipient::Member(_)) => Reply::Rejected(Rejection::NotLeader),
+                (RenewalResult::Expiring, ReplyRecipient::Member(_)) => SequencerReply::Rejected(RequestRejection::NotLeader),
             },
             PeerQuery::LeaseTimeToLive { with_keys: true, .. } if self.listing.is_spent() => return false,
             PeerQuery::LeaseTimeToLive { lease, with_keys } => {
@@ -252,15 +252,15 @@ impl Leader<'_> {
                 // therefore reports less than the full TTL.
                 let left = deadlines.remaining_seconds(*lease, core.lease_time() + Duration::from_nanos(1));
                 let found = left.zip(core.applier.leases().get(*lease));
-                Reply::Remaining(found.map(|(ttl_seconds, lease)| LeaseLeft {
+                SequencerReply::Remaining(found.map(|(ttl_seconds, lease)| LeaseLeft {
                     ttl_seconds,
                     granted_ttl_seconds: lease.ttl,
                     keys: lease.keys.iter().take_while(|_| *with_keys).map(|(key, _)| key.clone()).collect(),
                 }))
             }
             PeerQuery::Promote { member, .. } => {
-                let Recipient::Client(ticket) = recipient else { unreachable!("a member has its own way") };
-                self.membership.promote(core, *member, Waiter::Client(*ticket));
+                let ReplyRecipient::Client(ticket) = recipient else { unreachable!("a member has its own way") };
+                self.membership.promote(core, *member, RequestWaiter::Client(*ticket));
                 return true;
             }
             _ => unreachable!("nothing else is asked in a client's name"),
@@ -271,32 +271,32 @@ impl Leader<'_> {
     }
 }
 
-fn give_up(core: &mut Core, waiting: &Waiting) {
-    let rejection = if core.has_leader() { core.late_rejection() } else { Rejection::NoLeader };
-    notify(core, waiting.recipient, &waiting.query, Reply::Rejected(rejection));
+fn give_up(core: &mut NodeState, waiting: &PendingLeaderQuery) {
+    let rejection = if core.has_leader() { core.late_rejection() } else { RequestRejection::NoLeader };
+    notify(core, waiting.recipient, &waiting.query, SequencerReply::Rejected(rejection));
 }
 
 /// Sends a reply to a client or to another member.
-pub(super) fn notify(core: &mut Core, recipient: Recipient, query: &PeerQuery, reply: Reply) {
+pub(super) fn notify(core: &mut NodeState, recipient: ReplyRecipient, query: &PeerQuery, reply: SequencerReply) {
     match recipient {
-        Recipient::Client(ticket) => core.reply(ticket, reply),
-        Recipient::Member(request) => {
+        ReplyRecipient::Client(ticket) => core.reply(ticket, reply),
+        ReplyRecipient::Member(request) => {
             let response = peer_response_of(query, reply);
-            core.effects.push_back(Effect::Response(request, response));
+            core.effects.push_back(NodeEffect::Response(request, response));
         }
     }
 }
 
 /// Converts a reply for a client to the response for another member.
-fn peer_response_of(query: &PeerQuery, reply: Reply) -> PeerResponse {
+fn peer_response_of(query: &PeerQuery, reply: SequencerReply) -> PeerResponse {
     match (query, reply) {
-        (_, Reply::Renewed(0) | Reply::Remaining(None)) => {
+        (_, SequencerReply::Renewed(0) | SequencerReply::Remaining(None)) => {
             PeerResponse::Failed { status: 404, text: "lease not found".to_owned() }
         }
-        (PeerQuery::RenewLease(lease), Reply::Renewed(ttl_seconds)) => {
+        (PeerQuery::RenewLease(lease), SequencerReply::Renewed(ttl_seconds)) => {
             PeerResponse::LeaseRenewed { lease: *lease, ttl_seconds }
         }
-        (PeerQuery::LeaseTimeToLive { lease, .. }, Reply::Remaining(Some(left))) => {
+        (PeerQuery::LeaseTimeToLive { lease, .. }, SequencerReply::Remaining(Some(left))) => {
             let LeaseLeft { ttl_seconds, granted_ttl_seconds, keys } = left;
             PeerResponse::LeaseTimeToLive { lease: *lease, ttl_seconds, granted_ttl_seconds, keys }
         }
@@ -305,13 +305,13 @@ fn peer_response_of(query: &PeerQuery, reply: Reply) -> PeerResponse {
 }
 
 /// Responds to a keepalive once the lease's checkpointed TTL has been cleared.
-pub(super) fn renewed(core: &mut Core, recipient: Recipient, lease: LeaseId) {
+pub(super) fn renewed(core: &mut NodeState, recipient: ReplyRecipient, lease: LeaseId) {
     let ttl = core.applier.leases().get(lease).map_or(0, |lease| lease.ttl);
-    notify(core, recipient, &PeerQuery::RenewLease(lease), Reply::Renewed(ttl));
+    notify(core, recipient, &PeerQuery::RenewLease(lease), SequencerReply::Renewed(ttl));
 }
 
 /// Responds to a query that any member can serve.
-pub(super) fn immediate_response(core: &Core, query: &PeerQuery) -> PeerResponse {
+pub(super) fn immediate_response(core: &NodeState, query: &PeerQuery) -> PeerResponse {
     match query {
         PeerQuery::Members => PeerResponse::Members(core.members().to_vec()),
         PeerQuery::Versions => {
@@ -325,24 +325,24 @@ pub(super) fn immediate_response(core: &Core, query: &PeerQuery) -> PeerResponse
 }
 
 /// Converts the leader's response to the reply for the client; `None` if the query must be retried.
-fn reply_of(query: &PeerQuery, response: &peers::Reply) -> Option<Reply> {
+fn reply_of(query: &PeerQuery, response: &peers::PeerReply) -> Option<SequencerReply> {
     let is_about = |text: &[u8]| response.body.windows(text.len()).any(|part| part == text);
     Some(match (query, response.status) {
-        (PeerQuery::Promote { .. }, 200) => Reply::Done,
-        (PeerQuery::Promote { .. }, 404) => Reply::Rejected(Rejection::MemberNotFound),
+        (PeerQuery::Promote { .. }, 200) => SequencerReply::Done,
+        (PeerQuery::Promote { .. }, 404) => SequencerReply::Rejected(RequestRejection::MemberNotFound),
         (PeerQuery::Promote { .. }, 412) if is_about(b"in sync") => {
-            Reply::Rejected(Rejection::LearnerNotReady)
+            SequencerReply::Rejected(RequestRejection::LearnerNotReady)
         }
         (PeerQuery::Promote { .. }, 412) if is_about(b"not enough") => {
-            Reply::Rejected(Rejection::NotEnoughStarted)
+            SequencerReply::Rejected(RequestRejection::NotEnoughStarted)
         }
-        (PeerQuery::Promote { .. }, 412) => Reply::Rejected(Rejection::NotLearner),
-        (PeerQuery::RenewLease(_), 200) => Reply::Renewed(response.renewed_seconds()?),
-        (PeerQuery::RenewLease(_), 404) => Reply::Renewed(0),
+        (PeerQuery::Promote { .. }, 412) => SequencerReply::Rejected(RequestRejection::NotLearner),
+        (PeerQuery::RenewLease(_), 200) => SequencerReply::Renewed(response.renewed_seconds()?),
+        (PeerQuery::RenewLease(_), 404) => SequencerReply::Renewed(0),
         // The response contains the keys, because this member may not know the lease yet, or may have different
         // keys for it.
-        (_, 200) => Reply::Remaining(Some(response.lease()?)),
-        (_, 404) => Reply::Remaining(None),
+        (_, 200) => SequencerReply::Remaining(Some(response.lease()?)),
+        (_, 404) => SequencerReply::Remaining(None),
         _ => return None,
     })
 }

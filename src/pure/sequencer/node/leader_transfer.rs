@@ -6,10 +6,10 @@
 
 use std::collections::VecDeque;
 
-use super::core::{Core, Stop};
-use super::messages::{Rejection, Reply, Ticket};
-use super::reports::{Report, TransferReason};
-use etchd_consensus::raft::{Follower, MemberId, Message, MessageRejected, TransferRejected};
+use super::core::{NodeState, StopState};
+use super::messages::{RequestRejection, SequencerReply, Ticket};
+use super::reports::{NodeReport, TransferReason};
+use etchd_consensus::raft::{FollowerContact, MemberId, Message, MessageRejected, TransferRejected};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
@@ -31,7 +31,7 @@ pub(super) struct LeaderTransfer {
     /// When the current leader became known.
     leader_since: Option<Monotonic>,
     /// The attempts since then.
-    attempts: Option<Attempts>,
+    attempts: Option<TransferAttempts>,
     /// The commit index at each tick within `LAG_MAX`, the newest first.
     committed: VecDeque<LogIndex>,
     /// The leader's request to campaign that this member could not act on yet, and when it expires.
@@ -46,7 +46,7 @@ struct MoveLeader {
 
 /// Transfer attempts. All of them have failed, except that the last may be in progress.
 #[derive(Clone, Copy)]
-struct Attempts {
+struct TransferAttempts {
     count: u32,
     last_at: Monotonic,
     last_to: MemberId,
@@ -61,29 +61,29 @@ impl LeaderTransfer {
 
     /// Transfers leadership to the best successor. Does nothing if this member does not lead, is already
     /// transferring, or has no successor.
-    pub(super) fn begin(&mut self, core: &mut Core, reason: TransferReason) {
+    pub(super) fn begin(&mut self, core: &mut NodeState, reason: TransferReason) {
         if !core.raft.is_between_leaders()
             && let Some(to) = self.successor(core, reason)
         {
             let count = self.attempts.map_or(1, |attempts| attempts.count + 1);
             let lags = core.raft.match_index(to).as_ref() < self.committed.get(1);
             let needs_more_time = reason == TransferReason::Reluctance && lags;
-            self.attempts = Some(Attempts { count, last_at: core.now, last_to: to, needs_more_time });
+            self.attempts = Some(TransferAttempts { count, last_at: core.now, last_to: to, needs_more_time });
             transfer(core, to, reason).expect("it leads, and the other one votes");
         }
     }
 
     /// Chooses among the reachable voters. Writes wait until the successor has the whole log, so it matters most
     /// that it responds and keeps up.
-    fn successor(&self, core: &Core, reason: TransferReason) -> Option<MemberId> {
-        let has = |voter: &Follower, index: Option<&LogIndex>| {
+    fn successor(&self, core: &NodeState, reason: TransferReason) -> Option<MemberId> {
+        let has = |voter: &FollowerContact, index: Option<&LogIndex>| {
             voter.is_responsive && index.is_none_or(|index| voter.matched >= *index)
         };
-        let keeps_up = |voter: &Follower| has(voter, self.committed.get(1));
+        let keeps_up = |voter: &FollowerContact| has(voter, self.committed.get(1));
         // Under steady writes a distant voter always lags, but it catches up before the transfer times out.
-        let can_catch_up = |voter: &Follower| has(voter, self.committed.back());
-        let is_willing = |voter: &Follower| !self.avoiders.contains(&voter.id);
-        let is_better = |voter: &Follower| match reason {
+        let can_catch_up = |voter: &FollowerContact| has(voter, self.committed.back());
+        let is_willing = |voter: &FollowerContact| !self.avoiders.contains(&voter.id);
+        let is_better = |voter: &FollowerContact| match reason {
             TransferReason::Reluctance => can_catch_up(voter) && is_willing(voter),
             // The others may be short of memory, too.
             TransferReason::Memory { has_space } => {
@@ -91,7 +91,7 @@ impl LeaderTransfer {
             }
             _ => true,
         };
-        let rank = |voter: &Follower| {
+        let rank = |voter: &FollowerContact| {
             let is_untried = self.attempts.is_none_or(|attempts| attempts.last_to != voter.id);
             (
                 keeps_up(voter),
@@ -109,7 +109,7 @@ impl LeaderTransfer {
 
     /// Transfers leadership if the disk is stuck, if memory `is_exhausted`, or if this member avoids leading. Call
     /// it after each Raft tick.
-    pub(super) fn tick(&mut self, core: &mut Core, is_exhausted: bool) {
+    pub(super) fn tick(&mut self, core: &mut NodeState, is_exhausted: bool) {
         // If writes resumed before the successor's vote requests arrived, it would depose this leader and then
         // lose.
         if let Some(attempts) = self.attempts.as_mut().filter(|attempts| attempts.needs_more_time) {
@@ -133,7 +133,7 @@ impl LeaderTransfer {
     ///
     /// # Errors
     /// Raft has not accepted the message, or not yet.
-    pub(super) fn take_over(&mut self, core: &mut Core, message: Message) -> Result<(), MessageRejected> {
+    pub(super) fn take_over(&mut self, core: &mut NodeState, message: Message) -> Result<(), MessageRejected> {
         let taken = core.raft.handle_message(message.from, message.clone());
         let until = core.now + core.config.election_timeout / 2;
         self.take_over = (taken == Err(MessageRejected::NotReady)).then_some((message, until));
@@ -141,7 +141,7 @@ impl LeaderTransfer {
     }
 
     /// Retries the request that [`LeaderTransfer::take_over`] has kept.
-    pub(super) fn retry_take_over(&mut self, core: &mut Core) {
+    pub(super) fn retry_take_over(&mut self, core: &mut NodeState) {
         self.take_over.take_if(|(message, until)| {
             *until <= core.now
                 || core.raft.handle_message(message.from, message.clone()) != Err(MessageRejected::NotReady)
@@ -150,33 +150,33 @@ impl LeaderTransfer {
 
     /// A leader that avoids leading waits at first, because the previous one may be stopping. A failed attempt
     /// blocks all writes for an election timeout, so attempts back off exponentially.
-    fn has_led_long_enough(&self, core: &Core) -> bool {
+    fn has_led_long_enough(&self, core: &NodeState) -> bool {
         let (since, doublings) = match self.attempts {
-            Some(Attempts { count, last_at, .. }) => (Some(last_at), count.min(DOUBLINGS_MAX)),
+            Some(TransferAttempts { count, last_at, .. }) => (Some(last_at), count.min(DOUBLINGS_MAX)),
             None => (self.leader_since, 0),
         };
         since.is_some_and(|since| core.now.since(since) >= core.config.election_timeout * (1 << doublings))
     }
 
     /// Transfers leadership to the member that an operator has named. Calls may overlap, and the last one wins.
-    pub(super) fn move_leader(&mut self, core: &mut Core, ticket: Ticket, to: MemberId) {
+    pub(super) fn move_leader(&mut self, core: &mut NodeState, ticket: Ticket, to: MemberId) {
         if core.bugs().forgets_move_leader {
             self.calls.clear();
         }
         match transfer(core, to, TransferReason::Operator) {
             Ok(()) => self.calls.push(MoveLeader { ticket, to, until: core.now + core.request_timeout() }),
-            Err(TransferRejected::NotLeader(_)) => core.reject(ticket, Rejection::NotLeader),
-            Err(TransferRejected::NoSuchVoter) => core.reject(ticket, Rejection::BadTransferee),
+            Err(TransferRejected::NotLeader(_)) => core.reject(ticket, RequestRejection::NotLeader),
+            Err(TransferRejected::NoSuchVoter) => core.reject(ticket, RequestRejection::BadTransferee),
         }
     }
 
     /// Completes the calls whose target now leads, and fails those with a deadline up to `until`. A stopping
     /// member does not wait for calls that another one has superseded.
-    pub(super) fn end_calls(&mut self, core: &mut Core, until: Monotonic) {
-        let is_over = core.stop != Stop::No && core.has_leader() && !core.leads();
+    pub(super) fn end_calls(&mut self, core: &mut NodeState, until: Monotonic) {
+        let is_over = core.stop != StopState::No && core.has_leader() && !core.leads();
         self.calls.retain(|call| {
             match core.leader() == Some(call.to) {
-                true => core.reply(call.ticket, Reply::Done),
+                true => core.reply(call.ticket, SequencerReply::Done),
                 false if is_over || call.until <= until => core.reject(call.ticket, core.late_rejection()),
                 false => return true,
             }
@@ -191,13 +191,13 @@ impl LeaderTransfer {
     }
 
     /// Starts a transfer at shutdown, so that clients need not wait for an election.
-    pub(super) fn begin_stop(&mut self, core: &mut Core) {
+    pub(super) fn begin_stop(&mut self, core: &mut NodeState) {
         self.begin(core, TransferReason::Stop);
         self.stopping_since = (core.leads() && core.raft.is_between_leaders()).then_some(core.now);
     }
 
     /// True while other members may still send this stopping one requests that are meant for the leader.
-    pub(super) fn delays_stop(&self, core: &Core, now: Monotonic) -> bool {
+    pub(super) fn delays_stop(&self, core: &NodeState, now: Monotonic) -> bool {
         self.stopping_since.is_some_and(|since| match self.leader_since.filter(|found| *found >= since) {
             // The others have learned of the new leader at about the same time, and their last messages are in
             // flight.
@@ -207,11 +207,11 @@ impl LeaderTransfer {
     }
 }
 
-fn transfer(core: &mut Core, to: MemberId, reason: TransferReason) -> Result<(), TransferRejected> {
+fn transfer(core: &mut NodeState, to: MemberId, reason: TransferReason) -> Result<(), TransferRejected> {
     let is_new = to != core.own_id() && core.raft.transferee() != Some(to);
     core.raft.transfer_leader(to)?;
     if is_new {
-        core.report(Report::LeaderTransfer { to, reason });
+        core.report(NodeReport::LeaderTransfer { to, reason });
     }
     Ok(())
 }
@@ -219,13 +219,13 @@ fn transfer(core: &mut Core, to: MemberId, reason: TransferReason) -> Result<(),
 /// True if a voter is reachable. One that has just stopped is no longer replicating, because the loss of its
 /// connections makes the leader probe it. One behind a firewall may only have the connections that it opened
 /// itself.
-fn is_reached(core: &Core, voter: &Follower) -> bool {
+fn is_reached(core: &NodeState, voter: &FollowerContact) -> bool {
     voter.is_replicating || core.connected_since(voter.id).is_some()
 }
 
 /// False if this member follows no leader and reaches too few voters, so that no request can complete before one
 /// of them returns.
-pub(super) fn may_commit(core: &Core) -> bool {
+pub(super) fn may_commit(core: &NodeState) -> bool {
     if !core.leads() {
         return core.has_leader() || core.hears_majority();
     }

@@ -3,22 +3,22 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::core::Core;
-use super::messages::{Rejection, Reply, Ticket};
-use etchd_state::api::requests::{LeaseRevokeRequest, Operation};
-use etchd_state::lease::Deadlines;
+use super::core::NodeState;
+use super::messages::{RequestRejection, SequencerReply, Ticket};
+use etchd_state::api::requests::{LeaseRevokeRequest, LogOperation};
+use etchd_state::lease::LeaseDeadlines;
 use etchd_stdx::limits::leases::{BACKLOG_BYTES_MIN, BACKLOG_ENTRIES_MIN};
 use etchd_stdx::limits::shares::DEAF_MILLISECONDS_MIN;
 use etchd_stdx::limits::slice::LEASE_LIST_UNITS;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LeaseId, LogIndex};
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 
 /// The deadlines of leases, and the requests that wait for their expiry.
 #[derive(Default)]
-pub(super) struct Leases {
+pub(super) struct LeaseExpiry {
     /// The deadlines, or `None` unless this member leads and has applied an entry of its own term.
-    pub(super) deadlines: Option<Deadlines>,
+    pub(super) deadlines: Option<LeaseDeadlines>,
     /// Leases that have expired, but whose revocation is not in the log yet.
     expired: Vec<LeaseId>,
     /// The unapplied lease checkpoint entries, each with its leases.
@@ -35,14 +35,14 @@ pub(super) struct Leases {
     pub(super) are_keepalives_held: bool,
 }
 
-impl Leases {
-    pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
-        let next = self.deadlines.as_ref().and_then(Deadlines::next_timeout);
+impl LeaseExpiry {
+    pub(super) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
+        let next = self.deadlines.as_ref().and_then(LeaseDeadlines::next_timeout);
         next.map(|at| core.monotonic_of(at))
     }
 
     /// Finds expired leases, and proposes checkpoints of the others' remaining TTLs.
-    pub(super) fn turn(&mut self, core: &mut Core) {
+    pub(super) fn turn(&mut self, core: &mut NodeState) {
         let Some(deadlines) = &mut self.deadlines else { return };
         let now = core.lease_time();
         let keys_of = |id| core.applier.leases().get(id).map_or(0, |lease| lease.keys.len());
@@ -52,7 +52,7 @@ impl Leases {
         // Like revokes, checkpoints must not be forwarded, because the next leader may have renewed the leases.
         if !noted.is_empty() && core.leads() {
             let ids = noted.iter().map(|lease| lease.id).collect();
-            let (_, payload) = core.encode(Operation::LeaseCheckpoint(noted));
+            let (_, payload) = core.encode(LogOperation::LeaseCheckpoint(noted));
             if core.raft.propose([payload]).is_ok() {
                 self.noting.push((core.raft.last_index(), ids));
             }
@@ -60,18 +60,18 @@ impl Leases {
     }
 
     /// True if the next leader could give this lease less than its TTL, because the log has a checkpoint for it.
-    pub(super) fn is_time_noted(&self, core: &Core, id: LeaseId) -> bool {
+    pub(super) fn is_time_noted(&self, core: &NodeState, id: LeaseId) -> bool {
         core.applier.leases().get(id).is_some_and(|lease| lease.remaining_ttl > 0)
             || self.noting.iter().any(|(_, ids)| ids.contains(&id))
     }
 
     /// Proposes to revoke the leases that have expired. Only the leader does this, and only in its own log.
     /// Revocations are never forwarded, because the next leader may have renewed the leases.
-    pub(super) fn propose_revokes(&mut self, core: &mut Core) {
+    pub(super) fn propose_revokes(&mut self, core: &mut NodeState) {
         if self.expired.is_empty() || !(core.leads() || core.bugs().forwards_revokes) {
             return;
         }
-        let revoke = |id: &LeaseId| core.encode(Operation::LeaseRevoke(LeaseRevokeRequest { id: *id })).1;
+        let revoke = |id: &LeaseId| core.encode(LogOperation::LeaseRevoke(LeaseRevokeRequest { id: *id })).1;
         let revokes: Vec<_> = self.expired.iter().map(revoke).collect();
         if core.raft.propose(revokes).is_ok() {
             core.counters.leases_expired += self.expired.len() as u64;
@@ -80,9 +80,9 @@ impl Leases {
     }
 
     /// Starts tracking deadlines, now that this member leads and knows all leases.
-    pub(super) fn begin_term(&mut self, core: &Core) {
+    pub(super) fn begin_term(&mut self, core: &NodeState) {
         let now = core.lease_time();
-        let deadlines = Deadlines::promote(core.applier.leases(), now, core.config.election_timeout);
+        let deadlines = LeaseDeadlines::promote(core.applier.leases(), now, core.config.election_timeout);
         self.deadlines = Some(match core.policy.notes_lease_times {
             Some(every) => deadlines.with_checkpoints(now, every),
             None => deadlines,
@@ -91,7 +91,7 @@ impl Leases {
 
     /// Returns the keepalives that were waiting for a revoke. They must go to the next leader, which may keep
     /// their leases.
-    pub(super) fn leader_changed(&mut self, core: &Core) -> Vec<(Ticket, LeaseId)> {
+    pub(super) fn leader_changed(&mut self, core: &NodeState) -> Vec<(Ticket, LeaseId)> {
         self.expired.clear();
         self.noting.clear();
         if !core.bugs().forwards_revokes {
@@ -100,7 +100,7 @@ impl Leases {
         std::mem::take(&mut self.keepalives)
     }
 
-    pub(super) fn granted(&mut self, core: &mut Core, id: LeaseId, ttl: i64) {
+    pub(super) fn granted(&mut self, core: &mut NodeState, id: LeaseId, ttl: i64) {
         core.counters.leases_granted += 1;
         core.counters.lease_ttls.observe(ttl as f64);
         if let Some(deadlines) = &mut self.deadlines {
@@ -108,14 +108,14 @@ impl Leases {
         }
     }
 
-    pub(super) fn revoked(&mut self, core: &mut Core, id: LeaseId) {
+    pub(super) fn revoked(&mut self, core: &mut NodeState, id: LeaseId) {
         core.counters.leases_revoked += 1;
         if let Some(deadlines) = &mut self.deadlines {
             deadlines.revoked(id);
         }
         self.keepalives.retain(|(ticket, waits_for)| {
             if *waits_for == id {
-                core.reply(*ticket, Reply::Renewed(0));
+                core.reply(*ticket, SequencerReply::Renewed(0));
             }
             *waits_for != id
         });
@@ -128,9 +128,9 @@ impl Leases {
 
     /// Rejects the keepalives that wait for revocations if an alarm blocks those. In a corrupt cluster that can
     /// last indefinitely.
-    pub(super) fn alarms_changed(&mut self, core: &mut Core) {
+    pub(super) fn alarms_changed(&mut self, core: &mut NodeState) {
         if core.applier.alarms().change_error().is_some() {
-            self.keepalives.drain(..).for_each(|(ticket, _)| core.reject(ticket, Rejection::Corrupt));
+            self.keepalives.drain(..).for_each(|(ticket, _)| core.reject(ticket, RequestRejection::Corrupt));
         }
     }
 
@@ -146,7 +146,7 @@ impl Leases {
     /// Records a WAL write that has just completed. A slow one counts as a stall only if keepalives are queued
     /// behind the writes of their connections. For the clients of other members, a long backlog in the log is the
     /// only sign of that.
-    pub(super) fn note_write(&mut self, core: &Core, began: Monotonic) {
+    pub(super) fn note_write(&mut self, core: &NodeState, began: Monotonic) {
         let time = core.now.since(began);
         let has_backlog = || {
             core.raft.last_index().0.saturating_sub(core.applied.0) >= BACKLOG_ENTRIES_MIN
@@ -162,7 +162,7 @@ impl Leases {
     /// Renews a lease as soon as its keepalive arrives, because the response may have to wait for other members
     /// and their disks. That is safe even if this member no longer leads: a lease may always last longer than was
     /// promised to its client.
-    pub(super) fn keepalive_came(&mut self, core: &Core, id: LeaseId) {
+    pub(super) fn keepalive_came(&mut self, core: &NodeState, id: LeaseId) {
         if let Some(deadlines) = self.deadlines.as_mut()
             && !core.is_alone
         {
@@ -170,19 +170,19 @@ impl Leases {
         }
     }
 
-    /// Queues a request for the ids of all leases, which [`Leases::list_ids`] serves.
+    /// Queues a request for the ids of all leases, which [`LeaseExpiry::list_ids`] serves.
     pub(super) fn request_ids(&mut self, ticket: Ticket) {
         self.listers.push_back(ticket);
     }
 
     /// Serves as many of those requests as a turn's work budget allows, and returns true if some are left. The ids
     /// are sorted by deadline if this member knows the deadlines.
-    pub(super) fn list_ids(&mut self, core: &mut Core) -> bool {
-        let mut work = Work::new(LEASE_LIST_UNITS);
+    pub(super) fn list_ids(&mut self, core: &mut NodeState) -> bool {
+        let mut work = WorkBudget::new(LEASE_LIST_UNITS);
         while !work.is_spent()
             && let Some(ticket) = self.listers.pop_front()
         {
-            let reply = Reply::Leases(match &self.deadlines {
+            let reply = SequencerReply::Leases(match &self.deadlines {
                 Some(deadlines) => deadlines.soonest_first().collect(),
                 None => core.applier.leases().iter().map(|lease| lease.id).collect(),
             });

@@ -11,12 +11,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::core::Core;
-use super::effects::Effect;
+use super::core::NodeState;
+use super::effects::NodeEffect;
 use super::fatal_error::FatalError;
 use super::messages::QueryOrigin;
-use super::read_index::{ReadIndex, Reader};
-use super::reports::Report;
+use super::read_index::{ReadIndex, ReadIndexRequester};
+use super::reports::NodeReport;
 use super::versions;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::peers::PeerQuery;
@@ -48,7 +48,7 @@ impl ListCheck {
     }
 
     /// True until the list is confirmed, if it needs that.
-    pub(super) fn is_pending(&self, core: &Core) -> bool {
+    pub(super) fn is_pending(&self, core: &NodeState) -> bool {
         self.send_at.is_some() || core.doubts_members()
     }
 
@@ -67,7 +67,7 @@ impl ListCheck {
     }
 
     /// Evaluates the responses so far, and queries again when that is due.
-    pub(super) fn turn(&mut self, core: &mut Core, reads: &mut ReadIndex) {
+    pub(super) fn turn(&mut self, core: &mut NodeState, reads: &mut ReadIndex) {
         if self.send_at.is_some() {
             match self.difference(core) {
                 Some((reporter, member)) => self.dispute(core, reads, reporter, member),
@@ -86,13 +86,13 @@ impl ListCheck {
             core.members().iter().map(|member| MemberId(member.id)).filter(|id| *id != core.own_id());
         let others: Vec<MemberId> = others.filter(|member| self.awaited.insert(*member)).collect();
         let request =
-            |member| Effect::Query { member, requester: QueryOrigin::ListCheck, query: PeerQuery::Members };
+            |member| NodeEffect::Query { member, requester: QueryOrigin::ListCheck, query: PeerQuery::Members };
         core.effects.extend(others.into_iter().map(request));
     }
 
     /// Lets this member proceed if enough others agree with its list, and ends the check if nothing more can be
     /// learned.
-    fn count_responses(&mut self, core: &mut Core) {
+    fn count_responses(&mut self, core: &mut NodeState) {
         self.disputed = None;
         let conf_state = core.raft.conf_state();
         let silent = |ids: &[MemberId]| {
@@ -116,14 +116,14 @@ impl ListCheck {
     }
 
     /// Checks whether this member merely lacks the entry that explains the difference, and makes it exit if not.
-    fn dispute(&mut self, core: &mut Core, reads: &mut ReadIndex, reporter: MemberId, member: MemberId) {
+    fn dispute(&mut self, core: &mut NodeState, reads: &mut ReadIndex, reporter: MemberId, member: MemberId) {
         let Some((_, since)) = self.disputed.filter(|(disputed, _)| *disputed == member) else {
             self.disputed = Some((member, core.now));
-            return core.report(Report::OtherList { reporter, member });
+            return core.report(NodeReport::OtherList { reporter, member });
         };
         if self.caught_up_to.is_none_or(|at| at < since) {
             if !std::mem::replace(&mut self.is_reading, true) {
-                reads.add(core, Reader::ListCheck(core.now));
+                reads.add(core, ReadIndexRequester::ListCheck(core.now));
             }
         } else if core.now.since(since) >= TIMEOUT_ELECTIONS * core.config.election_timeout {
             core.fatal_error = Some(FatalError::OtherList { reporter, member });
@@ -131,7 +131,7 @@ impl ListCheck {
     }
 
     /// Another member, and the member about which its list contradicts that of this one.
-    fn difference(&self, core: &Core) -> Option<(MemberId, MemberId)> {
+    fn difference(&self, core: &NodeState) -> Option<(MemberId, MemberId)> {
         // A voter is never demoted, so a single list proves that a member votes, however old that list is.
         let (voters, removed) = (&core.raft.conf_state().voters, core.removed_members());
         let is_unknown = |id: &MemberId| !voters.contains(id) && !removed.contains(id);

@@ -6,20 +6,20 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::core::Core;
-use super::effects::Effect;
+use super::core::NodeState;
+use super::effects::NodeEffect;
 use super::leader_transfer::LeaderTransfer;
-use super::messages::{Rejection, Ticket};
-use super::read_index::{ReadIndex, Reader};
-use super::reports::{Report, TransferReason};
-use super::requests::Waiter;
+use super::messages::{RequestRejection, Ticket};
+use super::read_index::{ReadIndex, ReadIndexRequester};
+use super::reports::{NodeReport, TransferReason};
+use super::requests::RequestWaiter;
 use etchd_consensus::cluster::change::MembershipError;
 use etchd_consensus::cluster::{Member, context, urls};
 use etchd_consensus::peers::{PeerRequest, PeerResponse};
 use etchd_consensus::raft::{
     ConfChange, ConfChangeKind, Entry, EntryKind, MemberId, Message, MessageKind, ProposeRejected,
 };
-use etchd_state::apply::{ApplyError, Outcome};
+use etchd_state::apply::{ApplyError, ApplyOutcome};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Term};
 
@@ -38,9 +38,9 @@ const NOT_FOUND: &str = "membership: ID not found";
 
 /// The membership changes that this member has pending.
 #[derive(Default)]
-pub(super) struct Membership {
+pub(super) struct MembershipChanges {
     /// Changes that were not applied yet. They are proposed one at a time.
-    wanted: VecDeque<Wanted>,
+    wanted: VecDeque<PendingChange>,
     /// When this member stops, because it was removed from the cluster.
     leaves_at: Option<Monotonic>,
     /// Set on a member that continues without the others. Changes up to this entry have no effect in Raft.
@@ -49,7 +49,7 @@ pub(super) struct Membership {
     promote_at: Option<Monotonic>,
 }
 
-struct Wanted {
+struct PendingChange {
     change: ConfChange,
     /// The term and time at which the change was last sent to a leader.
     given: Option<(Term, Monotonic)>,
@@ -57,14 +57,14 @@ struct Wanted {
     has_given_way: bool,
 }
 
-impl Wanted {
-    fn new(change: ConfChange) -> Wanted {
-        Wanted { change, given: None, has_given_way: false }
+impl PendingChange {
+    fn new(change: ConfChange) -> PendingChange {
+        PendingChange { change, given: None, has_given_way: false }
     }
 }
 
-impl Membership {
-    pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
+impl MembershipChanges {
+    pub(super) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
         let again =
             self.wanted.front().and_then(|wanted| wanted.given).map(|(_, since)| send_again_at(core, since));
         [again, self.leaves_at, self.promote_at].into_iter().flatten().min()
@@ -76,23 +76,23 @@ impl Membership {
     }
 
     /// Proposes a membership change, if enough members would be left for a quorum.
-    pub(super) fn change(&mut self, core: &mut Core, change: ConfChange, waiter: Waiter) {
-        let Err(rejection) = Membership::may_change(core, &change) else {
+    pub(super) fn change(&mut self, core: &mut NodeState, change: ConfChange, waiter: RequestWaiter) {
+        let Err(rejection) = MembershipChanges::may_change(core, &change) else {
             core.wait_for(change.id, waiter);
-            return self.wanted.push_back(Wanted::new(change));
+            return self.wanted.push_back(PendingChange::new(change));
         };
         let is_known = || core.members().iter().any(|member| member.id == change.member.0);
         if core.leads() && change.kind == ConfChangeKind::AddNode && is_known() {
             core.counters.add_rejected_promotion(&rejection.status().message);
         }
         match waiter {
-            Waiter::Client(ticket) => core.reject(ticket, rejection),
-            Waiter::Member(request) => {
-                let status = if rejection == Rejection::MemberNotFound { 404 } else { 412 };
+            RequestWaiter::Client(ticket) => core.reject(ticket, rejection),
+            RequestWaiter::Member(request) => {
+                let status = if rejection == RequestRejection::MemberNotFound { 404 } else { 412 };
                 let text = rejection.status().message.into_owned();
-                core.effects.push_back(Effect::Response(request, PeerResponse::Failed { status, text }));
+                core.effects.push_back(NodeEffect::Response(request, PeerResponse::Failed { status, text }));
             }
-            Waiter::Vote => self.promotion_failed(core),
+            RequestWaiter::Vote => self.promotion_failed(core),
             _ => unreachable!("a member wants no other changes of its own"),
         }
     }
@@ -100,7 +100,7 @@ impl Membership {
     /// Queues a forwarded change that may have to wait, as if this leader had requested it. Its own removal
     /// waits for a leadership transfer. A URL update waits for the previous change, because Raft would drop
     /// it, and its sender does not retry. Returns false if the message is something else.
-    pub(super) fn take_forwarded(&mut self, core: &mut Core, message: &Message) -> bool {
+    pub(super) fn take_forwarded(&mut self, core: &mut NodeState, message: &Message) -> bool {
         let [Entry { kind: EntryKind::ConfChange, payload, .. }] = &message.entries[..] else { return false };
         if message.kind != MessageKind::Propose || message.to != core.own_id() || !core.leads() {
             return false;
@@ -111,15 +111,15 @@ impl Membership {
         }
         // The other member may repeat its proposal until it is applied.
         if core.requests.waiter(change.id).is_none() {
-            core.wait_for(change.id, Waiter::ForwardedChange);
-            self.wanted.push_back(Wanted::new(change));
+            core.wait_for(change.id, RequestWaiter::ForwardedChange);
+            self.wanted.push_back(PendingChange::new(change));
         }
         true
     }
 
     /// Promotes a learner. The leader proposes this if the learner has enough of the log, or the learner itself
     /// does.
-    pub(super) fn promote(&mut self, core: &mut Core, learner: MemberId, waiter: Waiter) {
+    pub(super) fn promote(&mut self, core: &mut NodeState, learner: MemberId, waiter: RequestWaiter) {
         let context = context::encode_promotion(learner.0).into();
         let id = core.requests.next_id();
         let change = ConfChange { id, kind: ConfChangeKind::AddNode, member: learner, context };
@@ -128,7 +128,7 @@ impl Membership {
 
     /// Promotes this learner as soon as it has applied everything that is committed now. The learner proposes that
     /// itself: the leader would accept such a request only from an authorized user, and a member is not a user.
-    pub(super) fn request_promotion(&mut self, core: &Core, reads: &mut ReadIndex, lacks_space: bool) {
+    pub(super) fn request_promotion(&mut self, core: &NodeState, reads: &mut ReadIndex, lacks_space: bool) {
         let is_learner = core.raft.conf_state().learners.contains(&core.own_id());
         if !core.policy.requests_promotion
             || !is_learner
@@ -140,18 +140,18 @@ impl Membership {
         } else if self.promote_at.is_none_or(|at| at <= core.now) {
             // The read and the change that follow always end, and then set the time for the next attempt.
             self.promote_at = Some(core.now + 3 * core.request_timeout());
-            reads.add(core, Reader::Learner);
+            reads.add(core, ReadIndexRequester::Learner);
         }
     }
 
     /// Schedules a retry of this learner's promotion, which failed because there is no quorum or too few members
     /// have started.
-    pub(super) fn promotion_failed(&mut self, core: &Core) {
+    pub(super) fn promotion_failed(&mut self, core: &NodeState) {
         self.promote_at = Some(core.now + PROMOTION_RETRY);
     }
 
     /// Checks whether enough members would be left for a quorum.
-    fn may_change(core: &Core, change: &ConfChange) -> Result<(), Rejection> {
+    fn may_change(core: &NodeState, change: &ConfChange) -> Result<(), RequestRejection> {
         let own = core.config.member_id;
         let is_there = |member: &Member| {
             member.id == own
@@ -167,19 +167,19 @@ impl Membership {
         let context = context::decode(change.member.0, &change.context);
         let is_promotion = context.as_ref().is_some_and(|context| context.is_promotion);
         if !is_promotion && context.is_some_and(|context| respells_url(&context.member, core.members())) {
-            return Err(Rejection::UrlTaken);
+            return Err(RequestRejection::UrlTaken);
         }
         if is_promotion && known.is_none() {
-            return Err(Rejection::MemberNotFound);
+            return Err(RequestRejection::MemberNotFound);
         }
         let is_new = known.is_none()
             && matches!(change.kind, ConfChangeKind::AddNode | ConfChangeKind::AddLearnerNode);
         if is_new && !core.config.can_be_joined {
-            return Err(Rejection::Unhealthy);
+            return Err(RequestRejection::Unhealthy);
         }
         // A learner that proposes its own promotion has already confirmed that it is ready.
         if is_promotion && change.member.0 != own && !is_ready_to_vote(core, change.member) {
-            return Err(Rejection::LearnerNotReady);
+            return Err(RequestRejection::LearnerNotReady);
         }
         if !core.policy.is_strict {
             return Ok(());
@@ -189,7 +189,7 @@ impl Membership {
             ConfChangeKind::RemoveNode => {
                 let Some(member) = known.filter(|member| !member.is_learner) else { return Ok(()) };
                 if started < majority(others().count()) {
-                    return Err(Rejection::NotEnoughStarted);
+                    return Err(RequestRejection::NotEnoughStarted);
                 }
                 // Removing a disconnected member does not weaken the quorum.
                 if member.id != own && core.connected_since(MemberId(member.id)).is_none() {
@@ -197,39 +197,39 @@ impl Membership {
                 }
                 let there = voters().filter(|member| is_there(member)).count();
                 let is_enough = there > majority(others().count());
-                return if is_enough { Ok(()) } else { Err(Rejection::Unhealthy) };
+                return if is_enough { Ok(()) } else { Err(RequestRejection::Unhealthy) };
             }
             // The learner has started. Otherwise it would not be ready.
             ConfChangeKind::AddNode if is_promotion => {
                 let is_enough = started + 1 >= majority(voters().count() + 1);
-                return if is_enough { Ok(()) } else { Err(Rejection::NotEnoughStarted) };
+                return if is_enough { Ok(()) } else { Err(RequestRejection::NotEnoughStarted) };
             }
             ConfChangeKind::AddNode => {
                 // A cluster of one member could not grow otherwise.
                 let is_second = started == 1 && others().count() == 1;
                 if !is_second && started < majority(others().count() + 1) {
-                    return Err(Rejection::NotEnoughStarted);
+                    return Err(RequestRejection::NotEnoughStarted);
                 }
             }
             ConfChangeKind::AddLearnerNode => {}
         }
         let (there, all) = (voters().filter(|member| is_there(member)).count(), voters().count());
         // The new member counts as disconnected at first.
-        if all == 1 || there >= majority(all + 1) { Ok(()) } else { Err(Rejection::Unhealthy) }
+        if all == 1 || there >= majority(all + 1) { Ok(()) } else { Err(RequestRejection::Unhealthy) }
     }
 
     /// Handles a change whose client has gone. If no leader has the change yet, it is dropped.
-    pub(super) fn give_up(&self, core: &mut Core, ticket: Ticket) {
+    pub(super) fn give_up(&self, core: &mut NodeState, ticket: Ticket) {
         let is_its =
-            |id: &u64| matches!(core.requests.waiter(*id), Some(Waiter::Client(of)) if *of == ticket);
+            |id: &u64| matches!(core.requests.waiter(*id), Some(RequestWaiter::Client(of)) if *of == ticket);
         if let Some(id) = self.wanted.iter().map(|wanted| wanted.change.id).find(is_its) {
             core.requests.take_waiter(id);
-            core.reject(ticket, Rejection::TimedOut);
+            core.reject(ticket, RequestRejection::TimedOut);
         }
     }
 
     /// Passes changes to Raft, one at a time.
-    pub(super) fn turn(&mut self, core: &mut Core, transfer: &mut LeaderTransfer) {
+    pub(super) fn turn(&mut self, core: &mut NodeState, transfer: &mut LeaderTransfer) {
         // A change without a waiter was applied or abandoned.
         self.wanted.retain(|wanted| core.requests.waiter(wanted.change.id).is_some());
         if let Some(wanted) = self.wanted.front_mut() {
@@ -246,13 +246,13 @@ impl Membership {
 
     /// Continues as the only member of the cluster, even if the cluster has others. Raft's configuration already
     /// has no other voter.
-    pub(super) fn leave_others(&mut self, core: &Core) {
+    pub(super) fn leave_others(&mut self, core: &NodeState) {
         self.former = Some(core.raft.last_index());
     }
 
     /// Removes the next of the members left behind by `leave_others`. Returns false if none is left. They are
     /// removed one at a time before this member publishes its attributes.
-    pub(super) fn remove_next_former(&mut self, core: &mut Core) -> bool {
+    pub(super) fn remove_next_former(&mut self, core: &mut NodeState) -> bool {
         let (own, members) = (core.config.member_id, core.members());
         let Some(itself) = members.iter().find(|member| member.id == own) else { return false };
         let (kind, member, context) = match members.iter().find(|member| member.id != own) {
@@ -263,13 +263,13 @@ impl Membership {
         };
         let id = core.requests.next_id();
         let change = ConfChange { id, kind, member: MemberId(member), context: context.into() };
-        core.wait_for(id, Waiter::FormerMemberRemoved);
-        self.wanted.push_back(Wanted::new(change));
+        core.wait_for(id, RequestWaiter::FormerMemberRemoved);
+        self.wanted.push_back(PendingChange::new(change));
         true
     }
 
     /// Applies a membership change. Returns the id of its request, if it has one, and the outcome.
-    pub(super) fn apply(&mut self, core: &mut Core, entry: &Entry) -> (Option<u64>, Outcome) {
+    pub(super) fn apply(&mut self, core: &mut NodeState, entry: &Entry) -> (Option<u64>, ApplyOutcome) {
         let change = ConfChange::decode(&entry.payload);
         let (learners_max, members) = (core.policy.learners_max, core.members().len());
         let former = change.as_ref().and_then(|change| member(core, change.member));
@@ -302,7 +302,7 @@ impl Membership {
             report(core, entry.index, &change, former);
         }
         let outcome =
-            result.map_or_else(|void| Outcome::Failed(ApplyError::Members(void)), |()| Outcome::Members);
+            result.map_or_else(|void| ApplyOutcome::Failed(ApplyError::Members(void)), |()| ApplyOutcome::Members);
         (Some(change.id).filter(|id| *id != 0), outcome)
     }
 
@@ -313,7 +313,7 @@ impl Membership {
 
     /// Keeps a removed member running while the only remaining voter requests its vote. That voter has not learned
     /// that the removal is committed, and could never be elected alone.
-    pub(super) fn see_message(&mut self, core: &Core, message: &Message) {
+    pub(super) fn see_message(&mut self, core: &NodeState, message: &Message) {
         let Some(at) = self.leaves_at.as_mut().filter(|_| core.raft.conf_state().voters.len() == 1) else {
             return;
         };
@@ -325,42 +325,42 @@ impl Membership {
     }
 }
 
-fn member(core: &Core, id: MemberId) -> Option<Member> {
+fn member(core: &NodeState, id: MemberId) -> Option<Member> {
     core.members().iter().find(|member| member.id == id.0).cloned()
 }
 
 /// Reports a change that was applied. `former` is the member as it was before, if there was one.
-fn report(core: &mut Core, index: LogIndex, change: &ConfChange, former: Option<Member>) {
+fn report(core: &mut NodeState, index: LogIndex, change: &ConfChange, former: Option<Member>) {
     let changed = match (former, member(core, change.member)) {
-        (None, Some(added)) => Report::MemberAdded(added),
-        (Some(removed), None) => Report::MemberRemoved(removed),
+        (None, Some(added)) => NodeReport::MemberAdded(added),
+        (Some(removed), None) => NodeReport::MemberRemoved(removed),
         (Some(before), Some(now)) if before.is_learner && !now.is_learner => {
-            Report::MemberPromoted(change.member)
+            NodeReport::MemberPromoted(change.member)
         }
-        (Some(_), Some(updated)) => Report::MemberUpdated(updated),
+        (Some(_), Some(updated)) => NodeReport::MemberUpdated(updated),
         (None, None) => return,
     };
     core.report_effect(index, changed);
 }
 
-fn removes_itself(core: &Core, change: &ConfChange) -> bool {
+fn removes_itself(core: &NodeState, change: &ConfChange) -> bool {
     change.kind == ConfChangeKind::RemoveNode && change.member == core.own_id()
 }
 
 /// True if a learner has nine tenths of the leader's log, which is etcd's condition.
-fn is_ready_to_vote(core: &Core, learner: MemberId) -> bool {
+fn is_ready_to_vote(core: &NodeState, learner: MemberId) -> bool {
     let has = core.raft.match_index(learner).unwrap_or(LogIndex(0));
     !core.raft.conf_state().learners.contains(&learner) || has.0 * 10 >= core.raft.last_index().0 * 9
 }
 
 /// When to resend a change, because the leader may have lost it, or had to finish another one first.
-fn send_again_at(core: &Core, given: Monotonic) -> Monotonic {
+fn send_again_at(core: &NodeState, given: Monotonic) -> Monotonic {
     given + core.config.election_timeout / 2
 }
 
 /// Sends a change to the leader, and resends it if the previous leader may have lost it. That is harmless: the
 /// second of two equal changes has no effect, unless a later change of the same URLs came between them.
-fn send_to_leader(core: &mut Core, transfer: &mut LeaderTransfer, wanted: &mut Wanted) {
+fn send_to_leader(core: &mut NodeState, transfer: &mut LeaderTransfer, wanted: &mut PendingChange) {
     let term = core.raft.term();
     let is_due = wanted.given.is_none_or(|(given, since)| {
         let is_lost = given != term || !core.leads() && core.now >= send_again_at(core, since);
@@ -383,15 +383,15 @@ fn send_to_leader(core: &mut Core, transfer: &mut LeaderTransfer, wanted: &mut W
 }
 
 /// Sends another member the result of the promotion that it requested.
-pub(super) fn respond_to_promotion(core: &mut Core, request: PeerRequest, outcome: &Outcome) {
+pub(super) fn respond_to_promotion(core: &mut NodeState, request: PeerRequest, outcome: &ApplyOutcome) {
     let response = match outcome {
-        Outcome::Failed(ApplyError::Members(MembershipError::NotLearner)) => {
+        ApplyOutcome::Failed(ApplyError::Members(MembershipError::NotLearner)) => {
             PeerResponse::Failed { status: 412, text: NOT_LEARNER.to_owned() }
         }
-        Outcome::Failed(_) => PeerResponse::Failed { status: 404, text: NOT_FOUND.to_owned() },
+        ApplyOutcome::Failed(_) => PeerResponse::Failed { status: 404, text: NOT_FOUND.to_owned() },
         _ => PeerResponse::Members(core.members().to_vec()),
     };
-    core.effects.push_back(Effect::Response(request, response));
+    core.effects.push_back(NodeEffect::Response(request, response));
 }
 
 /// True if another member has one of this member's peer URLs in a different spelling. The check at apply time only

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::settings::{Operator, SettingsChange};
-use super::stages::Stages;
+use super::stages::StageTimes;
 use etchd_consensus::peers::{LeaseLeft, PeerRequest};
 use etchd_consensus::raft::{ConfChange, MemberId};
-use etchd_state::api::rpcs::Priority;
+use etchd_state::api::rpcs::RequestPriority;
 use etchd_state::api::status::{self, Status};
-use etchd_state::apply::Outcome;
+use etchd_state::apply::ApplyOutcome;
 use etchd_stdx::types::LeaseId;
 
 /// Identifies a request. The shard creates the ticket and gets it back with the reply.
@@ -41,7 +41,7 @@ pub enum QueryOrigin {
 
 /// The recipient of a response that only the leader can give.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Recipient {
+pub(super) enum ReplyRecipient {
     Client(Ticket),
     /// Another member, which regards this one as the leader.
     Member(PeerRequest),
@@ -107,7 +107,7 @@ pub struct Proposal {
     /// roles with which the shard has checked the permission.
     pub payload: Bytes,
     /// Determines how many entries may wait to be applied before the request is rejected.
-    pub priority: Priority,
+    pub priority: RequestPriority,
     /// The number of bytes that the request may add to the data. 0 means that it needs no space.
     pub cost: u64,
     /// False for a transaction that may need far more memory than its size (see `apply::need::is_plain`).
@@ -121,9 +121,9 @@ pub struct FromSequencer {
     /// The request's ticket.
     pub ticket: Ticket,
     /// The reply. The view that shows its effect was published before.
-    pub reply: Reply,
+    pub reply: SequencerReply,
     /// The stages that the request's entry went through, while the access log is on.
-    pub stages: Option<Box<Stages>>,
+    pub stages: Option<Box<StageTimes>>,
     /// The work units that the sequencer has spent on the request, mostly to apply its entry. A shard can't derive
     /// them from the request.
     pub units: u32,
@@ -131,15 +131,15 @@ pub struct FromSequencer {
 
 impl FromSequencer {
     /// A reply that is not about an applied entry.
-    pub fn new(ticket: Ticket, reply: Reply) -> FromSequencer {
+    pub fn new(ticket: Ticket, reply: SequencerReply) -> FromSequencer {
         FromSequencer { ticket, units: reply.units(), reply, stages: None }
     }
 }
 
 /// The kinds of replies (see [`FromSequencer`]).
-pub enum Reply {
+pub enum SequencerReply {
     /// The entry was applied.
-    Applied(Outcome),
+    Applied(ApplyOutcome),
     /// The result of a keepalive: the granted TTL in seconds, or 0 if the lease does not exist.
     Renewed(i64),
     /// What the leader knows about a lease, or `None` if there is no such lease.
@@ -151,15 +151,15 @@ pub enum Reply {
     /// The request was carried out.
     Done,
     /// The request was rejected, or its result is unknown.
-    Rejected(Rejection),
+    Rejected(RequestRejection),
 }
 
-impl Reply {
+impl SequencerReply {
     /// The work units for building the list in this reply: one for each key or lease.
     pub(super) fn units(&self) -> u32 {
         let listed = match self {
-            Reply::Remaining(Some(left)) => left.keys.len(),
-            Reply::Leases(ids) => ids.len(),
+            SequencerReply::Remaining(Some(left)) => left.keys.len(),
+            SequencerReply::Leases(ids) => ids.len(),
             _ => 0,
         };
         u32::try_from(listed).unwrap_or(u32::MAX)
@@ -168,7 +168,7 @@ impl Reply {
 
 /// Why a request was rejected, with the text for the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rejection {
+pub enum RequestRejection {
     /// The WAL is out of space or the quota is exceeded: `etcdserver: mvcc: database space exceeded`.
     NoSpace,
     /// The request needs more memory than this member has left. It was not proposed.
@@ -209,33 +209,33 @@ pub enum Rejection {
     BadTransferee,
 }
 
-impl Rejection {
+impl RequestRejection {
     /// True if the request timed out.
     pub fn is_loss(self) -> bool {
-        matches!(self, Rejection::TimedOut | Rejection::NotProposed | Rejection::LeaderFailed)
+        matches!(self, RequestRejection::TimedOut | RequestRejection::NotProposed | RequestRejection::LeaderFailed)
     }
 
     /// The status that etcd gives to the client.
     pub fn status(self) -> Status {
         match self {
-            Rejection::NoSpace => status::NO_SPACE,
-            Rejection::NoMemory => status::NO_MEMORY_FOR_REQUEST,
-            Rejection::NotHere => status::NOT_HERE,
-            Rejection::Corrupt => status::CORRUPT,
-            Rejection::TooManyRequests => status::REQUEST_TOO_MANY_REQUESTS,
-            Rejection::Stopped => status::STOPPED,
-            Rejection::TimedOut => status::TIMEOUT,
-            Rejection::NotProposed => status::CONTEXT_DEADLINE,
-            Rejection::NoLeader => status::NO_LEADER,
-            Rejection::LeaderFailed => status::TIMEOUT_DUE_TO_LEADER_FAIL,
-            Rejection::NotEnoughStarted => status::MEMBER_NOT_ENOUGH_STARTED,
-            Rejection::Unhealthy => status::UNHEALTHY,
-            Rejection::LearnerNotReady => status::LEARNER_NOT_READY,
-            Rejection::MemberNotFound => status::MEMBER_NOT_FOUND,
-            Rejection::UrlTaken => status::PEER_URL_EXIST,
-            Rejection::NotLearner => status::MEMBER_NOT_LEARNER,
-            Rejection::NotLeader => status::NOT_LEADER,
-            Rejection::BadTransferee => status::BAD_LEADER_TRANSFEREE,
+            RequestRejection::NoSpace => status::NO_SPACE,
+            RequestRejection::NoMemory => status::NO_MEMORY_FOR_REQUEST,
+            RequestRejection::NotHere => status::NOT_HERE,
+            RequestRejection::Corrupt => status::CORRUPT,
+            RequestRejection::TooManyRequests => status::REQUEST_TOO_MANY_REQUESTS,
+            RequestRejection::Stopped => status::STOPPED,
+            RequestRejection::TimedOut => status::TIMEOUT,
+            RequestRejection::NotProposed => status::CONTEXT_DEADLINE,
+            RequestRejection::NoLeader => status::NO_LEADER,
+            RequestRejection::LeaderFailed => status::TIMEOUT_DUE_TO_LEADER_FAIL,
+            RequestRejection::NotEnoughStarted => status::MEMBER_NOT_ENOUGH_STARTED,
+            RequestRejection::Unhealthy => status::UNHEALTHY,
+            RequestRejection::LearnerNotReady => status::LEARNER_NOT_READY,
+            RequestRejection::MemberNotFound => status::MEMBER_NOT_FOUND,
+            RequestRejection::UrlTaken => status::PEER_URL_EXIST,
+            RequestRejection::NotLearner => status::MEMBER_NOT_LEARNER,
+            RequestRejection::NotLeader => status::NOT_LEADER,
+            RequestRejection::BadTransferee => status::BAD_LEADER_TRANSFEREE,
         }
     }
 }

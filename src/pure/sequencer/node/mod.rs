@@ -10,8 +10,8 @@
 //! WAL.
 //! Not here: sockets, files, clocks, and the encodings for clients.
 //!
-//! [`Node`] determines the order of the steps in a turn. Each component has its own state, methods and timers, and
-//! gets the shared [`Core`]. If a component needs another one, the node passes it as an argument. There are no
+//! [`SequencerNode`] determines the order of the steps in a turn. Each component has its own state, methods and timers, and
+//! gets the shared [`NodeState`]. If a component needs another one, the node passes it as an argument. There are no
 //! cyclic dependencies between the files.
 
 mod apply;
@@ -61,73 +61,73 @@ mod view;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-pub use apply_times::Applies;
-pub use config::{ClusterPolicy, Config, CorruptionChecks, ShadowConfig, VersionPolicy};
-pub use core::Core;
-pub use counters::Counters;
-pub use effects::{Effect, Event, Garbage};
+pub use apply_times::ApplyStats;
+pub use config::{ClusterPolicy, NodeConfig, CorruptionChecks, ShadowConfig, VersionPolicy};
+pub use core::NodeState;
+pub use counters::NodeCounters;
+pub use effects::{NodeEffect, NodeEvent, ReplacedState};
 pub use fatal_error::FatalError;
 #[cfg(any(test, feature = "testing"))]
 pub use injected_bugs::InjectedBugs;
 pub use memory_use::{MemoryUse, START_BYTES_PER_KEY, memory_to_hold};
 pub use messages::{
-    FromSequencer, Proposal, QueryOrigin, Rejection, Reply, SequencerRequest, Ticket, ToSequencer,
+    FromSequencer, Proposal, QueryOrigin, RequestRejection, SequencerReply, SequencerRequest, Ticket, ToSequencer,
 };
-pub use reports::{Compared, Disk, Finding, Report, TransferReason};
+pub use reports::{ComparedData, FullDisk, ShadowFinding, NodeReport, TransferReason};
 pub use settings::{
-    AccessLogSettings, AutoCompaction, LogLevel, Operator, Settings, SettingsChange, SettingsChanged,
+    AccessLogSettings, AutoCompaction, LogLevel, Operator, RuntimeSettings, SettingsChange, SettingsChanged,
 };
-pub use stages::Stages;
+pub use stages::StageTimes;
 #[cfg(any(test, feature = "testing"))]
-pub use testing::{Held, Queues, Testing};
-pub use view::{Install, View};
+pub use testing::{HeldMemory, SequencerQueues, TestNode};
+pub use view::{InstallPhase, View};
 
-use apply::{Apply, Next};
+use apply::{ApplyProgress, ApplyStep};
 use auto_compaction::AutoCompactor;
-use core::Stop;
+use core::StopState;
 use corruption::CorruptionChecker;
 use data_age::DataAge;
 use foreign_leader::ForeignLeader;
-use hashes::{Hashes, Requester};
-use install::Installer;
+use hashes::{HashCache, HashRequester};
+use install::InstallProgress;
 use leader_queries::LeaderQueries;
 use leader_transfer::LeaderTransfer;
-use leases::Leases;
+use leases::LeaseExpiry;
 use list_check::ListCheck;
-use membership::Membership;
-use messages::Recipient;
-use outbox::Outbox;
+use membership::MembershipChanges;
+use messages::ReplyRecipient;
+use outbox::MessageOutbox;
 use raft_clock::RaftClock;
-use read_index::{ReadIndex, Reader};
+use read_index::{ReadIndex, ReadIndexRequester};
 use repair::SelfRepair;
 use reported_alarms::ReportedAlarms;
-use requests::{Requests, Waiter};
-use shadow::Shadow;
-use stages::Timeline;
-use startup::Startup;
-use storage::Storage;
-use tokens::Tokens;
-use versions::Versions;
+use requests::{PendingRequests, RequestWaiter};
+use shadow::ShadowVerifier;
+use stages::CommitTimeline;
+use startup::StartupSequence;
+use storage::StorageManager;
+use tokens::MemberTokens;
+use versions::PeerVersions;
 
 use etchd_consensus::peers::{LockRules, PeerQuery, PeerRequest, PeerResponse};
 use etchd_consensus::raft::{
-    Effect as RaftEffect, HardState, MemberId, Message, MessageKind, MessageRejected, Raft, SnapshotMeta,
+    RaftEffect, HardState, MemberId, Message, MessageKind, MessageRejected, Raft, SnapshotMeta,
 };
 use etchd_consensus::repair::RepairMarker;
-use etchd_consensus::wal::{BatchBuffer, Identity, Poisoned, WriteBatch, Writer};
+use etchd_consensus::wal::{BatchBuffer, WalIdentity, WalPoisoned, WriteBatch, WalWriter};
 use etchd_state::api::log_payload::RequestIds;
-use etchd_state::api::requests::{MemberAttributes, Operation};
+use etchd_state::api::requests::{MemberAttributes, LogOperation};
 use etchd_state::api::status;
 use etchd_state::apply::alarms::kind;
-use etchd_state::apply::{Applier, Outcome};
-use etchd_state::checkpoint::Restored;
+use etchd_state::apply::{Applier, ApplyOutcome};
+use etchd_state::checkpoint::RestoredState;
 use etchd_state::credentials::SimpleTokens;
-use etchd_state::shadow::Verdict;
-use etchd_stdx::fetch::Wait;
+use etchd_state::shadow::ShadowVerdict;
+use etchd_stdx::fetch::FetchWait;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Revision, Term};
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 use etchd_store::files::{JobToken, NoSpace};
 use etchd_store::mvcc::KvView;
 
@@ -136,56 +136,56 @@ use etchd_store::mvcc::KvView;
 const VIEW_UNITS: u32 = 32;
 
 /// One member.
-pub struct Node {
-    core: Core,
-    apply: Apply,
-    storage: Storage,
+pub struct SequencerNode {
+    core: NodeState,
+    apply: ApplyProgress,
+    storage: StorageManager,
     raft_clock: RaftClock,
-    outbox: Outbox,
+    outbox: MessageOutbox,
     read_index: ReadIndex,
     data_age: DataAge,
-    leases: Leases,
+    leases: LeaseExpiry,
     leader_queries: LeaderQueries,
-    membership: Membership,
+    membership: MembershipChanges,
     list_check: ListCheck,
     foreign_leader: ForeignLeader,
     transfer: LeaderTransfer,
-    versions: Versions,
+    versions: PeerVersions,
     corruption: CorruptionChecker,
     self_repair: SelfRepair,
     /// Set if the member was started as a shadow.
-    shadow: Option<Box<Shadow>>,
-    hashes: Hashes,
+    shadow: Option<Box<ShadowVerifier>>,
+    hashes: HashCache,
     /// Cleaning and hashing get no slice while records are fetched for one of them.
-    cleaning_wait: Wait,
+    cleaning_wait: FetchWait,
     auto_compactor: AutoCompactor,
-    tokens: Tokens,
+    tokens: MemberTokens,
     reported_alarms: ReportedAlarms,
-    installer: Installer,
-    timeline: Timeline,
+    installer: InstallProgress,
+    timeline: CommitTimeline,
 }
 
 /// The methods for the event loop.
-impl Node {
+impl SequencerNode {
     /// Creates a member from its last checkpoint, which is empty if there is none, and the WAL after it. `raft`
     /// was built from what `log` recovered, or is new, and campaigns by itself.
-    pub fn new(config: Config, raft: Raft, log: Writer, ids: RequestIds, restored: Restored) -> Node {
-        let Restored { store, replicated, applied, log: log_start, checkpointer, .. } = restored;
+    pub fn new(config: NodeConfig, raft: Raft, log: WalWriter, ids: RequestIds, restored: RestoredState) -> SequencerNode {
+        let RestoredState { store, replicated, applied, log: log_start, checkpointer, .. } = restored;
         let sizes = (store.cleaned_to(), store.bytes().total);
         let applier = Applier::new(store, replicated, config.ttl_seconds_min);
         #[cfg(any(test, feature = "testing"))]
         let applier = applier.with_delete_order(config.delete_order_seed);
         let (applied_term, applied) = applied;
         let (reported_to, alarms) = (log.persisted().index, applier.alarms().list(kind::NONE));
-        Node {
-            tokens: Tokens::new(SimpleTokens::new(config.token_ttl)),
-            core: Core {
+        SequencerNode {
+            tokens: MemberTokens::new(SimpleTokens::new(config.token_ttl)),
+            core: NodeState {
                 config,
                 policy: ClusterPolicy::default(),
                 started_as_shadow: false,
                 raft,
                 applier,
-                requests: Requests::new(ids),
+                requests: PendingRequests::new(ids),
                 committed: VecDeque::new(),
                 others_wrote_at: None,
                 lock_rules: LockRules::EntersAgain,
@@ -196,11 +196,11 @@ impl Node {
                 reported_to,
                 applied,
                 applied_term,
-                startup: Startup::Replaying,
+                startup: StartupSequence::Replaying,
                 has_confirmed_members: false,
                 now: Monotonic::default(),
                 is_alone: false,
-                stop: Stop::No,
+                stop: StopState::No,
                 is_view_outdated: true,
                 fatal_error: None,
                 found_corruption: None,
@@ -208,46 +208,46 @@ impl Node {
                 replies: Vec::new(),
                 effects: VecDeque::new(),
                 file_jobs: 0,
-                counters: Counters::default(),
+                counters: NodeCounters::default(),
                 #[cfg(any(test, feature = "testing"))]
                 bugs: InjectedBugs::NONE,
                 #[cfg(any(test, feature = "testing"))]
                 message_log: Default::default(),
             },
-            apply: Apply::new(applied),
-            storage: Storage::new(log, checkpointer, log_start.first_lsn, applied, sizes),
+            apply: ApplyProgress::new(applied),
+            storage: StorageManager::new(log, checkpointer, log_start.first_lsn, applied, sizes),
             raft_clock: RaftClock::default(),
-            outbox: Outbox::default(),
+            outbox: MessageOutbox::default(),
             read_index: ReadIndex::default(),
             data_age: DataAge::default(),
-            leases: Leases::default(),
+            leases: LeaseExpiry::default(),
             leader_queries: LeaderQueries::default(),
-            membership: Membership::default(),
+            membership: MembershipChanges::default(),
             list_check: ListCheck::default(),
             foreign_leader: ForeignLeader::default(),
             transfer: LeaderTransfer::default(),
-            versions: Versions::default(),
+            versions: PeerVersions::default(),
             corruption: CorruptionChecker::default(),
             self_repair: SelfRepair::default(),
             shadow: None,
-            hashes: Hashes::default(),
-            cleaning_wait: Wait::default(),
+            hashes: HashCache::default(),
+            cleaning_wait: FetchWait::default(),
             auto_compactor: AutoCompactor::off(),
             reported_alarms: ReportedAlarms::new(alarms),
-            installer: Installer::default(),
-            timeline: Timeline::default(),
+            installer: InstallProgress::default(),
+            timeline: CommitTimeline::default(),
         }
     }
 
     /// The ids of the member and of its cluster.
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> WalIdentity {
         self.storage.identity()
     }
 
     /// Makes this member a shadow, with its earlier verdict. This has to be called before the first turn.
-    pub fn start_shadow(&mut self, config: ShadowConfig, verdict: Verdict) {
+    pub fn start_shadow(&mut self, config: ShadowConfig, verdict: ShadowVerdict) {
         self.core.started_as_shadow = true;
-        self.shadow = Some(Box::new(Shadow::new(config, verdict)));
+        self.shadow = Some(Box::new(ShadowVerifier::new(config, verdict)));
     }
 
     /// Resumes the repair whose floor Raft was given. This has to be called before the first turn.
@@ -277,7 +277,7 @@ impl Node {
     }
 
     /// The member's knowledge of itself and its cluster.
-    pub fn status(&self) -> &Core {
+    pub fn status(&self) -> &NodeState {
         &self.core
     }
 
@@ -289,50 +289,50 @@ impl Node {
         match query {
             SequencerRequest::Propose(proposal) => self.storage.propose(core, ticket, proposal),
             SequencerRequest::ReadIndex if self.storage.is_left_behind(core) => {
-                core.reject(ticket, Rejection::NotHere)
+                core.reject(ticket, RequestRejection::NotHere)
             }
-            SequencerRequest::ReadIndex => self.read_index.add(core, Reader::Client(ticket)),
+            SequencerRequest::ReadIndex => self.read_index.add(core, ReadIndexRequester::Client(ticket)),
             SequencerRequest::KeepAlive(lease) => {
-                self.query_leader(Recipient::Client(ticket), PeerQuery::RenewLease(lease));
+                self.query_leader(ReplyRecipient::Client(ticket), PeerQuery::RenewLease(lease));
             }
             SequencerRequest::TimeToLive { lease, with_keys } => {
                 let peer_query = PeerQuery::LeaseTimeToLive { lease, with_keys };
-                self.query_leader(Recipient::Client(ticket), peer_query);
+                self.query_leader(ReplyRecipient::Client(ticket), peer_query);
             }
             SequencerRequest::Leases => self.leases.request_ids(ticket),
             // The checks of a change need the current members.
             SequencerRequest::ChangeMembers(_) if core.is_installing() => {
-                core.reject(ticket, Rejection::NotHere)
+                core.reject(ticket, RequestRejection::NotHere)
             }
             SequencerRequest::ChangeMembers(change) => {
-                self.membership.change(core, change, Waiter::Client(ticket))
+                self.membership.change(core, change, RequestWaiter::Client(ticket))
             }
             SequencerRequest::GiveUp(tickets) => {
                 tickets.iter().for_each(|of| self.membership.give_up(core, *of));
                 let tickets = BTreeSet::from_iter(tickets);
                 self.leader_queries.abandon(|of| tickets.contains(&of));
                 for (withdrawn, _) in core.requests.withdraw(|of| tickets.contains(&of)) {
-                    core.reject(withdrawn, Rejection::NotProposed);
+                    core.reject(withdrawn, RequestRejection::NotProposed);
                 }
-                core.reply(ticket, Reply::Done);
+                core.reply(ticket, SequencerReply::Done);
             }
             SequencerRequest::Promote { learner, token } => {
-                self.query_leader(Recipient::Client(ticket), PeerQuery::Promote { member: learner, token });
+                self.query_leader(ReplyRecipient::Client(ticket), PeerQuery::Promote { member: learner, token });
             }
             SequencerRequest::MoveLeader(to) => self.transfer.move_leader(core, ticket, to),
             SequencerRequest::Defragment => {
-                core.report(Report::Defragmenting);
+                core.report(NodeReport::Defragmenting);
                 self.storage.defragment(ticket, now);
             }
             SequencerRequest::ChangeSettings(change) => {
                 if core.change_settings(*change) {
                     self.auto_compactor.begin(core);
                 }
-                core.reply(ticket, Reply::Done);
+                core.reply(ticket, SequencerReply::Done);
             }
             SequencerRequest::TokensUsed(tokens) => {
                 self.tokens.used(&tokens, now);
-                core.reply(ticket, Reply::Done);
+                core.reply(ticket, SequencerReply::Done);
             }
         }
     }
@@ -376,7 +376,7 @@ impl Node {
     }
 
     /// Handles the message of a snapshot of size `bytes` that is durable. If Raft accepts it, the install begins
-    /// (see [`Core::is_installing`]).
+    /// (see [`NodeState::is_installing`]).
     ///
     /// # Errors
     /// Returns an error if the message was not accepted.
@@ -394,7 +394,7 @@ impl Node {
         Ok(())
     }
 
-    /// Responds to another member's query. Returns `None` if the response follows later as an [`Effect::Response`]
+    /// Responds to another member's query. Returns `None` if the response follows later as an [`NodeEffect::Response`]
     /// for `request`. `signed_for` is the user of the signed token that came with the query.
     pub fn respond_to_member(
         &mut self,
@@ -410,7 +410,7 @@ impl Node {
                 if !core.leads() || !self.tokens.is_admin(core, signed_for, token) {
                     return Some(PeerResponse::InternalError);
                 }
-                self.membership.promote(core, *member, Waiter::Member(request));
+                self.membership.promote(core, *member, RequestWaiter::Member(request));
             }
             PeerQuery::RenewLease(_) | PeerQuery::LeaseTimeToLive { .. } => {
                 // A member that knows no others may be running on an old copy of the data of the requester's
@@ -418,7 +418,7 @@ impl Node {
                 if self.leases.deadlines.is_none() || core.members().len() == 1 {
                     return Some(leader_queries::not_primary());
                 }
-                self.query_leader(Recipient::Member(request), query.clone());
+                self.query_leader(ReplyRecipient::Member(request), query.clone());
             }
             // A leader raises the CORRUPT alarm for a hash that differs, but skips a member that returns none.
             PeerQuery::HashKv { .. } if core.is_shadow() => {
@@ -428,7 +428,7 @@ impl Node {
                 });
             }
             PeerQuery::HashKv { .. } if core.is_installing() => return Some(hashes::outdated()),
-            PeerQuery::HashKv { revision } => self.hashes.send_request(Requester::Member(request), *revision),
+            PeerQuery::HashKv { revision } => self.hashes.send_request(HashRequester::Member(request), *revision),
             // Its list may be from the cluster's past, and a corrupt peer would mistake it for an intact member.
             PeerQuery::Members if core.raft.repair().is_some() => {
                 return Some(PeerResponse::Failed {
@@ -444,27 +444,27 @@ impl Node {
     }
 
     /// Handles an event from outside.
-    pub fn handle_event(&mut self, event: Event, now: Monotonic) {
+    pub fn handle_event(&mut self, event: NodeEvent, now: Monotonic) {
         self.core.now = now;
         let core = &mut self.core;
         match event {
-            Event::Responded { requester: QueryOrigin::Client(number), response, .. } => {
+            NodeEvent::Responded { requester: QueryOrigin::Client(number), response, .. } => {
                 self.leader_queries.handle_response(core, &mut self.read_index, number, response);
             }
-            Event::Responded { requester: QueryOrigin::Version, member, response } => {
+            NodeEvent::Responded { requester: QueryOrigin::Version, member, response } => {
                 if let Some(version) = response.ok().and_then(|response| response.server_version()) {
                     self.versions.handle_version(core, member, &version);
                 }
             }
-            Event::Responded { requester: QueryOrigin::Comparison, member, response } => {
+            NodeEvent::Responded { requester: QueryOrigin::Comparison, member, response } => {
                 self.corruption.handle_hash(core, &mut self.read_index, member, response.ok().as_ref());
-                self.publish_if(Startup::DataCompared);
+                self.publish_if(StartupSequence::DataCompared);
             }
-            Event::Responded { requester: QueryOrigin::Shadow, member, response } => {
+            NodeEvent::Responded { requester: QueryOrigin::Shadow, member, response } => {
                 let shadow = self.shadow.as_mut().expect("it has asked");
                 shadow.handle_hash(core, member, response.ok().as_ref());
             }
-            Event::Responded { requester: QueryOrigin::ShadowList, member, response } => {
+            NodeEvent::Responded { requester: QueryOrigin::ShadowList, member, response } => {
                 let cluster = self.storage.identity().cluster_id;
                 let shadow = self.shadow.as_mut().expect("it has asked");
                 shadow.handle_list(
@@ -473,18 +473,18 @@ impl Node {
                     response.ok().and_then(|response| response.members(cluster)),
                 );
             }
-            Event::Responded { requester: QueryOrigin::ListCheck, member, response } => {
+            NodeEvent::Responded { requester: QueryOrigin::ListCheck, member, response } => {
                 let cluster = self.storage.identity().cluster_id;
                 self.list_check
                     .handle_list(member, response.ok().and_then(|response| response.members(cluster)));
             }
-            Event::Connected(connected) => {
+            NodeEvent::Connected(connected) => {
                 core.connected = connected;
                 if !core.hears_majority() {
                     core.raft.doubt_death();
                 }
             }
-            Event::Voters(voters) => {
+            NodeEvent::Voters(voters) => {
                 let rules = voters
                     .iter()
                     .map(|(_, capabilities)| capabilities.lock_rules)
@@ -496,29 +496,29 @@ impl Node {
                 let avoiders = voters.into_iter().filter(|(_, capabilities)| capabilities.avoids_leading);
                 self.transfer.avoiders = avoiders.map(|(id, _)| id).collect();
             }
-            Event::UnknownPeer(peer) => core.raft.handle_unknown_peer(peer),
-            Event::ForwardingBudget(bytes) => core.raft.set_forwarding_budget(bytes),
-            Event::Unreachable(member) => core.raft.handle_unreachable(member),
+            NodeEvent::UnknownPeer(peer) => core.raft.handle_unknown_peer(peer),
+            NodeEvent::ForwardingBudget(bytes) => core.raft.set_forwarding_budget(bytes),
+            NodeEvent::Unreachable(member) => core.raft.handle_unreachable(member),
             // If most members seem to be gone at once, their proxies may be restarting. No leader could be elected
             // meanwhile anyway.
-            Event::Gone(_) if !core.hears_majority() => {}
-            Event::Gone(member) => core.raft.handle_peer_dead(member),
-            Event::SnapshotSent { member, has_arrived } => {
+            NodeEvent::Gone(_) if !core.hears_majority() => {}
+            NodeEvent::Gone(member) => core.raft.handle_peer_dead(member),
+            NodeEvent::SnapshotSent { member, has_arrived } => {
                 core.raft.handle_snapshot_sent(member, has_arrived)
             }
-            Event::SnapshotRejected(index) => self.storage.rejected_snapshot = index,
-            Event::WalReplaced(writer) => self.installer.wal_replaced(core, &mut self.storage, *writer),
-            Event::SnapshotLoaded(state) => self.installer.loaded(core, &mut self.storage, state),
-            Event::FileCorrupt(file, reason) => self.storage.file_corrupt(core, file, reason),
-            Event::FileMissing(file) => self.storage.file_missing(core, file),
-            Event::Blocked(time) => self.leases.extend_for_stall(time, now),
-            Event::KeepAlivesHeld(are_held) => self.leases.are_keepalives_held = are_held,
-            Event::ApplyTimed(time) => core.counters.apply_times.set_short_apply(time),
-            Event::Stopping => {
-                core.stop = Stop::Finishing;
+            NodeEvent::SnapshotRejected(index) => self.storage.rejected_snapshot = index,
+            NodeEvent::WalReplaced(writer) => self.installer.wal_replaced(core, &mut self.storage, *writer),
+            NodeEvent::SnapshotLoaded(state) => self.installer.loaded(core, &mut self.storage, state),
+            NodeEvent::FileCorrupt(file, reason) => self.storage.file_corrupt(core, file, reason),
+            NodeEvent::FileMissing(file) => self.storage.file_missing(core, file),
+            NodeEvent::Blocked(time) => self.leases.extend_for_stall(time, now),
+            NodeEvent::KeepAlivesHeld(are_held) => self.leases.are_keepalives_held = are_held,
+            NodeEvent::ApplyTimed(time) => core.counters.apply_times.set_short_apply(time),
+            NodeEvent::Stopping => {
+                core.stop = StopState::Finishing;
                 self.transfer.begin_stop(core);
             }
-            Event::Stopped => core.stop = Stop::Done,
+            NodeEvent::Stopped => core.stop = StopState::Done,
         }
     }
 
@@ -541,7 +541,7 @@ impl Node {
     ///
     /// # Errors
     /// Always returns an error, unless a test has injected a bug.
-    pub fn handle_log_failed(&mut self, token: u64) -> Result<(), Poisoned> {
+    pub fn handle_log_failed(&mut self, token: u64) -> Result<(), WalPoisoned> {
         let persisted = self.storage.log.write_failed(token)?;
         self.outbox.persisted(&mut self.core, persisted);
         Ok(())
@@ -576,7 +576,7 @@ impl Node {
     }
 
     /// Makes the next WAL write prove that all earlier writes were durable, if none does yet (see
-    /// [`Writer::needs_idle_batch`]), and updates the end mark. Returns true until both are on disk.
+    /// [`WalWriter::needs_idle_batch`]), and updates the end mark. Returns true until both are on disk.
     pub fn prove_end(&mut self) -> bool {
         self.storage.log.prove_end(&mut self.core)
     }
@@ -633,10 +633,10 @@ impl Node {
             || queries_wait
     }
 
-    /// The time at which [`Node::turn`] has to be called if nothing else happens.
+    /// The time at which [`SequencerNode::turn`] has to be called if nothing else happens.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         // This names every component, so that the compiler reports a new one that is missing.
-        let Node {
+        let SequencerNode {
             core,
             apply: _,
             storage,
@@ -690,7 +690,7 @@ impl Node {
 
     /// The next effect. Effects have to be carried out in this order.
     #[inline]
-    pub fn poll_effect(&mut self) -> Option<Effect> {
+    pub fn poll_effect(&mut self) -> Option<NodeEffect> {
         #[cfg(any(test, feature = "testing"))]
         self.core.message_log.note_effect(self.core.effects.front());
         self.core.effects.pop_front()
@@ -765,7 +765,7 @@ impl Node {
         (!self.core.applier.is_busy()).then(|| self.core.applier.store_mut().view())
     }
 
-    /// True if a slice of cleaning would find work despite `oldest_pinned` (see [`Node::clean`]).
+    /// True if a slice of cleaning would find work despite `oldest_pinned` (see [`SequencerNode::clean`]).
     #[inline]
     pub fn wants_cleaning(&self, oldest_pinned: Option<Revision>) -> bool {
         let is_wanted = self.hashes.is_taking() || self.storage.wants_cleaning(&self.core, oldest_pinned);
@@ -791,7 +791,7 @@ impl Node {
         let core = &mut self.core;
         assert!(!core.applier.is_busy(), "cleaning waits for the entry to end");
         let is_urgent = self.storage.cleaner.is_awaited() || !core.is_ready();
-        let work = &mut Work::fetching(core.config.clean_units);
+        let work = &mut WorkBudget::fetching(core.config.clean_units);
         let is_due = !self.hashes.holds_cleaner_up() && self.storage.wants_cleaning(core, oldest_pinned);
         if is_due || !self.hashes.is_taking() {
             self.storage.clean(core, oldest_pinned, self.hashes.taken(), work);
@@ -804,16 +804,16 @@ impl Node {
         let found = self.hashes.step(core.applier.store_mut(), work);
         core.fetch(work, &mut self.cleaning_wait);
         match found {
-            Some((Requester::Member(request), found)) => {
+            Some((HashRequester::Member(request), found)) => {
                 let response = hashes::response_of(found, core.applier.store().revision());
-                core.effects.push_back(Effect::Response(request, response));
+                core.effects.push_back(NodeEffect::Response(request, response));
             }
-            Some((Requester::Comparison, Err(_))) => self.corruption.give_up(),
-            Some((Requester::Comparison, Ok(hash))) => {
+            Some((HashRequester::Comparison, Err(_))) => self.corruption.give_up(),
+            Some((HashRequester::Comparison, Ok(hash))) => {
                 self.corruption.compare(core, hash);
-                self.publish_if(Startup::DataCompared);
+                self.publish_if(StartupSequence::DataCompared);
             }
-            Some((Requester::Shadow, found)) => {
+            Some((HashRequester::Shadow, found)) => {
                 let shadow = self.shadow.as_mut().expect("it has asked");
                 shadow.present_hashed(core, found.expect("the present is there"), self.hashes.had_keys);
             }
@@ -845,15 +845,15 @@ impl Node {
 
     /// The methods with which tests change and observe the member.
     #[cfg(any(test, feature = "testing"))]
-    pub fn testing(&mut self) -> Testing<'_> {
+    pub fn testing(&mut self) -> TestNode<'_> {
         let (waiting, keepalives_of_others) = self.core.requests.waiting();
-        let queues = Queues {
+        let queues = SequencerQueues {
             committed: self.core.committed.len(),
             waiting,
             keepalives_of_others,
             expiring: self.leases.keepalives(),
         };
-        Testing {
+        TestNode {
             core: &mut self.core,
             holds_applies: &mut self.apply.is_held,
             replaced_states: self.installer.replaced(),
@@ -866,7 +866,7 @@ impl Node {
 }
 
 /// The steps of a turn, and the consequences of an event in one part for the others.
-impl Node {
+impl SequencerNode {
     fn do_what_is_due(&mut self) {
         let core = &mut self.core;
         core.update_is_alone();
@@ -882,8 +882,8 @@ impl Node {
             self.transfer.tick(core, self.storage.memory.is_exhausted());
         }
         core.raft.resume();
-        self.give_up_requests(self.core.now, Core::reject);
-        if self.core.stop == Stop::Finishing
+        self.give_up_requests(self.core.now, NodeState::reject);
+        if self.core.stop == StopState::Finishing
             && (!leader_transfer::may_commit(&self.core) || self.core.is_installing())
         {
             self.leader_queries.give_up_all(&mut self.core);
@@ -896,10 +896,10 @@ impl Node {
         let core = &mut self.core;
         self.transfer.end_calls(core, core.now);
         let late = self.read_index.turn(core, self.storage.log.writing_since());
-        self.give_up_reads(late, Core::reject);
+        self.give_up_reads(late, NodeState::reject);
         if self.storage.has_stopped_applying(&self.core) && !self.core.is_installing() {
             let readers = self.read_index.take_all();
-            self.give_up_reads(readers, |core, ticket, _| core.reject(ticket, Rejection::NotHere));
+            self.give_up_reads(readers, |core, ticket, _| core.reject(ticket, RequestRejection::NotHere));
         }
     }
 
@@ -911,14 +911,14 @@ impl Node {
         // A leader must first apply the first entry of its term. It may have sent its attributes to the previous
         // leader, where they were lost.
         let may_publish = !core.leads() || core.applied_term == core.raft.term();
-        if core.startup == Startup::Replaying && may_publish && core.has_caught_up() {
-            self.publish_if(Startup::Replaying);
+        if core.startup == StartupSequence::Replaying && may_publish && core.has_caught_up() {
+            self.publish_if(StartupSequence::Replaying);
         }
         // A membership change is resent to the new leader, so it was not lost with the old one.
         if !self.membership.has_pending_change()
             && let Some(until) = self.core.take_lost_until()
         {
-            self.give_up_requests(until, Core::reject);
+            self.give_up_requests(until, NodeState::reject);
         }
         let core = &mut self.core;
         self.membership.turn(core, &mut self.transfer);
@@ -951,7 +951,7 @@ impl Node {
                         && !core.bugs().shadow_raises_alarm => {}
                 RaftEffect::Send { message, after } => self.outbox.send(core, message, after),
                 RaftEffect::SendSnapshot { message, .. } => {
-                    core.effects.push_back(Effect::SendSnapshot(message));
+                    core.effects.push_back(NodeEffect::SendSnapshot(message));
                 }
                 RaftEffect::Apply { entries } => {
                     if let Some(last) = entries.last()
@@ -976,7 +976,7 @@ impl Node {
         // As with etcd, the time between two leaders does not count.
         core.counters.leader_changes += u64::from(leader.is_some());
         if !core.is_whole_cluster() {
-            core.report(Report::LeaderChanged { leader, term });
+            core.report(NodeReport::LeaderChanged { leader, term });
         }
         core.is_view_outdated = true;
         core.requests.timeouts.leader_changed(leader.is_some(), core.now);
@@ -985,10 +985,10 @@ impl Node {
         }
         self.transfer.leader_changed(leader.is_some(), core.now);
         let late = self.read_index.turn(core, self.storage.log.writing_since());
-        self.give_up_reads(late, Core::reject);
+        self.give_up_reads(late, NodeState::reject);
         self.leader_queries.leader_changed(&mut self.core);
         for (ticket, lease) in self.leases.leader_changed(&self.core) {
-            self.query_leader(Recipient::Client(ticket), PeerQuery::RenewLease(lease));
+            self.query_leader(ReplyRecipient::Client(ticket), PeerQuery::RenewLease(lease));
         }
     }
 
@@ -1006,16 +1006,16 @@ impl Node {
         while core.bugs().denies_skipped_proposals
             && let Some((waiter, _)) = core.requests.take_late(core.now + core.request_timeout())
         {
-            if let Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket) = waiter {
-                core.reject(ticket, Rejection::NoSpace);
+            if let RequestWaiter::Client(ticket) | RequestWaiter::ClientAfterCleaning(ticket) = waiter {
+                core.reject(ticket, RequestRejection::NoSpace);
             }
         }
     }
 
     /// Continues with the state of the leader's snapshot.
-    fn replace_state(&mut self, state: Restored) {
+    fn replace_state(&mut self, state: RestoredState) {
         // This names every component, so that the compiler reports a new one that is missing.
-        let Node {
+        let SequencerNode {
             core,
             apply: _,
             storage,
@@ -1041,16 +1041,16 @@ impl Node {
             installer,
             timeline: _,
         } = self;
-        let Restored { store, replicated, applied: (term, index), checkpointer, .. } = state;
+        let RestoredState { store, replicated, applied: (term, index), checkpointer, .. } = state;
         let old = core.applier.replace(store, replicated);
         (core.applied_term, core.applied) = (term, index);
         core.raft.handle_snapshot_applied(index);
         assert!(!core.is_installing(), "the checkpoint is at the position that Raft has accepted");
-        core.report(Report::SnapshotApplied { index, revision: core.applier.store().revision() });
+        core.report(NodeReport::SnapshotApplied { index, revision: core.applier.store().revision() });
         // The snapshot may contain this member's entries about itself, whose waiters would only time out.
         if core.is_publishing() {
             core.requests.forget_published();
-            core.startup = Startup::Replaying;
+            core.startup = StartupSequence::Replaying;
         }
         storage.state_replaced(core, checkpointer);
         *list_check = ListCheck::default();
@@ -1062,7 +1062,7 @@ impl Node {
 
     /// Fails all requests and reads, because the server is stopping.
     fn give_up_all(&mut self) {
-        let reject = |core: &mut Core, ticket, _| core.reject(ticket, Rejection::Stopped);
+        let reject = |core: &mut NodeState, ticket, _| core.reject(ticket, RequestRejection::Stopped);
         let until = self.core.now + self.core.request_timeout();
         self.give_up_requests(until, reject);
         self.transfer.end_calls(&mut self.core, until);
@@ -1072,12 +1072,12 @@ impl Node {
 
     /// Returns true if another turn has to follow at once.
     fn turn_leader_queries(&mut self) -> bool {
-        let Node { core, leader_queries, leases, read_index, membership, .. } = self;
+        let SequencerNode { core, leader_queries, leases, read_index, membership, .. } = self;
         leader_queries.turn(core, leases, read_index, membership)
     }
 
-    fn query_leader(&mut self, recipient: Recipient, query: PeerQuery) {
-        let Node { core, leader_queries, leases, read_index, membership, .. } = self;
+    fn query_leader(&mut self, recipient: ReplyRecipient, query: PeerQuery) {
+        let SequencerNode { core, leader_queries, leases, read_index, membership, .. } = self;
         if let PeerQuery::RenewLease(id) = query {
             leases.keepalive_came(core, id);
         }
@@ -1093,28 +1093,28 @@ impl Node {
         if !self.apply.may_go_on() || self.storage.memory.is_blocking() {
             return;
         }
-        let mut work = Work::fetching(limits::slice::APPLY_UNITS);
+        let mut work = WorkBudget::fetching(limits::slice::APPLY_UNITS);
         let bytes_end = self.core.applier.store().bytes().total + limits::slice::APPLY_BYTES as u64;
         while self.core.applier.store().bytes().total < bytes_end
             && let Some(next) = self.apply.next(&mut self.core, &mut self.storage.memory, &mut work)
         {
             match next {
-                Next::Applied { index, id, outcome } => self.finish_entry(index, id, outcome),
-                Next::Publish => {
+                ApplyStep::Applied { index, id, outcome } => self.finish_entry(index, id, outcome),
+                ApplyStep::Publish => {
                     work.charge(VIEW_UNITS);
                     self.flush();
                 }
-                Next::TermBegins { index, term } => {
+                ApplyStep::TermBegins { index, term } => {
                     // From now on this member may serve reads and expire leases.
                     if term == self.core.raft.term() && self.core.leads() {
                         #[cfg(any(test, feature = "testing"))]
                         self.core.forget_revision_by_bug();
                         self.leases.begin_term(&self.core);
-                        self.publish_if(Startup::Replaying);
+                        self.publish_if(StartupSequence::Replaying);
                     }
-                    self.finish_entry(index, None, Outcome::Nothing);
+                    self.finish_entry(index, None, ApplyOutcome::Nothing);
                 }
-                Next::ChangeMembers(entry) => {
+                ApplyStep::ChangeMembers(entry) => {
                     let (id, outcome) = self.membership.apply(&mut self.core, &entry);
                     self.finish_entry(entry.index, id, outcome);
                     // After a restart with another `--max-learners`, replay could reverse this entry's outcome,
@@ -1130,34 +1130,34 @@ impl Node {
     }
 
     /// Finishes an applied entry: notifies the affected components, and completes its waiter.
-    fn finish_entry(&mut self, index: LogIndex, id: Option<u64>, mut outcome: Outcome) {
+    fn finish_entry(&mut self, index: LogIndex, id: Option<u64>, mut outcome: ApplyOutcome) {
         let core = &mut self.core;
         core.applied = index;
         core.raft.handle_applied(index);
         core.is_view_outdated = true;
         match &mut outcome {
-            Outcome::Auth { response: reply, .. } => self.tokens.auth_applied(core, index, reply),
-            Outcome::LeaseGrant { id, ttl, .. } => self.leases.granted(core, *id, *ttl),
-            Outcome::LeaseRevoke { id, .. } => self.leases.revoked(core, *id),
-            Outcome::Alarms(_) => {
+            ApplyOutcome::Auth { response: reply, .. } => self.tokens.auth_applied(core, index, reply),
+            ApplyOutcome::LeaseGrant { id, ttl, .. } => self.leases.granted(core, *id, *ttl),
+            ApplyOutcome::LeaseRevoke { id, .. } => self.leases.revoked(core, *id),
+            ApplyOutcome::Alarms(_) => {
                 self.reported_alarms.changed(core, index);
                 self.leases.alarms_changed(core);
             }
-            Outcome::Compaction { previous, .. } if Hashes::is_wanted_for_compactions(core) => {
+            ApplyOutcome::Compaction { previous, .. } if HashCache::is_wanted_for_compactions(core) => {
                 self.hashes.compacted(*previous, core.applier.store().compact_revision());
             }
-            Outcome::Txn(response) => core.counters.add_txn(response),
-            Outcome::ClusterVersion { from } => {
+            ApplyOutcome::Txn(response) => core.counters.add_txn(response),
+            ApplyOutcome::ClusterVersion { from } => {
                 let from = from.take();
                 versions::changed(core, index, from);
             }
-            Outcome::Downgrade => versions::downgrade_applied(core),
-            Outcome::Nothing
-            | Outcome::Failed(_)
-            | Outcome::Put { .. }
-            | Outcome::DeleteRange { .. }
-            | Outcome::Members
-            | Outcome::Compaction { .. } => {}
+            ApplyOutcome::Downgrade => versions::downgrade_applied(core),
+            ApplyOutcome::Nothing
+            | ApplyOutcome::Failed(_)
+            | ApplyOutcome::Put { .. }
+            | ApplyOutcome::DeleteRange { .. }
+            | ApplyOutcome::Members
+            | ApplyOutcome::Compaction { .. } => {}
         }
         let stages = self.timeline.applied(index);
         // Entries that another process or another member has proposed have no waiter here.
@@ -1171,33 +1171,33 @@ impl Node {
     }
 
     /// Completes the waiter of an entry with its outcome.
-    fn complete(&mut self, waiter: Waiter, outcome: Outcome, stages: Option<Stages>) {
+    fn complete(&mut self, waiter: RequestWaiter, outcome: ApplyOutcome, stages: Option<StageTimes>) {
         let core = &mut self.core;
         match waiter {
-            Waiter::Client(ticket) => {
-                let (reply, stages) = (Reply::Applied(outcome), stages.map(Box::new));
+            RequestWaiter::Client(ticket) => {
+                let (reply, stages) = (SequencerReply::Applied(outcome), stages.map(Box::new));
                 core.replies.push(FromSequencer { ticket, reply, stages, units: self.apply.units() });
             }
-            Waiter::ClientAfterCleaning(ticket) => match outcome {
-                Outcome::Compaction { .. } => self.storage.wait_for_cleaning(core, ticket, outcome),
-                other => core.reply(ticket, Reply::Applied(other)),
+            RequestWaiter::ClientAfterCleaning(ticket) => match outcome {
+                ApplyOutcome::Compaction { .. } => self.storage.wait_for_cleaning(core, ticket, outcome),
+                other => core.reply(ticket, SequencerReply::Applied(other)),
             },
-            Waiter::Member(request) => membership::respond_to_promotion(core, request, &outcome),
-            Waiter::ForwardedChange => {}
-            Waiter::NoSpaceAlarm => self.storage.quota.alarm_raised(core),
-            Waiter::Vote => self.membership.promotion_failed(core),
-            Waiter::AutoCompaction(revision, since) => {
+            RequestWaiter::Member(request) => membership::respond_to_promotion(core, request, &outcome),
+            RequestWaiter::ForwardedChange => {}
+            RequestWaiter::NoSpaceAlarm => self.storage.quota.alarm_raised(core),
+            RequestWaiter::Vote => self.membership.promotion_failed(core),
+            RequestWaiter::AutoCompaction(revision, since) => {
                 self.auto_compactor.ended(core, revision, since, &outcome);
             }
-            Waiter::FormerMemberRemoved => self.publish_if(Startup::RemovingFormerMembers),
+            RequestWaiter::FormerMemberRemoved => self.publish_if(StartupSequence::RemovingFormerMembers),
             // A later leader appended the entry, after it had set the deadline from the old lease checkpoint.
-            Waiter::KeepAlive(recipient, lease, term) if term != core.applied_term => {
+            RequestWaiter::KeepAlive(recipient, lease, term) if term != core.applied_term => {
                 self.query_leader(recipient, PeerQuery::RenewLease(lease));
             }
-            Waiter::KeepAlive(recipient, lease, _) => leader_queries::renewed(core, recipient, lease),
-            Waiter::Published => {
-                let Startup::Publishing(left) = core.startup else { unreachable!("own entries are counted") };
-                core.startup = if left > 1 { Startup::Publishing(left - 1) } else { Startup::Ready };
+            RequestWaiter::KeepAlive(recipient, lease, _) => leader_queries::renewed(core, recipient, lease),
+            RequestWaiter::Published => {
+                let StartupSequence::Publishing(left) = core.startup else { unreachable!("own entries are counted") };
+                core.startup = if left > 1 { StartupSequence::Publishing(left - 1) } else { StartupSequence::Ready };
                 // During replay this queue held all entries of the WAL at once.
                 core.committed.shrink_to_fit();
                 versions::check_own(core);
@@ -1206,81 +1206,81 @@ impl Node {
     }
 
     /// Times out the requests with a deadline up to `until`. `reject` gets those that were never proposed.
-    fn give_up_requests(&mut self, until: Monotonic, mut reject: impl FnMut(&mut Core, Ticket, Rejection)) {
+    fn give_up_requests(&mut self, until: Monotonic, mut reject: impl FnMut(&mut NodeState, Ticket, RequestRejection)) {
         while let Some((waiter, is_withdrawn)) = self.core.requests.take_late(until) {
             let core = &mut self.core;
             match waiter {
-                Waiter::Client(ticket) if is_withdrawn => reject(core, ticket, Rejection::NotProposed),
-                Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket) => {
+                RequestWaiter::Client(ticket) if is_withdrawn => reject(core, ticket, RequestRejection::NotProposed),
+                RequestWaiter::Client(ticket) | RequestWaiter::ClientAfterCleaning(ticket) => {
                     let rejection =
-                        if is_withdrawn { Rejection::NotProposed } else { core.timeout_rejection() };
+                        if is_withdrawn { RequestRejection::NotProposed } else { core.timeout_rejection() };
                     core.reject(ticket, rejection);
                 }
-                Waiter::KeepAlive(recipient, lease, _) => {
-                    let reply = Reply::Rejected(core.timeout_rejection());
+                RequestWaiter::KeepAlive(recipient, lease, _) => {
+                    let reply = SequencerReply::Rejected(core.timeout_rejection());
                     leader_queries::notify(core, recipient, &PeerQuery::RenewLease(lease), reply);
                 }
                 // All entries of this member about itself are proposed again, as in etcd.
-                Waiter::Published => {
+                RequestWaiter::Published => {
                     core.counters.proposals_failed += 1;
                     core.requests.forget_published();
-                    core.startup = Startup::Replaying;
+                    core.startup = StartupSequence::Replaying;
                 }
-                Waiter::AutoCompaction(..) => core.counters.proposals_failed += 1,
-                Waiter::ForwardedChange => {}
-                Waiter::FormerMemberRemoved => unreachable!("a member that goes on alone waits for no other"),
-                Waiter::Member(request) => {
+                RequestWaiter::AutoCompaction(..) => core.counters.proposals_failed += 1,
+                RequestWaiter::ForwardedChange => {}
+                RequestWaiter::FormerMemberRemoved => unreachable!("a member that goes on alone waits for no other"),
+                RequestWaiter::Member(request) => {
                     let text = status::TIMEOUT.message.into_owned();
                     let response = PeerResponse::Failed { status: 408, text };
-                    core.effects.push_back(Effect::Response(request, response));
+                    core.effects.push_back(NodeEffect::Response(request, response));
                 }
-                Waiter::NoSpaceAlarm => {
+                RequestWaiter::NoSpaceAlarm => {
                     core.counters.proposals_failed += 1;
                     self.storage.quota.alarm_raised(core);
                 }
-                Waiter::Vote => self.membership.promotion_failed(core),
+                RequestWaiter::Vote => self.membership.promotion_failed(core),
             }
         }
     }
 
     /// Completes a linearizable read whose index was applied. The client reads the view that is published before
     /// the reply is sent.
-    fn respond_to_read(&mut self, reader: Reader) {
+    fn respond_to_read(&mut self, reader: ReadIndexRequester) {
         let core = &mut self.core;
         match reader {
-            Reader::Client(ticket) => core.reply(ticket, Reply::ReadIndex),
-            Reader::Comparison => self.corruption.evaluate(core),
-            Reader::ListCheck(requested) => self.list_check.read_ended(Some(requested)),
-            Reader::Age(requested) => self.data_age.note_response(core, Some(requested)),
-            Reader::Learner => {
+            ReadIndexRequester::Client(ticket) => core.reply(ticket, SequencerReply::ReadIndex),
+            ReadIndexRequester::Comparison => self.corruption.evaluate(core),
+            ReadIndexRequester::ListCheck(requested) => self.list_check.read_ended(Some(requested)),
+            ReadIndexRequester::Age(requested) => self.data_age.note_response(core, Some(requested)),
+            ReadIndexRequester::Learner => {
                 let own = core.own_id();
-                self.membership.promote(core, own, Waiter::Vote);
+                self.membership.promote(core, own, RequestWaiter::Vote);
             }
         }
     }
 
-    fn give_up_reads(&mut self, readers: Vec<Reader>, mut reject: impl FnMut(&mut Core, Ticket, Rejection)) {
+    fn give_up_reads(&mut self, readers: Vec<ReadIndexRequester>, mut reject: impl FnMut(&mut NodeState, Ticket, RequestRejection)) {
         let core = &mut self.core;
         for reader in readers {
             match reader {
-                Reader::Client(ticket) => reject(core, ticket, Rejection::TimedOut),
-                Reader::Comparison => self.corruption.give_up(),
-                Reader::ListCheck(_) => self.list_check.read_ended(None),
-                Reader::Age(_) => self.data_age.note_response(core, None),
-                Reader::Learner => self.membership.promotion_failed(core),
+                ReadIndexRequester::Client(ticket) => reject(core, ticket, RequestRejection::TimedOut),
+                ReadIndexRequester::Comparison => self.corruption.give_up(),
+                ReadIndexRequester::ListCheck(_) => self.list_check.read_ended(None),
+                ReadIndexRequester::Age(_) => self.data_age.note_response(core, None),
+                ReadIndexRequester::Learner => self.membership.promotion_failed(core),
             }
         }
     }
 
     /// Publishes this member's attributes to the cluster if its startup has reached this step, and nothing else
     /// has to be done first.
-    fn publish_if(&mut self, reached: Startup) {
+    fn publish_if(&mut self, reached: StartupSequence) {
         let core = &mut self.core;
         if core.startup != reached || !self.corruption.may_serve(core, &mut self.hashes) {
             return;
         }
         if self.membership.remove_next_former(core) {
-            core.startup = Startup::RemovingFormerMembers;
+            core.startup = StartupSequence::RemovingFormerMembers;
             return;
         }
         self.reported_alarms.report_old(core);
@@ -1290,12 +1290,12 @@ impl Node {
             name: core.config.name.clone(),
             client_urls: core.config.client_urls.clone(),
         };
-        let mut own = vec![Operation::ClusterMemberAttrSet(attributes)];
+        let mut own = vec![LogOperation::ClusterMemberAttrSet(attributes)];
         if core.is_whole_cluster() {
             own.extend(versions::decide(core, &[]));
         }
-        core.startup = Startup::Publishing(u32::try_from(own.len()).expect("two at most"));
-        own.into_iter().for_each(|operation| core.propose(operation, Some(Waiter::Published)));
+        core.startup = StartupSequence::Publishing(u32::try_from(own.len()).expect("two at most"));
+        own.into_iter().for_each(|operation| core.propose(operation, Some(RequestWaiter::Published)));
     }
 
     /// Publishes a new view if something has changed, and then releases the replies.
@@ -1304,18 +1304,18 @@ impl Node {
         let is_busy = self.core.applier.is_busy();
         if !is_busy && std::mem::take(&mut self.core.is_view_outdated) {
             let view = Box::new(self.view());
-            self.core.effects.push_back(Effect::Publish(view));
+            self.core.effects.push_back(NodeEffect::Publish(view));
             // The lease must outlive the last view that contains it.
             if let Some(lease) = self.core.applier.take_revoked() {
-                self.core.effects.push_back(Effect::RetireLease(lease));
+                self.core.effects.push_back(NodeEffect::RetireLease(lease));
             }
         }
         if !retired.is_empty() {
-            self.core.effects.push_back(Effect::Retire(retired));
+            self.core.effects.push_back(NodeEffect::Retire(retired));
         }
         if !is_busy && !self.core.replies.is_empty() {
             let next = Vec::with_capacity(self.core.replies.len());
-            self.core.effects.push_back(Effect::Replies(std::mem::replace(&mut self.core.replies, next)));
+            self.core.effects.push_back(NodeEffect::Replies(std::mem::replace(&mut self.core.replies, next)));
         }
     }
 }

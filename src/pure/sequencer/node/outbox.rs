@@ -2,33 +2,33 @@
 
 use std::collections::VecDeque;
 
-use super::core::Core;
-use super::effects::Effect;
-use etchd_consensus::raft::{Message, MessageKind, Persisted, Ticket};
+use super::core::NodeState;
+use super::effects::NodeEffect;
+use etchd_consensus::raft::{Message, MessageKind, PersistedPosition, PersistTicket};
 use etchd_stdx::types::{LogIndex, Term};
 
 /// The messages that wait for the disk.
 #[derive(Default)]
-pub(super) struct Outbox {
+pub(super) struct MessageOutbox {
     /// The WAL is durable up to this ticket.
-    persisted: Ticket,
+    persisted: PersistTicket,
     /// The messages in their order, each with the ticket for which it waits.
-    held: VecDeque<(Ticket, Message)>,
+    held: VecDeque<(PersistTicket, Message)>,
     /// The term and the index of the last append response, unless that was a rejection.
     acknowledged: Option<(Term, LogIndex)>,
     /// The commit index at the time of the last message.
     committed: LogIndex,
 }
 
-impl Outbox {
+impl MessageOutbox {
     /// Sends a message as soon as `after` is on disk.
-    pub(super) fn send(&mut self, core: &mut Core, message: Message, after: Option<Ticket>) {
+    pub(super) fn send(&mut self, core: &mut NodeState, message: Message, after: Option<PersistTicket>) {
         if self.acknowledges_only_a_commit(&message, core.raft.committed()) {
             return;
         }
         match after.filter(|after| *after > self.persisted && !core.bugs().sends_early) {
             Some(after) => self.held.push_back((after, message)),
-            None => core.effects.push_back(Effect::Send(message)),
+            None => core.effects.push_back(NodeEffect::Send(message)),
         }
     }
 
@@ -47,7 +47,7 @@ impl Outbox {
     }
 
     /// Reports to Raft how far the WAL is durable, and sends the messages that have waited for that.
-    pub(super) fn persisted(&mut self, core: &mut Core, persisted: Persisted) {
+    pub(super) fn persisted(&mut self, core: &mut NodeState, persisted: PersistedPosition) {
         core.raft.handle_persisted(persisted).expect("the log reports what it was given, in order");
         let ticket = persisted.ticket;
         self.persisted = ticket;
@@ -58,7 +58,7 @@ impl Outbox {
             // The leader of the earlier term has no use for it any more.
             let is_outdated = message.kind == MessageKind::AppendResponse && message.term < core.raft.term();
             if !is_outdated {
-                core.effects.push_back(Effect::Send(message));
+                core.effects.push_back(NodeEffect::Send(message));
             }
         }
     }

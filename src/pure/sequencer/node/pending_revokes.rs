@@ -49,12 +49,12 @@ impl PendingRevokes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use etchd_state::api::requests::{InternalRequest, LeaseRevokeRequest, Operation};
+    use etchd_state::api::requests::{InternalRequest, LeaseRevokeRequest, LogOperation};
 
     /// The entries from `first` on, which revoke these leases.
     fn entries(first: u64, leases: &[LeaseId]) -> VecDeque<Entry> {
         let entry = |(index, id): (u64, &LeaseId)| {
-            let operation = Operation::LeaseRevoke(LeaseRevokeRequest { id: *id });
+            let operation = LogOperation::LeaseRevoke(LeaseRevokeRequest { id: *id });
             let request = InternalRequest { id: 1, username: String::new(), auth_revision: 0, operation };
             Entry {
                 index: LogIndex(index),

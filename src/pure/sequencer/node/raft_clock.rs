@@ -1,7 +1,7 @@
 //! Raft's clock, with one tick in each heartbeat interval. A member that leads alone needs no ticks, and
 //! therefore has no timer.
 
-use super::core::Core;
+use super::core::NodeState;
 use etchd_stdx::time::Monotonic;
 
 /// The state of Raft's clock.
@@ -16,7 +16,7 @@ impl RaftClock {
     }
 
     /// Returns true if Raft was ticked.
-    pub(super) fn turn(&mut self, core: &mut Core) -> bool {
+    pub(super) fn turn(&mut self, core: &mut NodeState) -> bool {
         if core.is_alone && core.leads() {
             self.next_tick = None;
             return false;

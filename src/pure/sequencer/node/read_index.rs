@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::core::Core;
+use super::core::NodeState;
 use super::messages::Ticket;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
@@ -30,7 +30,7 @@ const FREQUENT_FOR: Duration = Duration::from_millis(10);
 
 /// The component that needs a linearizable read.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Reader {
+pub(super) enum ReadIndexRequester {
     Client(Ticket),
     /// The comparison of the members' data.
     Comparison,
@@ -43,15 +43,15 @@ pub(super) enum Reader {
 }
 
 /// A reader with its deadline.
-type Waiting = (Monotonic, Reader);
+type WaitingRead = (Monotonic, ReadIndexRequester);
 
 /// The readers that wait for a round or for its index.
 #[derive(Default)]
 pub(super) struct ReadIndex {
     /// Readers that wait for a round, ordered by deadline.
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<WaitingRead>,
     /// The unconfirmed rounds, oldest first.
-    rounds: VecDeque<Round>,
+    rounds: VecDeque<ReadIndexRound>,
     /// True if a round is needed although no reader waits for it.
     is_wanted: bool,
     /// The time before which such a round does not begin.
@@ -63,15 +63,15 @@ pub(super) struct ReadIndex {
     /// Readers that time out before this time count as one slow ReadIndex, as they would share a round in etcd.
     counted_until: Monotonic,
     /// Readers whose index is known but not applied yet.
-    known: VecDeque<(LogIndex, Vec<Waiting>)>,
+    known: VecDeque<(LogIndex, Vec<WaitingRead>)>,
 }
 
-struct Round {
+struct ReadIndexRound {
     /// The number of the round in Raft's messages.
     context: u64,
     began: Monotonic,
     /// Its readers, ordered by deadline, none of which is later than `until`.
-    readers: Vec<Waiting>,
+    readers: Vec<WaitingRead>,
     /// When the round times out.
     until: Monotonic,
 }
@@ -102,17 +102,17 @@ impl ReadIndex {
 
     /// True if [`ReadIndex::turn`] would begin a round. No timeout reports that when the last open round has
     /// just ended. Without a leader, the readers wait for one.
-    pub(super) fn is_round_due(&self, core: &Core) -> bool {
+    pub(super) fn is_round_due(&self, core: &NodeState) -> bool {
         self.next_round_at().map_or(self.is_needed(), |at| at <= core.now) && core.has_leader()
     }
 
-    pub(super) fn add(&mut self, core: &Core, reader: Reader) {
+    pub(super) fn add(&mut self, core: &NodeState, reader: ReadIndexRequester) {
         self.waiting.push_back((core.now + core.request_timeout(), reader));
     }
 
     /// Begins a round if one is due. Returns the readers that have timed out. `writing_since` is the start of the
     /// WAL write in flight.
-    pub(super) fn turn(&mut self, core: &mut Core, writing_since: Option<Monotonic>) -> Vec<Reader> {
+    pub(super) fn turn(&mut self, core: &mut NodeState, writing_since: Option<Monotonic>) -> Vec<ReadIndexRequester> {
         while core.bugs().forgets_rounds
             && self.rounds.front().is_some_and(|round| round.began + ROUND_RETRY <= core.now)
         {
@@ -135,7 +135,7 @@ impl ReadIndex {
         // a leader that may take forever, and the reader would keep its shard's credit.
         let is_disk_hung = writing_since.is_some_and(|since| core.now.since(since) >= core.request_timeout());
         if is_disk_hung || !core.has_leader() {
-            let is_late = |(until, _): &Waiting| *until <= core.now;
+            let is_late = |(until, _): &WaitingRead| *until <= core.now;
             let late = self.known.iter().take_while(|(_, readers)| readers.iter().all(is_late)).count();
             given_up
                 .extend(self.known.drain(..late).flat_map(|(_, readers)| readers).map(|(_, reader)| reader));
@@ -151,12 +151,12 @@ impl ReadIndex {
     }
 
     /// Counts a failed ReadIndex if readers are waiting when the leader changes, because etcd would fail them.
-    pub(super) fn leader_found(&self, core: &mut Core) {
+    pub(super) fn leader_found(&self, core: &mut NodeState) {
         core.counters.read_indexes_failed +=
             u64::from(!self.waiting.is_empty() || self.rounds.iter().any(|round| !round.readers.is_empty()));
     }
 
-    fn begin_round(&mut self, core: &mut Core) {
+    fn begin_round(&mut self, core: &mut NodeState) {
         self.is_wanted = false;
         self.paused_until = (core.now < self.frequent_until).then(|| core.now + KEEPALIVE_SPACING);
         let context = core.requests.next_id();
@@ -167,7 +167,7 @@ impl ReadIndex {
         }
         let context = if core.bugs().reuses_rounds { core.config.member_id } else { context };
         core.raft.read_index(context).expect("there is a leader");
-        self.rounds.push_back(Round {
+        self.rounds.push_back(ReadIndexRound {
             context,
             began: core.now,
             readers,
@@ -197,14 +197,14 @@ impl ReadIndex {
     }
 
     /// The next readers whose index is applied.
-    pub(super) fn take_applied(&mut self, applied: LogIndex) -> Option<impl Iterator<Item = Reader> + use<>> {
+    pub(super) fn take_applied(&mut self, applied: LogIndex) -> Option<impl Iterator<Item = ReadIndexRequester> + use<>> {
         self.known.front().filter(|(index, _)| *index <= applied)?;
         let (_, readers) = self.known.pop_front()?;
         Some(readers.into_iter().map(|(_, reader)| reader))
     }
 
     /// Removes and returns all readers, which the caller must fail.
-    pub(super) fn take_all(&mut self) -> Vec<Reader> {
+    pub(super) fn take_all(&mut self) -> Vec<ReadIndexRequester> {
         let known = self.known.drain(..).flat_map(|(_, readers)| readers);
         let requested = self.rounds.drain(..).flat_map(|round| round.readers);
         self.waiting.drain(..).chain(known).chain(requested).map(|(_, reader)| reader).collect()
@@ -219,9 +219,9 @@ impl ReadIndex {
 
     /// True if this member, which believes that it leads, is confirmed to have led at `time` or later. Otherwise
     /// it requests a round, unless the newest one began after `time` and is still recent.
-    pub(super) fn has_led_since(&mut self, core: &Core, time: Monotonic) -> bool {
+    pub(super) fn has_led_since(&mut self, core: &NodeState, time: Monotonic) -> bool {
         let has_led = core.is_alone || time <= self.confirmed;
-        let is_useless = |newest: &Round| newest.began < time || newest.began + ROUND_RETRY <= core.now;
+        let is_useless = |newest: &ReadIndexRound| newest.began < time || newest.began + ROUND_RETRY <= core.now;
         self.is_wanted |= !has_led && self.rounds.back().is_none_or(is_useless);
         has_led
     }

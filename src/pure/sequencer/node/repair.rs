@@ -4,12 +4,12 @@
 //! that of the peers.
 //! Not here: what the floor forbids (`raft/repair.rs`), and how a start begins a repair (`member::recovery`).
 
-use super::core::Core;
+use super::core::NodeState;
 use super::fatal_error::FatalError;
 use super::leader_transfer::LeaderTransfer;
-use super::reports::{Report, TransferReason};
+use super::reports::{NodeReport, TransferReason};
 use etchd_consensus::repair::{RepairMarker, RepairStage};
-use etchd_consensus::wal::Identity;
+use etchd_consensus::wal::WalIdentity;
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
@@ -23,12 +23,12 @@ pub(super) struct SelfRepair {
 }
 
 impl SelfRepair {
-    pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
+    pub(super) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
         core.found_corruption.as_ref().map(|_| self.stops_at.unwrap_or(core.now))
     }
 
     #[inline]
-    pub(super) fn turn(&mut self, core: &mut Core, transfer: &mut LeaderTransfer) {
+    pub(super) fn turn(&mut self, core: &mut NodeState, transfer: &mut LeaderTransfer) {
         if core.found_corruption.is_some() {
             self.stop(core, transfer);
         } else if core.repair.is_some() && !self.is_writing {
@@ -37,7 +37,7 @@ impl SelfRepair {
     }
 
     #[cold]
-    fn stop(&mut self, core: &mut Core, transfer: &mut LeaderTransfer) {
+    fn stop(&mut self, core: &mut NodeState, transfer: &mut LeaderTransfer) {
         if self.stops_at.is_none() {
             transfer.begin(core, TransferReason::Corruption);
         }
@@ -49,7 +49,7 @@ impl SelfRepair {
     }
 
     #[cold]
-    fn update_marker(&mut self, core: &mut Core) {
+    fn update_marker(&mut self, core: &mut NodeState) {
         let is_ready = core.is_ready();
         let marker = core.repair.as_mut().expect("the caller has checked");
         let awaits_disarm = marker.is_mismatch && core.applier.alarms().has(kind::CORRUPT);
@@ -71,17 +71,17 @@ impl SelfRepair {
     }
 
     /// Handles the end of the job. If the disk was full, the previous marker stays, which is only stricter.
-    pub(super) fn marker_written(&mut self, core: &mut Core) {
+    pub(super) fn marker_written(&mut self, core: &mut NodeState) {
         self.is_writing = false;
         if core.repair.is_none() {
             core.counters.repairs_from_peers += 1;
-            core.report(Report::Repaired { revision: core.applier.store().revision() });
+            core.report(NodeReport::Repaired { revision: core.applier.store().revision() });
         }
     }
 }
 
 /// The marker for a repair after the member has stopped, if its files look intact and would not trigger one.
-pub(super) fn marker_for(core: &Core, identity: Identity) -> Option<RepairMarker> {
+pub(super) fn marker_for(core: &NodeState, identity: WalIdentity) -> Option<RepairMarker> {
     let error = core.fatal_error.as_ref().filter(|_| core.policy.self_repair && !core.is_installing())?;
     let (floor, reason) = match error {
         FatalError::HashMismatch { revision } => {

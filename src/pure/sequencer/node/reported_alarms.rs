@@ -1,14 +1,14 @@
 //! The alarms that were reported to the operator, and the search for the prefixes that have filled the quota.
 
-use super::core::Core;
-use super::reports::Report;
+use super::core::NodeState;
+use super::reports::NodeReport;
 use etchd_state::api::responses::AlarmMember;
 use etchd_state::apply::alarms::kind;
 use etchd_state::usage::SizeWalk;
-use etchd_stdx::fetch::Wait;
+use etchd_stdx::fetch::FetchWait;
 use etchd_stdx::limits;
 use etchd_stdx::types::{LogIndex, Revision};
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 
 /// The number of prefixes that are logged when the quota is reached.
 const LARGEST_LOGGED: usize = 5;
@@ -25,7 +25,7 @@ pub(super) struct ReportedAlarms {
     /// The result of that search. A script that keeps disarming the alarm of a full store makes it recur
     /// without any write, and must not cause a walk over all records each time.
     found: Option<Vec<(Vec<u8>, u64)>>,
-    wait: Wait,
+    wait: FetchWait,
 }
 
 impl ReportedAlarms {
@@ -37,12 +37,12 @@ impl ReportedAlarms {
             largest: None,
             searched_at: (0, 0),
             found: None,
-            wait: Wait::default(),
+            wait: FetchWait::default(),
         }
     }
 
     /// Reports the alarms that the entry `index` has raised or cleared, unless the entry is replayed.
-    pub(super) fn changed(&mut self, core: &mut Core, index: LogIndex) {
+    pub(super) fn changed(&mut self, core: &mut NodeState, index: LogIndex) {
         let alarms = core.applier.alarms().list(kind::NONE);
         let before = std::mem::replace(&mut self.active, alarms);
         let (raised, ended) = (missing_from(&before, &self.active), missing_from(&self.active, &before));
@@ -50,33 +50,33 @@ impl ReportedAlarms {
         if index <= core.reported_to {
             return self.old.extend(raised);
         }
-        raised.iter().for_each(|alarm| core.report(Report::AlarmRaised(*alarm)));
+        raised.iter().for_each(|alarm| core.report(NodeReport::AlarmRaised(*alarm)));
         self.measure_for(&raised, core);
-        ended.into_iter().for_each(|alarm| core.report(Report::AlarmDisarmed(alarm)));
+        ended.into_iter().for_each(|alarm| core.report(NodeReport::AlarmDisarmed(alarm)));
     }
 
     /// Reports the alarms that a snapshot has changed, and abandons the search in the old store.
-    pub(super) fn state_replaced(&mut self, core: &mut Core) {
+    pub(super) fn state_replaced(&mut self, core: &mut NodeState) {
         (self.largest, self.found) = (None, None);
         self.changed(core, core.applied);
     }
 
     /// Reports once, when the member has caught up, the alarms that are still active since before the start.
-    pub(super) fn report_old(&mut self, core: &mut Core) {
+    pub(super) fn report_old(&mut self, core: &mut NodeState) {
         let old = std::mem::take(&mut self.old);
-        old.iter().for_each(|alarm| core.report(Report::AlarmActive(*alarm)));
+        old.iter().for_each(|alarm| core.report(NodeReport::AlarmActive(*alarm)));
         self.measure_for(&old, core);
     }
 
     /// Reports the largest prefixes, now or after a search, if one of these alarms is NOSPACE.
-    pub(super) fn measure_for(&mut self, alarms: &[AlarmMember], core: &mut Core) {
+    pub(super) fn measure_for(&mut self, alarms: &[AlarmMember], core: &mut NodeState) {
         if self.largest.is_some() || alarms.iter().all(|alarm| alarm.alarm != kind::NO_SPACE) {
             return;
         }
         let store = core.applier.store();
         let now = (store.revision(), store.compact_revision());
         match &self.found {
-            Some(found) if self.searched_at == now => core.report(Report::LargestPrefixes(found.clone())),
+            Some(found) if self.searched_at == now => core.report(NodeReport::LargestPrefixes(found.clone())),
             _ => {
                 (self.searched_at, self.found) = (now, None);
                 self.largest = Some(Box::new(SizeWalk::for_largest(now.0)));
@@ -90,18 +90,18 @@ impl ReportedAlarms {
     }
 
     /// Continues that search for a slice, and reports its result.
-    pub(super) fn turn(&mut self, core: &mut Core) {
+    pub(super) fn turn(&mut self, core: &mut NodeState) {
         let Some(walk) = self.largest.as_mut() else {
             return;
         };
         if core.applier.is_busy() || !self.wait.is_over() {
             return;
         }
-        let mut work = Work::fetching(limits::slice::CLEAN_UNITS);
-        if let Step::Done(sizes) = walk.step(&core.applier.store_mut().view(), &mut work) {
+        let mut work = WorkBudget::fetching(limits::slice::CLEAN_UNITS);
+        if let SliceStep::Done(sizes) = walk.step(&core.applier.store_mut().view(), &mut work) {
             let largest = sizes.largest().into_iter().take(LARGEST_LOGGED);
             let found = self.found.insert(largest.map(|row| (row.prefix.clone(), row.bytes)).collect());
-            core.report(Report::LargestPrefixes(found.clone()));
+            core.report(NodeReport::LargestPrefixes(found.clone()));
             self.largest = None;
         }
         core.fetch(&mut work, &mut self.wait);

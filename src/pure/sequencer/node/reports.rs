@@ -16,7 +16,7 @@ use etchd_store::mvcc::HistoryHash;
 
 /// An event that no client has requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Report {
+pub enum NodeReport {
     /// A serving learner's data has become too stale, or is fresh enough again.
     DataAge {
         /// True in the first case.
@@ -116,7 +116,7 @@ pub enum Report {
     /// The data was compared with that of other members.
     DataCompared {
         /// The part of the data that was compared.
-        what: Compared,
+        what: ComparedData,
         /// The number of members that have responded.
         members: usize,
         /// The number of compactions that were compared.
@@ -125,7 +125,7 @@ pub enum Report {
     /// Another member has different data.
     DataDiffers {
         /// The part of the data that differs.
-        what: Compared,
+        what: ComparedData,
         /// The hash of this member.
         own: HistoryHash,
         /// The other member.
@@ -138,7 +138,7 @@ pub enum Report {
         /// The hash of the shadow.
         own: HistoryHash,
         /// The result.
-        finding: Finding,
+        finding: ShadowFinding,
     },
     /// A member that was started as a shadow has become a voter, and is now an ordinary member.
     ShadowHasVote,
@@ -153,7 +153,7 @@ pub enum Report {
     /// A disk is full, so no data is added.
     DiskFull {
         /// The disk that is full.
-        disk: Disk,
+        disk: FullDisk,
         /// True if there is no other member that could serve instead.
         is_alone: bool,
     },
@@ -258,7 +258,7 @@ pub enum TransferReason {
 
 /// The disk that is full. The WAL and the data may be on the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Disk {
+pub enum FullDisk {
     /// The one with the WAL.
     Log,
     /// The one with the checkpoints.
@@ -267,7 +267,7 @@ pub enum Disk {
 
 /// A part of the data that members compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Compared {
+pub enum ComparedData {
     /// The data with which this member starts.
     Start,
     /// The current data of the leader.
@@ -281,7 +281,7 @@ pub enum Compared {
 
 /// The result of a shadow's comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub enum ShadowFinding {
     /// All voters that returned a comparable hash have the shadow's.
     Equal {
         /// Their number, which is at least 1.

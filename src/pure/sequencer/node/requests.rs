@@ -6,18 +6,18 @@ use std::hash::{BuildHasherDefault, Hasher};
 use bytes::Bytes;
 use hashbrown::HashMap;
 
-use super::messages::{Proposal, Recipient, Ticket};
+use super::messages::{Proposal, ReplyRecipient, Ticket};
 use super::request_timeouts::RequestTimeouts;
 use etchd_consensus::peers::PeerRequest;
 use etchd_consensus::raft::Raft;
 use etchd_state::api::log_payload::RequestIds;
-use etchd_state::api::rpcs::Priority;
+use etchd_state::api::rpcs::RequestPriority;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LeaseId, Revision, Term};
 
 /// What to do when a request's entry was applied, or when the request times out.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Waiter {
+pub(super) enum RequestWaiter {
     /// Reply to the client.
     Client(Ticket),
     /// Reply to the client once the space that its compaction frees is available.
@@ -27,7 +27,7 @@ pub(super) enum Waiter {
     /// Continue startup, because this member's attributes or the cluster version are in the log.
     Published,
     /// Respond to a keepalive, because the lease has its full TTL again. It was renewed in this term.
-    KeepAlive(Recipient, LeaseId, Term),
+    KeepAlive(ReplyRecipient, LeaseId, Term),
     /// Continue startup, because one of the members that `--force-new-cluster` drops was removed.
     FormerMemberRemoved,
     /// Do nothing. Another member has forwarded this membership change, and waits for the entry itself.
@@ -62,21 +62,21 @@ impl Hasher for IdHasher {
 
 /// Requests that are not in the log yet, and the waiters of all requests that are not applied. A request is
 /// found by the id in its header when its entry is applied.
-pub(super) struct Requests {
+pub(super) struct PendingRequests {
     ids: RequestIds,
     /// Encoded requests that Raft has not taken yet, with their ids.
     queue: VecDeque<(u64, Bytes)>,
     /// True if Raft accepted nothing last time, for lack of a leader or of capacity.
     is_raft_full: bool,
     /// The waiters, each with the bytes of memory that are reserved for its request, and the sum of those.
-    waiters: HashMap<u64, (Waiter, u64), BuildHasherDefault<IdHasher>>,
+    waiters: HashMap<u64, (RequestWaiter, u64), BuildHasherDefault<IdHasher>>,
     reserved_bytes: u64,
     pub(super) timeouts: RequestTimeouts,
 }
 
-impl Requests {
-    pub(super) fn new(ids: RequestIds) -> Requests {
-        Requests {
+impl PendingRequests {
+    pub(super) fn new(ids: RequestIds) -> PendingRequests {
+        PendingRequests {
             ids,
             queue: VecDeque::new(),
             is_raft_full: false,
@@ -100,7 +100,7 @@ impl Requests {
     ///
     /// # Panics
     /// Panics if another request with this id has a waiter.
-    pub(super) fn wait(&mut self, id: u64, waiter: Waiter, reserved_bytes: u64, deadline: Option<Monotonic>) {
+    pub(super) fn wait(&mut self, id: u64, waiter: RequestWaiter, reserved_bytes: u64, deadline: Option<Monotonic>) {
         self.reserved_bytes += reserved_bytes;
         let earlier = self.waiters.insert(id, (waiter, reserved_bytes));
         assert!(earlier.is_none(), "the id {id:x} of a request was given twice");
@@ -116,12 +116,12 @@ impl Requests {
         ids.into_iter().for_each(|id| self.timeouts.add(id, deadline));
     }
 
-    pub(super) fn waiter(&self, id: u64) -> Option<&Waiter> {
+    pub(super) fn waiter(&self, id: u64) -> Option<&RequestWaiter> {
         self.waiters.get(&id).map(|(waiter, _)| waiter)
     }
 
     #[inline]
-    pub(super) fn take_waiter(&mut self, id: u64) -> Option<Waiter> {
+    pub(super) fn take_waiter(&mut self, id: u64) -> Option<RequestWaiter> {
         let (waiter, reserved_bytes) = self.waiters.remove(&id)?;
         self.reserved_bytes -= reserved_bytes;
         Some(waiter)
@@ -140,12 +140,12 @@ impl Requests {
     /// Removes the waiters for the entries with which this member publishes itself, because these are
     /// proposed again.
     pub(super) fn forget_published(&mut self) {
-        self.waiters.retain(|_, (waiter, _)| !matches!(waiter, Waiter::Published));
+        self.waiters.retain(|_, (waiter, _)| !matches!(waiter, RequestWaiter::Published));
     }
 
     /// The next waiter with a deadline up to `until`. The flag is true if there was no leader to send the request
     /// to. It was then withdrawn, and its client may retry it.
-    pub(super) fn take_late(&mut self, until: Monotonic) -> Option<(Waiter, bool)> {
+    pub(super) fn take_late(&mut self, until: Monotonic) -> Option<(RequestWaiter, bool)> {
         while let Some(id) = self.timeouts.take_late(until) {
             if let Some(waiter) = self.take_waiter(id) {
                 let place = self.queue.iter().position(|(of, _)| *of == id);
@@ -160,16 +160,16 @@ impl Requests {
         let mut withdrawn = Vec::new();
         self.queue.retain(|(id, payload)| match self.waiters.get(id) {
             Some((
-                waiter @ (Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket)),
+                waiter @ (RequestWaiter::Client(ticket) | RequestWaiter::ClientAfterCleaning(ticket)),
                 reserved_bytes,
             )) if is_chosen(*ticket) => {
                 let (payload, until_clean) =
-                    (payload.clone(), matches!(waiter, Waiter::ClientAfterCleaning(_)));
+                    (payload.clone(), matches!(waiter, RequestWaiter::ClientAfterCleaning(_)));
                 // The quota has counted its cost.
                 let proposal = Proposal {
                     id: *id,
                     payload,
-                    priority: Priority::Normal,
+                    priority: RequestPriority::Normal,
                     cost: 0,
                     is_plain: false,
                     until_clean,
@@ -217,7 +217,7 @@ impl Requests {
     /// The numbers of requests that wait for entries: this member's own, and keepalives of other members.
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn waiting(&self) -> (usize, usize) {
-        let is_of_other = |waiter: &&Waiter| matches!(waiter, Waiter::KeepAlive(Recipient::Member(_), ..));
+        let is_of_other = |waiter: &&RequestWaiter| matches!(waiter, RequestWaiter::KeepAlive(ReplyRecipient::Member(_), ..));
         let of_others = self.waiters.values().map(|(waiter, _)| waiter).filter(is_of_other).count();
         (self.waiters.len() - of_others, of_others)
     }

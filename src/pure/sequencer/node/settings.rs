@@ -10,7 +10,7 @@ use etchd_state::usage::ClientLimits;
 
 /// The settings. They are part of the view, so that shards see a change when they see its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct RuntimeSettings {
     /// `--log-level`: the least important level that is logged.
     pub log_level: LogLevel,
     /// `--quota-backend-bytes`: the most bytes that the data may take; `None` sets no limit.
@@ -49,9 +49,9 @@ impl AccessLogSettings {
     }
 }
 
-impl Settings {
+impl RuntimeSettings {
     /// Nothing is limited or counts as slow, no request is logged, and the member does not compact by itself.
-    pub const STANDARD: Settings = Settings {
+    pub const STANDARD: RuntimeSettings = RuntimeSettings {
         log_level: LogLevel::Info,
         quota_bytes: None,
         slow_apply: Duration::MAX,
@@ -76,9 +76,9 @@ pub struct Operator {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingsChanged {
     /// The settings before it.
-    pub before: Settings,
+    pub before: RuntimeSettings,
     /// The settings that apply now.
-    pub after: Settings,
+    pub after: RuntimeSettings,
     /// The operator who requested the change.
     pub by: Operator,
 }
@@ -100,10 +100,10 @@ pub struct SettingsChange {
     pub logs_whole_keys: Option<bool>,
 }
 
-impl Settings {
+impl RuntimeSettings {
     /// The settings after a change.
-    pub fn changed(self, change: SettingsChange) -> Settings {
-        Settings {
+    pub fn changed(self, change: SettingsChange) -> RuntimeSettings {
+        RuntimeSettings {
             log_level: change.log_level.unwrap_or(self.log_level),
             quota_bytes: change.quota_bytes.unwrap_or(self.quota_bytes),
             slow_apply: change.slow_apply.unwrap_or(self.slow_apply),
@@ -190,10 +190,10 @@ impl SettingsChange {
     }
 }
 
-impl From<&Settings> for SettingsMessage {
+impl From<&RuntimeSettings> for SettingsMessage {
     /// The message that changes all settings to these. A negative number means that there is no limit, or
     /// that nothing is compacted or logged.
-    fn from(settings: &Settings) -> SettingsMessage {
+    fn from(settings: &RuntimeSettings) -> SettingsMessage {
         let nanoseconds =
             |duration: Duration| i64::try_from(duration.as_nanos()).map_or(-1, |time| time.max(1));
         let (compaction_period, compaction_revisions) = match settings.auto_compaction {
@@ -203,7 +203,7 @@ impl From<&Settings> for SettingsMessage {
         };
         let level = LogLevel::ALL.into_iter().find(|(level, _)| *level == settings.log_level);
         let limit = |most: Option<u64>| most.map_or(-1, |most| i64::try_from(most).unwrap_or(i64::MAX));
-        let Settings { client_limits, access_log, .. } = settings;
+        let RuntimeSettings { client_limits, access_log, .. } = settings;
         SettingsMessage {
             log_level: level.map_or("", |(_, name)| name).to_owned(),
             quota_bytes: limit(settings.quota_bytes),
@@ -261,7 +261,7 @@ mod tests {
     #[test]
     fn a_message_with_all_settings_changes_to_them() {
         let second = Duration::from_secs(1);
-        let settings = Settings {
+        let settings = RuntimeSettings {
             log_level: LogLevel::Error,
             quota_bytes: Some(7),
             slow_apply: second,
@@ -272,19 +272,19 @@ mod tests {
             access_log: AccessLogSettings { one_in: 4, has_whole_keys: true },
         };
         for auto_compaction in [settings.auto_compaction, AutoCompaction::Off, AutoCompaction::Revisions(9)] {
-            let settings = Settings { auto_compaction, ..settings };
+            let settings = RuntimeSettings { auto_compaction, ..settings };
             let change = SettingsChange::read(&SettingsMessage::from(&settings)).expect("it makes sense");
-            assert_eq!(Settings::STANDARD.changed(change), settings);
+            assert_eq!(RuntimeSettings::STANDARD.changed(change), settings);
             let back =
-                SettingsChange::read(&SettingsMessage::from(&Settings::STANDARD)).expect("it makes sense");
-            assert_eq!(settings.changed(back), Settings::STANDARD);
+                SettingsChange::read(&SettingsMessage::from(&RuntimeSettings::STANDARD)).expect("it makes sense");
+            assert_eq!(settings.changed(back), RuntimeSettings::STANDARD);
         }
     }
 
     #[test]
     fn a_message_without_fields_changes_nothing() {
         assert_eq!(SettingsChange::read(&SettingsMessage::default()), Ok(SettingsChange::default()));
-        assert_eq!(Settings::STANDARD.changed(SettingsChange::default()), Settings::STANDARD);
+        assert_eq!(RuntimeSettings::STANDARD.changed(SettingsChange::default()), RuntimeSettings::STANDARD);
     }
 
     #[test]

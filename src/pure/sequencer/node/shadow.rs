@@ -11,17 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::config::ShadowConfig;
-use super::core::Core;
-use super::effects::Effect;
-use super::hashes::{Hashes, Requester};
+use super::core::NodeState;
+use super::effects::NodeEffect;
+use super::hashes::{HashCache, HashRequester};
 use super::messages::QueryOrigin;
-use super::reports::{Finding, Report};
+use super::reports::{ShadowFinding, NodeReport};
 use etchd_consensus::cluster::{Member, are_same_members};
-use etchd_consensus::peers::{PeerQuery, Reply};
+use etchd_consensus::peers::{PeerQuery, PeerReply};
 use etchd_consensus::raft::{EntryKind, MemberId, Message, MessageKind};
 use etchd_state::api::log_payload;
-use etchd_state::api::requests::Operation;
-use etchd_state::shadow::Verdict;
+use etchd_state::api::requests::LogOperation;
+use etchd_state::shadow::ShadowVerdict;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_store::files::{FileJob, JobToken, NoSpace};
@@ -32,15 +32,15 @@ use etchd_store::mvcc::HistoryHash;
 const WAITING_MAX: usize = 5;
 
 /// The comparisons of a shadow, and their verdict.
-pub(super) struct Shadow {
+pub(super) struct ShadowVerifier {
     config: ShadowConfig,
-    verdict: Arc<Verdict>,
+    verdict: Arc<ShadowVerdict>,
     /// The hashes of compactions that the voters may not have finished yet, the oldest first.
-    compactions: Vec<Own>,
-    present: Present,
+    compactions: Vec<OwnHash>,
+    present: LiveComparison,
     /// The shortest time between two comparisons of the current data. It grows while they fail.
     pause: Duration,
-    running: Option<Running>,
+    running: Option<PendingComparison>,
     /// The time of this process's last equal comparison, unless the shadow has since been behind or had a
     /// different member list.
     equal_at: Option<Monotonic>,
@@ -52,7 +52,7 @@ pub(super) struct Shadow {
 
 /// A hash of this member.
 #[derive(Clone, Copy)]
-struct Own {
+struct OwnHash {
     hash: HistoryHash,
     /// If no key is live at the revision, etcd has two different hashes of it, and may return either.
     has_keys: bool,
@@ -62,17 +62,17 @@ struct Own {
 
 /// The steps of comparing the current data.
 #[derive(Clone, Copy)]
-enum Present {
+enum LiveComparison {
     /// The end time of the last comparison, and the start time of the next.
     Paused(Monotonic, Monotonic),
     Hashing,
-    Hashed(Own),
+    Hashed(OwnHash),
     Requested,
 }
 
 /// A comparison whose queries are in flight.
-struct Running {
-    own: Own,
+struct PendingComparison {
+    own: OwnHash,
     is_of_present: bool,
     /// The voters that are queried only if the first one has a different hash.
     spared: Vec<MemberId>,
@@ -88,17 +88,17 @@ struct Running {
     is_outdated: bool,
 }
 
-impl Running {
+impl PendingComparison {
     /// The result so far. It can still improve only if the shadow is behind or has a different member list.
-    fn finding(&self, core: &Core) -> Finding {
+    fn finding(&self, core: &NodeState) -> ShadowFinding {
         let has_other_list = |(_, list): &&(MemberId, Vec<Member>)| !are_same_members(list, core.members());
         match (classify(self.own, &self.responses), self.lists.iter().find(has_other_list)) {
-            (Finding::Equal { .. }, _) if self.is_outdated => Finding::Unknown,
-            (Finding::Equal { .. }, _) if core.applier.store().revision() < self.present => {
-                Finding::Behind { revision: self.present }
+            (ShadowFinding::Equal { .. }, _) if self.is_outdated => ShadowFinding::Unknown,
+            (ShadowFinding::Equal { .. }, _) if core.applier.store().revision() < self.present => {
+                ShadowFinding::Behind { revision: self.present }
             }
-            (Finding::Equal { .. }, Some((member, _))) => Finding::OtherMembers { member: *member },
-            (Finding::Equal { .. }, None) if self.lists.is_empty() => Finding::Unknown,
+            (ShadowFinding::Equal { .. }, Some((member, _))) => ShadowFinding::OtherMembers { member: *member },
+            (ShadowFinding::Equal { .. }, None) if self.lists.is_empty() => ShadowFinding::Unknown,
             (finding, _) => finding,
         }
     }
@@ -108,7 +108,7 @@ impl Running {
 pub(super) fn may_send(message: &Message) -> bool {
     let is_publication = |payload| {
         log_payload::decode(payload)
-            .is_ok_and(|it| matches!(it.operation, Operation::ClusterMemberAttrSet(_)))
+            .is_ok_and(|it| matches!(it.operation, LogOperation::ClusterMemberAttrSet(_)))
     };
     message.kind != MessageKind::Propose
         || message
@@ -117,16 +117,16 @@ pub(super) fn may_send(message: &Message) -> bool {
             .all(|entry| entry.kind == EntryKind::Normal && is_publication(&entry.payload))
 }
 
-impl Shadow {
+impl ShadowVerifier {
     /// Continues with the verdict of earlier processes. The first comparison is delayed, so that a shadow that
     /// keeps restarting does not keep a follower reading its database.
-    pub(super) fn new(config: ShadowConfig, verdict: Verdict) -> Shadow {
+    pub(super) fn new(config: ShadowConfig, verdict: ShadowVerdict) -> ShadowVerifier {
         let began = config.began.0;
-        Shadow {
+        ShadowVerifier {
             config,
             verdict: Arc::new(verdict),
             compactions: Vec::new(),
-            present: Present::Paused(began, began + config.delay),
+            present: LiveComparison::Paused(began, began + config.delay),
             pause: config.delay,
             running: None,
             equal_at: None,
@@ -136,7 +136,7 @@ impl Shadow {
         }
     }
 
-    pub(super) fn verdict(&self) -> &Arc<Verdict> {
+    pub(super) fn verdict(&self) -> &Arc<ShadowVerdict> {
         &self.verdict
     }
 
@@ -145,10 +145,10 @@ impl Shadow {
         self.is_writing
     }
 
-    pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
+    pub(super) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
         let present = match self.present {
-            Present::Paused(_, at) | Present::Hashed(Own { due: at, .. }) => Some(at),
-            Present::Hashing | Present::Requested => None,
+            LiveComparison::Paused(_, at) | LiveComparison::Hashed(OwnHash { due: at, .. }) => Some(at),
+            LiveComparison::Hashing | LiveComparison::Requested => None,
         };
         let comparison = [present, self.compactions.first().map(|own| own.due)].into_iter().flatten().min();
         let comparison = if self.running.is_none() && core.is_shadow() { comparison } else { None };
@@ -159,11 +159,11 @@ impl Shadow {
     }
 
     /// Starts the work that is due.
-    pub(super) fn turn(&mut self, core: &mut Core, hashes: &mut Hashes) {
+    pub(super) fn turn(&mut self, core: &mut NodeState, hashes: &mut HashCache) {
         self.write(core);
         if !core.is_shadow() {
             if !std::mem::replace(&mut self.has_reported_vote, true) {
-                core.report(Report::ShadowHasVote);
+                core.report(NodeReport::ShadowHasVote);
             }
             return;
         }
@@ -171,15 +171,15 @@ impl Shadow {
             return self.end_if_decided(core);
         }
         match self.present {
-            Present::Paused(_, at) if at <= core.now && core.is_ready() => {
-                self.present = Present::Hashing;
-                hashes.send_request(Requester::Shadow, 0);
+            LiveComparison::Paused(_, at) if at <= core.now && core.is_ready() => {
+                self.present = LiveComparison::Hashing;
+                hashes.send_request(HashRequester::Shadow, 0);
             }
-            Present::Paused(ended, at) if at <= core.now => {
-                self.present = Present::Paused(ended, core.now + self.config.delay);
+            LiveComparison::Paused(ended, at) if at <= core.now => {
+                self.present = LiveComparison::Paused(ended, core.now + self.config.delay);
             }
-            Present::Hashed(own) if own.due <= core.now => {
-                self.present = Present::Requested;
+            LiveComparison::Hashed(own) if own.due <= core.now => {
+                self.present = LiveComparison::Requested;
                 return self.compare(core, own, true);
             }
             _ => {}
@@ -192,44 +192,44 @@ impl Shadow {
 
     /// Resets the record of equal comparisons, because the leader's snapshot is about to replace the data. The
     /// install waits for the write, so that a crash cannot leave the new data with the verdict about the old.
-    pub(super) fn begin_install(&mut self, core: &mut Core) {
+    pub(super) fn begin_install(&mut self, core: &mut NodeState) {
         self.compactions.clear();
         self.running.iter_mut().for_each(|running| running.is_outdated = true);
-        if matches!(self.present, Present::Hashed(_)) {
-            self.present = Present::Paused(core.now, core.now + self.config.delay);
+        if matches!(self.present, LiveComparison::Hashed(_)) {
+            self.present = LiveComparison::Paused(core.now, core.now + self.config.delay);
         }
         self.equal_at = None;
         if self.verdict.equal > 0 {
-            core.report(Report::ShadowReset);
+            core.report(NodeReport::ShadowReset);
             self.verdict = Arc::new(self.verdict.after_snapshot(self.unix_seconds(core)));
             self.write_at = Some(core.now);
             self.write(core);
         }
     }
 
-    fn unix_seconds(&self, core: &Core) -> u64 {
+    fn unix_seconds(&self, core: &NodeState) -> u64 {
         let (began, began_unix) = self.config.began;
         (began_unix + core.now.since(began)).as_secs()
     }
 
     /// Takes the hash of the current data. The query is delayed, because a follower may learn the commit index
     /// only with the next heartbeat.
-    pub(super) fn present_hashed(&mut self, core: &Core, hash: HistoryHash, has_keys: bool) {
-        self.present = Present::Hashed(Own { hash, has_keys, due: core.now + 2 * core.config.heartbeat });
+    pub(super) fn present_hashed(&mut self, core: &NodeState, hash: HistoryHash, has_keys: bool) {
+        self.present = LiveComparison::Hashed(OwnHash { hash, has_keys, due: core.now + 2 * core.config.heartbeat });
     }
 
     /// Takes the hash of a compaction.
-    pub(super) fn compaction_hashed(&mut self, core: &Core, hash: HistoryHash, has_keys: bool) {
+    pub(super) fn compaction_hashed(&mut self, core: &NodeState, hash: HistoryHash, has_keys: bool) {
         if self.compactions.len() == WAITING_MAX {
             self.compactions.remove(0);
         }
-        self.compactions.push(Own { hash, has_keys, due: core.now + self.config.delay });
+        self.compactions.push(OwnHash { hash, has_keys, due: core.now + self.config.delay });
         if self.compactions.len() == WAITING_MAX {
             self.compactions[0].due = core.now;
         }
     }
 
-    fn compare(&mut self, core: &mut Core, own: Own, is_of_present: bool) {
+    fn compare(&mut self, core: &mut NodeState, own: OwnHash, is_of_present: bool) {
         let mut voters: Vec<MemberId> = voters(core).collect();
         let mut spared = Vec::new();
         if is_of_present && voters.len() > 1 {
@@ -240,7 +240,7 @@ impl Shadow {
             (voters, spared) = voters.into_iter().partition(|id| *id == chosen);
         }
         let (responses, lists) = (Vec::new(), Vec::new());
-        self.running = Some(Running {
+        self.running = Some(PendingComparison {
             own,
             is_of_present,
             spared,
@@ -254,16 +254,16 @@ impl Shadow {
         self.send_request(core, voters);
     }
 
-    fn send_request(&mut self, core: &mut Core, voters: Vec<MemberId>) {
+    fn send_request(&mut self, core: &mut NodeState, voters: Vec<MemberId>) {
         let running = self.running.as_mut().expect("a comparison asks");
         let revision = requested_revision(running.own.hash);
         for member in voters {
-            core.effects.push_back(Effect::Query {
+            core.effects.push_back(NodeEffect::Query {
                 member,
                 requester: QueryOrigin::Shadow,
                 query: PeerQuery::HashKv { revision },
             });
-            core.effects.push_back(Effect::Query {
+            core.effects.push_back(NodeEffect::Query {
                 member,
                 requester: QueryOrigin::ShadowList,
                 query: PeerQuery::Members,
@@ -274,7 +274,7 @@ impl Shadow {
     }
 
     /// Handles a voter's member list; `None` if the query failed.
-    pub(super) fn handle_list(&mut self, core: &mut Core, member: MemberId, list: Option<Vec<Member>>) {
+    pub(super) fn handle_list(&mut self, core: &mut NodeState, member: MemberId, list: Option<Vec<Member>>) {
         let running = self.running.as_mut().expect("a comparison has asked");
         running.lists.extend(list.map(|list| (member, list)));
         running.awaited -= 1;
@@ -282,7 +282,7 @@ impl Shadow {
     }
 
     /// Handles a voter's response; `None` if the query failed.
-    pub(super) fn handle_hash(&mut self, core: &mut Core, member: MemberId, response: Option<&Reply>) {
+    pub(super) fn handle_hash(&mut self, core: &mut NodeState, member: MemberId, response: Option<&PeerReply>) {
         let running = self.running.as_mut().expect("a comparison has asked");
         let own = running.own.hash;
         let theirs =
@@ -297,38 +297,38 @@ impl Shadow {
     }
 
     /// Ends the comparison, unless a response is missing or the shadow may still catch up.
-    fn end_if_decided(&mut self, core: &mut Core) {
+    fn end_if_decided(&mut self, core: &mut NodeState) {
         let Some(running) = self.running.as_mut().filter(|running| running.awaited == 0) else { return };
         let until = *running.until.get_or_insert(core.now + core.request_timeout());
         match running.finding(core) {
             // That one follower may be the one with the wrong data.
-            Finding::Different { .. } if !running.spared.is_empty() => {
+            ShadowFinding::Different { .. } if !running.spared.is_empty() => {
                 running.until = None;
                 let others = std::mem::take(&mut running.spared);
                 self.send_request(core, others);
             }
-            Finding::Behind { .. } | Finding::OtherMembers { .. } if core.now < until => {}
+            ShadowFinding::Behind { .. } | ShadowFinding::OtherMembers { .. } if core.now < until => {}
             finding => self.end(core, finding),
         }
     }
 
-    fn end(&mut self, core: &mut Core, finding: Finding) {
-        let Running { own, is_of_present, .. } = self.running.take().expect("it has not ended before");
+    fn end(&mut self, core: &mut NodeState, finding: ShadowFinding) {
+        let PendingComparison { own, is_of_present, .. } = self.running.take().expect("it has not ended before");
         self.record(core, own.hash, finding);
         let is_decided =
-            matches!(finding, Finding::Equal { .. } | Finding::Different { .. } | Finding::Disputed { .. });
+            matches!(finding, ShadowFinding::Equal { .. } | ShadowFinding::Different { .. } | ShadowFinding::Disputed { .. });
         self.plan_present(core.now, is_of_present, is_decided);
-        core.report(Report::ShadowCompared { own: own.hash, finding });
+        core.report(NodeReport::ShadowCompared { own: own.hash, finding });
         core.is_view_outdated = true;
         self.write_at = Some(core.now);
         self.write(core);
     }
 
-    fn record(&mut self, core: &Core, own: HistoryHash, finding: Finding) {
+    fn record(&mut self, core: &NodeState, own: HistoryHash, finding: ShadowFinding) {
         let time = self.unix_seconds(core);
         let (verdict, revision) = (Arc::make_mut(&mut self.verdict), own.revision.unsigned_abs());
         match finding {
-            Finding::Equal { members } => {
+            ShadowFinding::Equal { members } => {
                 let covered_from = verdict.equal_revision.max(own.compact_revision.max(0).unsigned_abs());
                 let span = self.equal_at.replace(core.now).map_or(Duration::ZERO, |at| core.now.since(at));
                 verdict.equal += 1;
@@ -341,22 +341,22 @@ impl Shadow {
                     verdict.disputed_revision = 0;
                 }
             }
-            Finding::Different { .. } => {
+            ShadowFinding::Different { .. } => {
                 if verdict.different == 0 {
                     verdict.different_revision = revision;
                     verdict.different_time = time;
                 }
                 verdict.different += 1;
             }
-            Finding::Disputed { .. } => {
+            ShadowFinding::Disputed { .. } => {
                 verdict.unknown += 1;
                 verdict.disputed_revision = revision;
             }
-            Finding::Behind { .. } | Finding::OtherMembers { .. } => {
+            ShadowFinding::Behind { .. } | ShadowFinding::OtherMembers { .. } => {
                 verdict.unknown += 1;
                 self.equal_at = None;
             }
-            Finding::Unknown => verdict.unknown += 1,
+            ShadowFinding::Unknown => verdict.unknown += 1,
         }
     }
 
@@ -367,19 +367,19 @@ impl Shadow {
         self.present = match (self.present, is_of_present, is_decided) {
             (_, true, true) => {
                 self.pause = delay;
-                Present::Paused(now, now + present_interval)
+                LiveComparison::Paused(now, now + present_interval)
             }
             (_, true, false) => {
                 self.pause = (2 * self.pause).min(present_interval);
-                Present::Paused(now, now + self.pause)
+                LiveComparison::Paused(now, now + self.pause)
             }
-            (Present::Paused(ended, _), false, true) => Present::Paused(ended, now + present_interval),
-            (Present::Paused(ended, at), false, false) => Present::Paused(ended, at.min(ended + self.pause)),
+            (LiveComparison::Paused(ended, _), false, true) => LiveComparison::Paused(ended, now + present_interval),
+            (LiveComparison::Paused(ended, at), false, false) => LiveComparison::Paused(ended, at.min(ended + self.pause)),
             (in_flight, false, _) => in_flight,
         };
     }
 
-    fn write(&mut self, core: &mut Core) {
+    fn write(&mut self, core: &mut NodeState) {
         if !self.is_writing && self.write_at.take_if(|at| *at <= core.now).is_some() {
             self.is_writing = true;
             core.start_job(JobToken::Verdict, FileJob::WriteVerdict(self.verdict.text()));
@@ -387,7 +387,7 @@ impl Shadow {
     }
 
     /// Handles the end of a write. One that failed for lack of space is retried later.
-    pub(super) fn written(&mut self, core: &mut Core, result: Result<(), NoSpace>) {
+    pub(super) fn written(&mut self, core: &mut NodeState, result: Result<(), NoSpace>) {
         self.is_writing = false;
         if result.is_err() {
             self.write_at = Some(core.now + self.config.delay);
@@ -396,7 +396,7 @@ impl Shadow {
     }
 }
 
-fn voters(core: &Core) -> impl Iterator<Item = MemberId> {
+fn voters(core: &NodeState) -> impl Iterator<Item = MemberId> {
     core.members().iter().filter(|member| !member.is_learner).map(|member| MemberId(member.id))
 }
 
@@ -406,13 +406,13 @@ fn requested_revision(own: HistoryHash) -> Revision {
     if own.revision == own.compact_revision { 0 } else { own.revision }
 }
 
-fn classify(own: Own, responses: &[(MemberId, u32)]) -> Finding {
+fn classify(own: OwnHash, responses: &[(MemberId, u32)]) -> ShadowFinding {
     let same = responses.iter().filter(|(_, hash)| *hash == own.hash.hash).count();
     match (same, responses.iter().copied().find(|(_, hash)| *hash != own.hash.hash)) {
-        (0, None) => Finding::Unknown,
-        (members, None) => Finding::Equal { members },
-        (_, Some(_)) if !own.has_keys => Finding::Unknown,
-        (0, Some((member, hash))) => Finding::Different { member, hash },
-        (_, Some((member, hash))) => Finding::Disputed { member, hash },
+        (0, None) => ShadowFinding::Unknown,
+        (members, None) => ShadowFinding::Equal { members },
+        (_, Some(_)) if !own.has_keys => ShadowFinding::Unknown,
+        (0, Some((member, hash))) => ShadowFinding::Different { member, hash },
+        (_, Some((member, hash))) => ShadowFinding::Disputed { member, hash },
     }
 }

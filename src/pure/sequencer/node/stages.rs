@@ -7,7 +7,7 @@ use etchd_stdx::types::LogIndex;
 
 /// The times at which an entry passed each stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stages {
+pub struct StageTimes {
     /// This member began the WAL write with the entry.
     pub write_began: Monotonic,
     /// That write completed.
@@ -18,12 +18,12 @@ pub struct Stages {
 
 /// The recent writes and commits, each with the last entry that it has reached.
 #[derive(Default)]
-pub(super) struct Timeline {
+pub(super) struct CommitTimeline {
     writes: VecDeque<(LogIndex, Monotonic, Monotonic)>,
     commits: VecDeque<(LogIndex, Monotonic)>,
 }
 
-impl Timeline {
+impl CommitTimeline {
     pub(super) fn written(&mut self, to: LogIndex, began: Monotonic, now: Monotonic) {
         // An empty write, or one that replaces entries, reaches no further than the one before it.
         while self.writes.back().is_some_and(|(last, ..)| *last > to) {
@@ -40,7 +40,7 @@ impl Timeline {
 
     /// Discards the records before an applied entry, and returns its stages if they are known.
     #[inline]
-    pub(super) fn applied(&mut self, index: LogIndex) -> Option<Stages> {
+    pub(super) fn applied(&mut self, index: LogIndex) -> Option<StageTimes> {
         while self.commits.front().is_some_and(|(to, _)| *to < index) {
             self.commits.pop_front();
         }
@@ -48,7 +48,7 @@ impl Timeline {
             self.writes.pop_front();
         }
         let (&(_, committed), &(_, write_began, durable)) = (self.commits.front()?, self.writes.front()?);
-        Some(Stages { write_began, durable, committed })
+        Some(StageTimes { write_began, durable, committed })
     }
 }
 
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn an_entry_has_the_first_write_and_the_first_commit_that_reached_it() {
-        let mut timeline = Timeline::default();
+        let mut timeline = CommitTimeline::default();
         for (to, began) in [(2, 10), (2, 20), (9, 30), (5, 40)] {
             timeline.written(LogIndex(to), Monotonic(began), Monotonic(began + 5));
         }

@@ -2,7 +2,7 @@
 
 /// The steps from the first turn until clients may be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Startup {
+pub(super) enum StartupSequence {
     /// The member applies what is in the log, or waits for a leader.
     Replaying,
     /// The data differs from that of the other members, so that this member must not serve.

@@ -1,16 +1,16 @@
 //! Test-only hooks to control and inspect a member, beyond the API that the event loop uses.
 
-use super::core::Core;
+use super::core::NodeState;
 use super::injected_bugs::InjectedBugs;
 use super::memory_use::start_bytes;
-use super::startup::Startup;
+use super::startup::StartupSequence;
 use etchd_consensus::raft::{Entry, EntryKind, Message, Raft};
 use etchd_state::api::log_payload;
-use etchd_state::api::requests::Operation;
+use etchd_state::api::requests::LogOperation;
 
 /// A member that is controlled by a test.
-pub struct Testing<'a> {
-    pub(super) core: &'a mut Core,
+pub struct TestNode<'a> {
+    pub(super) core: &'a mut NodeState,
     pub(super) holds_applies: &'a mut bool,
     /// The number of states that snapshots have replaced, and that are still in memory.
     pub replaced_states: usize,
@@ -19,12 +19,12 @@ pub struct Testing<'a> {
     /// True while the next entry waits for memory.
     pub is_blocked: bool,
     pub(super) waiting_bytes: u64,
-    pub(super) queues: Queues,
+    pub(super) queues: SequencerQueues,
 }
 
 /// The lengths of the sequencer's queues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Queues {
+pub struct SequencerQueues {
     /// Entries that are committed and not applied.
     pub committed: usize,
     /// Requests that wait for their entries.
@@ -37,7 +37,7 @@ pub struct Queues {
 
 /// The bytes of memory that the structures of a member hold.
 #[derive(Clone, Copy, Debug)]
-pub struct Held {
+pub struct HeldMemory {
     /// Keys and the lists of their versions.
     pub keys: u64,
     /// The extra memory that a startup needs.
@@ -52,11 +52,11 @@ pub struct Held {
     pub response: u64,
 }
 
-impl<'a> Testing<'a> {
+impl<'a> TestNode<'a> {
     /// The memory that the member holds.
-    pub fn held(self) -> Held {
+    pub fn held(self) -> HeldMemory {
         let applier = &self.core.applier;
-        Held {
+        HeldMemory {
             keys: applier.store().key_bytes(),
             start: start_bytes(applier.store()),
             freed: applier.store().bytes_freed_in_pass(),
@@ -78,7 +78,7 @@ impl<'a> Testing<'a> {
         *self.holds_applies = is_held;
     }
 
-    /// Records messages from now on, for [`Testing::take_sent`] and [`Testing::repeat_message`].
+    /// Records messages from now on, for [`TestNode::take_sent`] and [`TestNode::repeat_message`].
     pub fn log_messages(self) {
         self.core.message_log.is_on = true;
     }
@@ -110,7 +110,7 @@ impl<'a> Testing<'a> {
     }
 
     /// The current queue lengths.
-    pub fn queues(self) -> Queues {
+    pub fn queues(self) -> SequencerQueues {
         self.queues
     }
 
@@ -130,7 +130,7 @@ impl<'a> Testing<'a> {
     }
 }
 
-impl Core {
+impl NodeState {
     /// Applies the injected bug M37 to committed entries.
     pub(super) fn change_values_by_bug(&self, mut entries: Vec<Entry>) -> Vec<Entry> {
         if !self.bugs.shadow_changes_values {
@@ -139,7 +139,7 @@ impl Core {
         let is_hit = |entry: &&mut Entry| entry.kind == EntryKind::Normal && entry.index.0.is_multiple_of(16);
         for entry in entries.iter_mut().filter(is_hit) {
             let Ok(mut request) = log_payload::decode(&entry.payload) else { continue };
-            if let Operation::Put(put) = &mut request.operation {
+            if let LogOperation::Put(put) = &mut request.operation {
                 put.value = put.value.iter().map(|byte| byte ^ 1).collect();
                 entry.payload = log_payload::encode(&request).into();
             }
@@ -149,7 +149,7 @@ impl Core {
 
     /// Applies the injected bug M25.
     pub(super) fn forget_revision_by_bug(&mut self) {
-        if self.bugs.revision_of_newest_key && self.startup == Startup::Replaying {
+        if self.bugs.revision_of_newest_key && self.startup == StartupSequence::Replaying {
             self.applier.store_mut().forget_revision();
         }
     }

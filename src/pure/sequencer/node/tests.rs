@@ -8,14 +8,14 @@ use super::*;
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::peers::{self, LeaseLeft};
 use etchd_consensus::raft::{self, ConfChange, ConfChangeKind, Entry, EntryKind, MessageKind};
-use etchd_consensus::wal::{self, Identity, Outcome as WalOutcome, Recovery, RecoveryStart};
+use etchd_consensus::wal::{self, WalIdentity, RecoveryOutcome as WalOutcome, WalRecovery, RecoveryStart};
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::{AlarmRequest, Secret};
 use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, InternalRequest, LeaseGrantRequest, PutRequest,
 };
 use etchd_state::api::responses::AuthOutcome;
-use etchd_state::api::rpcs::Priority;
+use etchd_state::api::rpcs::RequestPriority;
 use etchd_state::apply::alarms::action;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::fetch::Fetch;
@@ -42,7 +42,7 @@ const MEMBER: u64 = 7;
 
 /// A node with its environment.
 struct NodeFixture {
-    node: Node,
+    node: SequencerNode,
     now: Monotonic,
     buffer: Vec<u8>,
     in_flight: Option<(u64, usize)>,
@@ -54,7 +54,7 @@ struct NodeFixture {
     files: Vec<Job>,
     /// Views and replies in their order.
     seen: Vec<Seen>,
-    reports: Vec<Report>,
+    reports: Vec<NodeReport>,
     /// The responses to other members.
     responses: Vec<PeerResponse>,
     /// The members that a shadow has queried for a hash, with the revision.
@@ -81,38 +81,38 @@ enum Job {
     Written(FileName),
     Removed(FileName),
     Checked(StoredFile),
-    Verdict(Verdict),
+    Verdict(ShadowVerdict),
     EndMark { is_last: bool },
 }
 
 enum Seen {
     View(Box<View>),
-    Reply(u64, Reply),
+    Reply(u64, SequencerReply),
 }
 
-fn fixture_with(config: wal::Config) -> NodeFixture {
+fn fixture_with(config: wal::WalConfig) -> NodeFixture {
     fixture_as(config, |_| {})
 }
 
-fn fixture_as(config: wal::Config, configure: impl FnOnce(&mut Config)) -> NodeFixture {
+fn fixture_as(config: wal::WalConfig, configure: impl FnOnce(&mut NodeConfig)) -> NodeFixture {
     fixture_among(&[MEMBER], config, configure)
 }
 
 /// The node of the first of these members.
-fn fixture_among(members: &[u64], config: wal::Config, configure: impl FnOnce(&mut Config)) -> NodeFixture {
-    desk_with_raft(members, config, false, configure)
+fn fixture_among(members: &[u64], config: wal::WalConfig, configure: impl FnOnce(&mut NodeConfig)) -> NodeFixture {
+    fixture_with_raft(members, config, false, configure)
 }
 
-fn desk_with_raft(
+fn fixture_with_raft(
     members: &[u64],
-    config: wal::Config,
+    config: wal::WalConfig,
     avoids_leading: bool,
-    configure: impl FnOnce(&mut Config),
+    configure: impl FnOnce(&mut NodeConfig),
 ) -> NodeFixture {
     let recovery =
-        Recovery::new(config, RecoveryStart::WHOLE, Vec::new()).expect("an empty directory is fine");
+        WalRecovery::new(config, RecoveryStart::WHOLE, Vec::new()).expect("an empty directory is fine");
     let Ok(WalOutcome::NoLog(none)) = recovery.finish(None) else { panic!("there is no log yet") };
-    let identity = Identity { cluster_id: 9, member_id: MEMBER };
+    let identity = WalIdentity { cluster_id: 9, member_id: MEMBER };
     let (_, resume) = none.create(&config, 1, identity);
     let member = |id: u64| Member {
         id,
@@ -121,15 +121,15 @@ fn desk_with_raft(
         client_urls: vec![],
         is_learner: false,
     };
-    let raft_config = raft::Config {
+    let raft_config = raft::RaftConfig {
         uncommitted_bytes_max: 64 << 20,
         avoids_leading,
         forces_sole_vote: true,
-        ..raft::Config::standard(MemberId(MEMBER), 1)
+        ..raft::RaftConfig::standard(MemberId(MEMBER), 1)
     };
     let members = members.iter().map(|id| (MemberId(*id), context::encode(&member(*id)).into()));
     let raft = Raft::bootstrap(raft_config, members.collect());
-    let mut node_config = Config {
+    let mut node_config = NodeConfig {
         member_id: MEMBER,
         name: "default".into(),
         client_urls: vec!["http://localhost:2379".into()],
@@ -137,7 +137,7 @@ fn desk_with_raft(
         election_timeout: Duration::from_secs(1),
         heartbeat: Duration::from_millis(100),
         can_be_joined: false,
-        settings: Settings::STANDARD,
+        settings: RuntimeSettings::STANDARD,
         ttl_seconds_min: 2,
         token_ttl: Duration::from_secs(300),
         checkpoint_log_bytes: 1 << 20,
@@ -148,8 +148,8 @@ fn desk_with_raft(
     };
     configure(&mut node_config);
     let ids = RequestIds::new(MEMBER, 1);
-    let restored = Restored::empty(1, PageSource::HEAP, &[]);
-    let node = Node::new(node_config, raft, Writer::resume(config, resume), ids.share(0, 2), restored);
+    let restored = RestoredState::empty(1, PageSource::HEAP, &[]);
+    let node = SequencerNode::new(node_config, raft, WalWriter::resume(config, resume), ids.share(0, 2), restored);
     NodeFixture {
         node,
         now: Monotonic(1),
@@ -175,7 +175,7 @@ fn desk_with_raft(
 }
 
 fn fixture() -> NodeFixture {
-    let mut fixture = fixture_with(wal::Config::standard());
+    let mut fixture = fixture_with(wal::WalConfig::standard());
     fixture.settle();
     assert!(fixture.node.status().is_ready());
     fixture.seen.clear();
@@ -188,11 +188,11 @@ impl NodeFixture {
         self.busy = self.node.turn(self.now);
         while let Some(effect) = self.node.poll_effect() {
             match effect {
-                Effect::File(token, job) => self.jobs.push((token, job)),
-                Effect::Fetch(fetch) => self.fetches.push(fetch),
-                Effect::Publish(view) => self.seen.push(Seen::View(view)),
-                Effect::Retire(_) | Effect::RetireLease(_) => {}
-                Effect::Send(message) => {
+                NodeEffect::File(token, job) => self.jobs.push((token, job)),
+                NodeEffect::Fetch(fetch) => self.fetches.push(fetch),
+                NodeEffect::Publish(view) => self.seen.push(Seen::View(view)),
+                NodeEffect::Retire(_) | NodeEffect::RetireLease(_) => {}
+                NodeEffect::Send(message) => {
                     self.sent.push(message.kind);
                     if message.kind == MessageKind::Heartbeat {
                         self.heartbeat_context = message.context;
@@ -202,14 +202,14 @@ impl NodeFixture {
                         self.read_context = message.entries;
                     }
                 }
-                Effect::SendSnapshot(message) => self.sent.push(message.kind),
-                Effect::AcceptSnapshot(_) => self.install_jobs.push(None),
-                Effect::InstallSnapshot { has_old_state } => self.install_jobs.push(Some(has_old_state)),
-                Effect::Free(garbage) => garbage.free(),
-                Effect::Query { member, query: PeerQuery::RenewLease(_), .. } => {
+                NodeEffect::SendSnapshot(message) => self.sent.push(message.kind),
+                NodeEffect::AcceptSnapshot(_) => self.install_jobs.push(None),
+                NodeEffect::InstallSnapshot { has_old_state } => self.install_jobs.push(Some(has_old_state)),
+                NodeEffect::Free(garbage) => garbage.free(),
+                NodeEffect::Query { member, query: PeerQuery::RenewLease(_), .. } => {
                     self.renewed_at.push(member.0)
                 }
-                Effect::Query {
+                NodeEffect::Query {
                     member,
                     requester: QueryOrigin::Shadow,
                     query: PeerQuery::HashKv { revision },
@@ -217,10 +217,10 @@ impl NodeFixture {
                     self.requested.push((member.0, revision));
                 }
                 // The other members do not respond.
-                Effect::Query { .. } | Effect::WithdrawQueries => {}
-                Effect::Response(_, response) => self.responses.push(response),
-                Effect::Report(report) => self.reports.push(report),
-                Effect::Replies(replies) => {
+                NodeEffect::Query { .. } | NodeEffect::WithdrawQueries => {}
+                NodeEffect::Response(_, response) => self.responses.push(response),
+                NodeEffect::Report(report) => self.reports.push(report),
+                NodeEffect::Replies(replies) => {
                     self.seen.extend(
                         replies.into_iter().map(|reply| Seen::Reply(reply.ticket.request, reply.reply)),
                     );
@@ -250,7 +250,7 @@ impl NodeFixture {
                     FileJob::Remove { name, .. } => Some(Job::Removed(name)),
                     FileJob::Check { file, .. } => Some(Job::Checked(file)),
                     FileJob::WriteEndMark { is_last, .. } => Some(Job::EndMark { is_last }),
-                    FileJob::WriteVerdict(text) => Verdict::parse(&text).map(Job::Verdict),
+                    FileJob::WriteVerdict(text) => ShadowVerdict::parse(&text).map(Job::Verdict),
                     FileJob::Map { image, .. } => {
                         self.cache.map(&image);
                         None
@@ -273,21 +273,21 @@ impl NodeFixture {
         );
     }
 
-    fn proposal(&mut self, operation: Operation) -> Proposal {
+    fn proposal(&mut self, operation: LogOperation) -> Proposal {
         let id = self.ids.next();
         let request = InternalRequest { id, username: String::new(), auth_revision: 0, operation };
         let payload = log_payload::encode(&request).into();
-        Proposal { id, payload, priority: Priority::Normal, cost: 0, is_plain: false, until_clean: false }
+        Proposal { id, payload, priority: RequestPriority::Normal, cost: 0, is_plain: false, until_clean: false }
     }
 
-    fn propose(&mut self, request: u64, operation: Operation) {
+    fn propose(&mut self, request: u64, operation: LogOperation) {
         let proposal = self.proposal(operation);
         self.send_request(request, SequencerRequest::Propose(proposal));
     }
 
     fn put(&mut self, request: u64, key: &str) {
         let put = PutRequest { key: key.to_owned().into(), value: "v".into(), ..PutRequest::default() };
-        self.propose(request, Operation::Put(put));
+        self.propose(request, LogOperation::Put(put));
     }
 
     /// Makes another member the leader, and commits its first entry.
@@ -358,7 +358,7 @@ impl NodeFixture {
         tickets.collect()
     }
 
-    fn reply(&self, ticket: u64) -> &Reply {
+    fn reply(&self, ticket: u64) -> &SequencerReply {
         let reply = self.seen.iter().find_map(|seen| match seen {
             Seen::Reply(to, reply) if *to == ticket => Some(reply),
             Seen::Reply(..) | Seen::View(_) => None,
@@ -369,7 +369,7 @@ impl NodeFixture {
 
 #[test]
 fn a_write_that_is_given_up_never_reaches_a_later_leader() {
-    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |_| {});
     fixture.settle();
     fixture.put(1, "gone");
     fixture.put(2, "waits");
@@ -380,15 +380,15 @@ fn a_write_that_is_given_up_never_reaches_a_later_leader() {
     );
     fixture.settle();
     assert_eq!(fixture.replies(), [1, 3]);
-    assert!(matches!(fixture.reply(1), Reply::Rejected(Rejection::NotProposed)));
+    assert!(matches!(fixture.reply(1), SequencerReply::Rejected(RequestRejection::NotProposed)));
     fixture.is_elected();
-    assert!(matches!(fixture.reply(2), Reply::Applied(_)));
+    assert!(matches!(fixture.reply(2), SequencerReply::Applied(_)));
     assert_eq!(fixture.view().kv.revision(), 2);
 }
 
 #[test]
 fn the_first_start_has_etcds_entries_term_and_version() {
-    let mut fixture = fixture_with(wal::Config::standard());
+    let mut fixture = fixture_with(wal::WalConfig::standard());
     fixture.settle();
     assert!(fixture.node.status().is_ready());
     let view = fixture.view();
@@ -423,7 +423,7 @@ fn a_large_delete_is_applied_in_counted_slices_and_published_once() {
     fixture.settle();
     fixture.seen.clear();
     let delete = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
-    fixture.propose(9_001, Operation::DeleteRange(delete));
+    fixture.propose(9_001, LogOperation::DeleteRange(delete));
     fixture.put(9_002, "after");
     fixture.turn();
     fixture.complete_write();
@@ -453,11 +453,11 @@ fn short_entries_that_write_long_records_are_applied_over_several_turns() {
     const VALUE_BYTES: usize = limits::slice::APPLY_BYTES / 4;
     let mut fixture = fixture();
     let put = PutRequest { key: "k".into(), ..PutRequest::default() };
-    fixture.propose(0, Operation::Put(PutRequest { value: vec![7; VALUE_BYTES].into(), ..put.clone() }));
+    fixture.propose(0, LogOperation::Put(PutRequest { value: vec![7; VALUE_BYTES].into(), ..put.clone() }));
     fixture.settle();
     fixture.seen.clear();
     for n in 1..=10 {
-        fixture.propose(n, Operation::Put(PutRequest { ignore_value: true, ..put.clone() }));
+        fixture.propose(n, LogOperation::Put(PutRequest { ignore_value: true, ..put.clone() }));
     }
     fixture.turn();
     fixture.complete_write();
@@ -476,7 +476,7 @@ fn a_physical_compaction_gets_a_response_when_its_space_is_back() {
     }
     fixture.settle();
     let before = fixture.node.view().db_bytes_in_use;
-    let compaction = Operation::Compaction(CompactionRequest { revision: 201, physical: true });
+    let compaction = LogOperation::Compaction(CompactionRequest { revision: 201, physical: true });
     let proposal = Proposal { until_clean: true, ..fixture.proposal(compaction) };
     fixture.send_request(300, SequencerRequest::Propose(proposal));
     fixture.send_request(301, SequencerRequest::Defragment);
@@ -487,8 +487,8 @@ fn a_physical_compaction_gets_a_response_when_its_space_is_back() {
         fixture.node.clean(None);
     }
     fixture.settle();
-    assert!(matches!(fixture.reply(300), Reply::Applied(Outcome::Compaction { revision: 201, .. })));
-    assert!(matches!(fixture.reply(301), Reply::Done));
+    assert!(matches!(fixture.reply(300), SequencerReply::Applied(ApplyOutcome::Compaction { revision: 201, .. })));
+    assert!(matches!(fixture.reply(301), SequencerReply::Done));
     assert!(fixture.view().db_bytes_in_use < before / 50, "one version of two hundred is left");
 }
 
@@ -500,7 +500,7 @@ fn a_pinned_revision_holds_cleaning_back() {
     }
     fixture.settle();
     let reader = fixture.node.view();
-    fixture.propose(100, Operation::Compaction(CompactionRequest { revision: 51, physical: false }));
+    fixture.propose(100, LogOperation::Compaction(CompactionRequest { revision: 51, physical: false }));
     fixture.settle();
     while fixture.node.wants_cleaning(Some(20)) {
         assert!(!fixture.node.clean(Some(20)), "nobody waits for this compaction");
@@ -518,7 +518,7 @@ fn a_physical_compaction_does_not_wait_for_readers() {
         fixture.put(n, "a");
     }
     fixture.settle();
-    let compaction = Operation::Compaction(CompactionRequest { revision: 51, physical: true });
+    let compaction = LogOperation::Compaction(CompactionRequest { revision: 51, physical: true });
     let proposal = Proposal { until_clean: true, ..fixture.proposal(compaction) };
     fixture.send_request(300, SequencerRequest::Propose(proposal));
     fixture.settle();
@@ -526,14 +526,14 @@ fn a_physical_compaction_does_not_wait_for_readers() {
         assert!(fixture.node.clean(Some(20)), "no pause follows a slice that a client waits for");
     }
     fixture.settle();
-    assert!(matches!(fixture.reply(300), Reply::Applied(Outcome::Compaction { revision: 51, .. })));
+    assert!(matches!(fixture.reply(300), SequencerReply::Applied(ApplyOutcome::Compaction { revision: 51, .. })));
     assert!(fixture.node.wants_cleaning(None), "what is read stays until then");
 }
 
 #[test]
 fn without_space_proposals_are_rejected_until_there_is() {
     let config =
-        wal::Config { segment_bytes_first: 64 * 1024, segment_bytes: 64 * 1024, ..wal::Config::standard() };
+        wal::WalConfig { segment_bytes_first: 64 * 1024, segment_bytes: 64 * 1024, ..wal::WalConfig::standard() };
     let mut fixture = fixture_with(config);
     let mut rejected = 0;
     for n in 0..100 {
@@ -542,7 +542,7 @@ fn without_space_proposals_are_rejected_until_there_is() {
             value: vec![b'x'; 1_000].into(),
             ..PutRequest::default()
         };
-        fixture.propose(n, Operation::Put(put));
+        fixture.propose(n, LogOperation::Put(put));
         loop {
             fixture.turn();
             for (token, _) in std::mem::take(&mut fixture.jobs) {
@@ -552,7 +552,7 @@ fn without_space_proposals_are_rejected_until_there_is() {
                 break;
             }
         }
-        if let Some(Seen::Reply(ticket, Reply::Rejected(Rejection::NoSpace))) = fixture.seen.last() {
+        if let Some(Seen::Reply(ticket, SequencerReply::Rejected(RequestRejection::NoSpace))) = fixture.seen.last() {
             assert_eq!(*ticket, n);
             rejected += 1;
         }
@@ -564,42 +564,42 @@ fn without_space_proposals_are_rejected_until_there_is() {
     fixture.settle();
     fixture.put(200, "again");
     fixture.settle();
-    assert!(matches!(fixture.reply(200), Reply::Applied(Outcome::Put { .. })), "it goes on by itself");
+    assert!(matches!(fixture.reply(200), SequencerReply::Applied(ApplyOutcome::Put { .. })), "it goes on by itself");
 }
 
 #[test]
 fn an_expired_lease_is_revoked_and_its_keepalive_waits_for_that() {
     let mut fixture = fixture();
-    fixture.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
+    fixture.propose(1, LogOperation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
     fixture.settle();
     let put = PutRequest { key: "a".into(), value: "v".into(), lease: 5, ..PutRequest::default() };
-    fixture.propose(2, Operation::Put(put));
+    fixture.propose(2, LogOperation::Put(put));
     fixture.settle();
     fixture.now = fixture.now + Duration::from_millis(1_900);
     fixture.send_request(3, SequencerRequest::KeepAlive(5));
     fixture.send_request(4, SequencerRequest::TimeToLive { lease: 5, with_keys: true });
     fixture.settle();
-    assert!(matches!(fixture.reply(3), Reply::Renewed(2)));
+    assert!(matches!(fixture.reply(3), SequencerReply::Renewed(2)));
     let left = LeaseLeft { ttl_seconds: 1, granted_ttl_seconds: 2, keys: vec!["a".into()] };
-    assert!(matches!(fixture.reply(4), Reply::Remaining(Some(of)) if *of == left));
+    assert!(matches!(fixture.reply(4), SequencerReply::Remaining(Some(of)) if *of == left));
     fixture.now = fixture.now + Duration::from_millis(2_100);
     fixture.send_request(5, SequencerRequest::KeepAlive(5));
     assert!(fixture.seen.iter().all(|seen| !matches!(seen, Seen::Reply(5, _))));
     fixture.settle();
-    assert!(matches!(fixture.reply(5), Reply::Renewed(0)));
+    assert!(matches!(fixture.reply(5), SequencerReply::Renewed(0)));
     assert_eq!((fixture.view().kv.live_keys(), fixture.view().kv.revision()), (0, 3));
     fixture.send_request(6, SequencerRequest::KeepAlive(5));
     fixture.settle();
-    assert!(matches!(fixture.reply(6), Reply::Renewed(0)));
+    assert!(matches!(fixture.reply(6), SequencerReply::Renewed(0)));
 }
 
 #[test]
 fn a_turn_makes_few_long_lists_about_leases_and_a_keepalive_passes_the_others() {
     let mut fixture = fixture();
     for id in 1..=i64::from(etchd_stdx::limits::slice::LEASE_LIST_UNITS) {
-        fixture.propose(0, Operation::LeaseGrant(LeaseGrantRequest::new(60, id)));
+        fixture.propose(0, LogOperation::LeaseGrant(LeaseGrantRequest::new(60, id)));
         let put = PutRequest { key: id.to_string().into(), lease: 1, ..PutRequest::default() };
-        fixture.propose(0, Operation::Put(put));
+        fixture.propose(0, LogOperation::Put(put));
         fixture.settle();
     }
     for (list, in_a_turn) in [
@@ -623,7 +623,7 @@ fn a_keepalive_waits_until_the_noted_time_is_void() {
     let notes_lease_times = Some(Duration::from_secs(1));
     fixture.node.set_policy(ClusterPolicy { notes_lease_times, ..ClusterPolicy::default() });
     fixture.node.leases.begin_term(&fixture.node.core);
-    fixture.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(9, 5)));
+    fixture.propose(1, LogOperation::LeaseGrant(LeaseGrantRequest::new(9, 5)));
     fixture.settle();
     fixture.now = fixture.now + Duration::from_secs(4);
     fixture.settle();
@@ -633,14 +633,14 @@ fn a_keepalive_waits_until_the_noted_time_is_void() {
     fixture.turn();
     assert!(fixture.seen.iter().all(|seen| !matches!(seen, Seen::Reply(2, _))), "it is not in the log yet");
     fixture.settle();
-    assert!(matches!(fixture.reply(2), Reply::Renewed(9)));
+    assert!(matches!(fixture.reply(2), SequencerReply::Renewed(9)));
     assert_eq!(left(&fixture), 0);
 
     fixture.now = fixture.now + Duration::from_secs(4);
     fixture.turn();
     fixture.send_request(3, SequencerRequest::KeepAlive(5));
     fixture.settle();
-    assert!(matches!(fixture.reply(3), Reply::Renewed(9)));
+    assert!(matches!(fixture.reply(3), SequencerReply::Renewed(9)));
     assert_eq!(left(&fixture), 0, "a time that was on its way into the log is void, too");
 }
 
@@ -661,20 +661,20 @@ fn who_leads_no_more_sends_other_members_away() {
     fixture.node.turn(fixture.now);
     let mut effects = std::iter::from_fn(|| fixture.node.poll_effect());
     assert!(
-        effects.any(|effect| matches!(effect, Effect::Response(_, PeerResponse::Failed { status: 400, .. })))
+        effects.any(|effect| matches!(effect, NodeEffect::Response(_, PeerResponse::Failed { status: 400, .. })))
     );
 }
 
 /// A follower may not have applied the grant yet, or may see different keys than the leader.
 #[test]
 fn a_follower_passes_on_what_the_leader_knows_of_a_lease() {
-    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |_| {});
     fixture.settle();
     fixture.is_led_by(8);
     fixture.send_request(1, SequencerRequest::TimeToLive { lease: 5, with_keys: true });
     fixture.node.turn(fixture.now);
     let requested = std::iter::from_fn(|| fixture.node.poll_effect()).find_map(|effect| match effect {
-        Effect::Query { member, requester, query } => Some((member, requester, query)),
+        NodeEffect::Query { member, requester, query } => Some((member, requester, query)),
         _ => None,
     });
     let (member, requester, query) = requested.expect("the leader is asked");
@@ -682,16 +682,16 @@ fn a_follower_passes_on_what_the_leader_knows_of_a_lease() {
     // This is a LeaseInternalResponse of etcd with an empty header, the id, the TTL, the granted TTL and two
     // keys.
     let body = b"\x0a\x0e\x0a\x00\x10\x05\x18\x2a\x20\x3c\x2a\x01a\x2a\x01b";
-    let response = Ok(peers::Reply { status: 200, cluster: None, body: Bytes::from_static(body) });
-    fixture.node.handle_event(Event::Responded { requester, member, response }, fixture.now);
+    let response = Ok(peers::PeerReply { status: 200, cluster: None, body: Bytes::from_static(body) });
+    fixture.node.handle_event(NodeEvent::Responded { requester, member, response }, fixture.now);
     fixture.settle();
     let left = LeaseLeft { ttl_seconds: 42, granted_ttl_seconds: 60, keys: vec!["a".into(), "b".into()] };
-    assert!(matches!(fixture.reply(1), Reply::Remaining(Some(of)) if *of == left));
+    assert!(matches!(fixture.reply(1), SequencerReply::Remaining(Some(of)) if *of == left));
 }
 
 #[test]
 fn queries_to_a_former_leader_are_withdrawn_and_put_to_the_next_one() {
-    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |_| {});
     fixture.settle();
     fixture.is_led_by(8);
     fixture.send_request(1, SequencerRequest::KeepAlive(5));
@@ -699,9 +699,9 @@ fn queries_to_a_former_leader_are_withdrawn_and_put_to_the_next_one() {
         fixture.node.turn(fixture.now);
         std::iter::from_fn(|| fixture.node.poll_effect()).collect::<Vec<_>>()
     };
-    let requested = |effects: Vec<Effect>| {
+    let requested = |effects: Vec<NodeEffect>| {
         effects.into_iter().find_map(|effect| match effect {
-            Effect::Query { member, requester, .. } => Some((member, requester)),
+            NodeEffect::Query { member, requester, .. } => Some((member, requester)),
             _ => None,
         })
     };
@@ -709,9 +709,9 @@ fn queries_to_a_former_leader_are_withdrawn_and_put_to_the_next_one() {
     let term = Term(fixture.node.core.raft.term().0 + 1);
     let (kind, from, to) = (MessageKind::Heartbeat, MemberId(9), MemberId(MEMBER));
     fixture.node.handle_message(Message { kind, from, to, term, ..Message::default() }).expect("it may lead");
-    assert!(turn(&mut fixture).iter().any(|effect| matches!(effect, Effect::WithdrawQueries)));
+    assert!(turn(&mut fixture).iter().any(|effect| matches!(effect, NodeEffect::WithdrawQueries)));
     fixture.node.handle_event(
-        Event::Responded { requester, member, response: Err(peers::CallFailed::Lost) },
+        NodeEvent::Responded { requester, member, response: Err(peers::CallFailed::Lost) },
         fixture.now,
     );
     fixture.now = fixture.now + Duration::from_millis(50);
@@ -719,7 +719,7 @@ fn queries_to_a_former_leader_are_withdrawn_and_put_to_the_next_one() {
 
     fixture.send_request(2, SequencerRequest::GiveUp(vec![Ticket { shard: 0, request: 1 }]));
     let response = Err(peers::CallFailed::Lost);
-    fixture.node.handle_event(Event::Responded { requester, member: MemberId(9), response }, fixture.now);
+    fixture.node.handle_event(NodeEvent::Responded { requester, member: MemberId(9), response }, fixture.now);
     fixture.now = fixture.now + Duration::from_millis(50);
     assert_eq!(requested(turn(&mut fixture)), None, "the client has gone");
 }
@@ -727,7 +727,7 @@ fn queries_to_a_former_leader_are_withdrawn_and_put_to_the_next_one() {
 /// Waiting for the full request timeout would give the client no more information.
 #[test]
 fn what_was_lost_with_a_leader_is_given_up_when_the_next_one_has_settled() {
-    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |_| {});
     fixture.settle();
     fixture.is_led_by(8);
     fixture.put(1, "a");
@@ -739,13 +739,13 @@ fn what_was_lost_with_a_leader_is_given_up_when_the_next_one_has_settled() {
     assert!(fixture.replies().is_empty(), "it may still come from somewhere");
     fixture.now = fixture.now + Duration::from_millis(200);
     fixture.settle();
-    assert!(matches!(fixture.reply(1), Reply::Rejected(_)));
+    assert!(matches!(fixture.reply(1), SequencerReply::Rejected(_)));
 }
 
 /// Removing the leader always changes the leader, and the new one may be slow to commit.
 #[test]
 fn a_membership_change_keeps_its_full_timeout_across_a_leader_change() {
-    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |_| {});
     fixture.node.core.policy.is_strict = false;
     fixture.settle();
     fixture.is_led_by(8);
@@ -762,19 +762,19 @@ fn a_membership_change_keeps_its_full_timeout_across_a_leader_change() {
     assert!(fixture.replies().is_empty(), "the new leader can still commit it");
     fixture.now = deadline;
     fixture.settle();
-    assert!(matches!(fixture.reply(1), Reply::Rejected(rejection) if rejection.is_loss()));
+    assert!(matches!(fixture.reply(1), SequencerReply::Rejected(rejection) if rejection.is_loss()));
 }
 
 /// A member with a faster disk can acknowledge the disarm before this one has applied it.
 #[test]
 fn alarms_apply_to_writes_in_log_order() {
-    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |_| {});
     fixture.settle();
     fixture.is_elected();
-    let alarm = |action| Operation::Alarm(AlarmRequest { action, member_id: 8, alarm: kind::NO_SPACE });
+    let alarm = |action| LogOperation::Alarm(AlarmRequest { action, member_id: 8, alarm: kind::NO_SPACE });
     let put = |fixture: &mut NodeFixture, request, cost| {
         let proposal =
-            fixture.proposal(Operation::Put(PutRequest { key: "k".into(), ..PutRequest::default() }));
+            fixture.proposal(LogOperation::Put(PutRequest { key: "k".into(), ..PutRequest::default() }));
         fixture.send_request(request, SequencerRequest::Propose(Proposal { cost, ..proposal }));
     };
     fixture.propose(1, alarm(action::ACTIVATE));
@@ -798,7 +798,7 @@ fn alarms_apply_to_writes_in_log_order() {
 /// Otherwise a member that becomes the leader just then would never serve clients.
 #[test]
 fn a_leader_publishes_itself_again_if_that_was_lost_with_the_last_leader() {
-    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |_| {});
     fixture.settle();
     fixture.is_led_by(9);
     fixture.settle();
@@ -833,7 +833,7 @@ fn a_leader_transfers_before_it_is_removed() {
     let forwarded = |id| forwarded_change(&change(id));
     for is_forwarded in [true, false] {
         for finds_other in [true, false] {
-            let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+            let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |_| {});
             fixture.node.core.policy.is_strict = false;
             fixture.settle();
             fixture.is_elected();
@@ -872,7 +872,7 @@ fn a_forwarded_url_update_waits_for_the_previous_change() {
         let context = context::encode(&moved).into();
         forwarded_change(&ConfChange { id, kind: ConfChangeKind::UpdateNode, member: MemberId(9), context })
     };
-    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |_| {});
     fixture.settle();
     fixture.is_elected();
     // Requests from before this term are abandoned once the term has settled.
@@ -885,7 +885,7 @@ fn a_forwarded_url_update_waits_for_the_previous_change() {
     }
     (0..3).for_each(|_| fixture.hear(MessageKind::AppendResponse));
     let updates = fixture.reports.iter().filter_map(|report| match report {
-        Report::MemberUpdated(member) => Some(&*member.peer_urls[0]),
+        NodeReport::MemberUpdated(member) => Some(&*member.peer_urls[0]),
         _ => None,
     });
     assert_eq!(updates.collect::<Vec<_>>(), ["http://first:2380", "http://second:2380"]);
@@ -894,7 +894,7 @@ fn a_forwarded_url_update_waits_for_the_previous_change() {
 /// Alerts are based on the number of leader changes.
 #[test]
 fn the_time_without_a_leader_is_no_change_of_it() {
-    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |_| {});
     for leader in [None, Some(MemberId(8)), None, Some(MemberId(9))] {
         fixture.node.leader_changed(Term(2), leader);
     }
@@ -905,22 +905,22 @@ fn the_time_without_a_leader_is_no_change_of_it() {
 fn a_keepalive_that_could_not_be_heard_in_time_counts() {
     let mut fixture = fixture();
     for id in [5, 6] {
-        fixture.propose(id, Operation::LeaseGrant(LeaseGrantRequest::new(2, id as i64)));
+        fixture.propose(id, LogOperation::LeaseGrant(LeaseGrantRequest::new(2, id as i64)));
     }
     fixture.settle();
     let blocked = Duration::from_millis(1_900);
     fixture.now = fixture.now + Duration::from_secs(3);
-    fixture.node.handle_event(Event::Blocked(blocked), fixture.now);
+    fixture.node.handle_event(NodeEvent::Blocked(blocked), fixture.now);
     fixture.send_request(1, SequencerRequest::KeepAlive(5));
     fixture.settle();
-    assert!(matches!(fixture.reply(1), Reply::Renewed(2)));
+    assert!(matches!(fixture.reply(1), SequencerReply::Renewed(2)));
     // The other lease was not renewed, but was extended by the length of the pause.
     for (ticket, milliseconds, left) in [(2, 800, 2), (3, 700, 1)] {
         fixture.now = fixture.now + Duration::from_millis(milliseconds);
         fixture.settle();
         fixture.send_request(ticket, SequencerRequest::Leases);
         fixture.settle();
-        assert!(matches!(fixture.reply(ticket), Reply::Leases(ids) if ids.len() == left));
+        assert!(matches!(fixture.reply(ticket), SequencerReply::Leases(ids) if ids.len() == left));
     }
 }
 
@@ -928,9 +928,9 @@ fn a_keepalive_that_could_not_be_heard_in_time_counts() {
 fn slow_writes_extend_leases_only_while_keepalives_wait_behind_them() {
     for are_held in [false, true] {
         let mut fixture = fixture();
-        fixture.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
+        fixture.propose(1, LogOperation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
         fixture.settle();
-        fixture.node.handle_event(Event::KeepAlivesHeld(are_held), fixture.now);
+        fixture.node.handle_event(NodeEvent::KeepAlivesHeld(are_held), fixture.now);
         for ticket in 2..8 {
             fixture.now = fixture.now + Duration::from_millis(200);
             fixture.put(ticket, "a");
@@ -946,8 +946,8 @@ fn slow_writes_extend_leases_only_while_keepalives_wait_behind_them() {
 /// A client logs in at another member while this one is down, and then opens its watch here.
 #[test]
 fn a_member_that_catches_up_takes_the_tokens_that_are_new_to_it() {
-    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
-    let Node { core, tokens, .. } = &mut fixture.node;
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |_| {});
+    let SequencerNode { core, tokens, .. } = &mut fixture.node;
     assert!(!core.is_ready());
     core.reported_to = LogIndex(5);
     for index in [5, 6] {
@@ -960,14 +960,14 @@ fn a_member_that_catches_up_takes_the_tokens_that_are_new_to_it() {
 /// The response waits for a heartbeat round, which waits for the other members' disks.
 #[test]
 fn a_lease_does_not_end_while_its_keepalive_waits_for_the_others() {
-    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |config| {
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |config| {
         config.election_timeout = Duration::from_secs(10);
         config.heartbeat = Duration::from_secs(1);
     });
     fixture.settle();
     fixture.is_elected();
     fixture.now = fixture.now + Duration::from_millis(10);
-    fixture.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
+    fixture.propose(1, LogOperation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
     fixture.settle();
     fixture.hear(MessageKind::AppendResponse);
     assert_eq!(fixture.view().leases.len(), 1);
@@ -1016,7 +1016,7 @@ fn the_end_mark_follows_every_second_under_load_and_at_a_stop() {
 
 /// Injects the scrubber's report of a corrupt file.
 fn find_corruption(fixture: &mut NodeFixture, name: FileName, corruption: String) {
-    fixture.node.handle_event(Event::FileCorrupt(StoredFile::Checkpoint(name), corruption), fixture.now);
+    fixture.node.handle_event(NodeEvent::FileCorrupt(StoredFile::Checkpoint(name), corruption), fixture.now);
     fixture.turn();
 }
 
@@ -1028,12 +1028,12 @@ fn a_defragmentation_scrubs_the_wal_and_a_corrupt_segment_is_replaced() {
     fixture.send_request(2, SequencerRequest::Defragment);
     fixture.settle();
     assert!(fixture.files.contains(&Job::Checked(StoredFile::Wal(1))), "{:?}", fixture.files);
-    assert!(fixture.reports.contains(&Report::Scrubbed { was_requested: true }));
+    assert!(fixture.reports.contains(&NodeReport::Scrubbed { was_requested: true }));
     for _ in 0..2 {
-        fixture.node.handle_event(Event::FileCorrupt(StoredFile::Wal(1), String::new()), fixture.now);
+        fixture.node.handle_event(NodeEvent::FileCorrupt(StoredFile::Wal(1), String::new()), fixture.now);
         fixture.settle();
     }
-    assert!(fixture.reports.contains(&Report::FileReplaced(StoredFile::Wal(1))), "{:?}", fixture.reports);
+    assert!(fixture.reports.contains(&NodeReport::FileReplaced(StoredFile::Wal(1))), "{:?}", fixture.reports);
     let counters = fixture.node.status().counters();
     assert_eq!((counters.corrupt_files, counters.repairs_from_memory), (1, 1));
 }
@@ -1043,7 +1043,7 @@ fn a_defragmentation_scrubs_the_wal_and_a_corrupt_segment_is_replaced() {
 fn a_corrupt_file_is_written_again() {
     let mut fixture = fixture();
     let put = PutRequest { key: "a".into(), value: "1".into(), ..PutRequest::default() };
-    fixture.propose(1, Operation::Put(put));
+    fixture.propose(1, LogOperation::Put(put));
     fixture.settle();
     fixture.send_request(2, SequencerRequest::Defragment);
     fixture.files.clear();
@@ -1079,7 +1079,7 @@ fn a_corrupt_file_is_written_again() {
 /// A checkpoint's obsolete files are removed even if the next checkpoint is due before it has finished.
 #[test]
 fn files_do_not_pile_up_under_load() {
-    let mut fixture = fixture_as(wal::Config::standard(), |config| config.checkpoint_entries = 1);
+    let mut fixture = fixture_as(wal::WalConfig::standard(), |config| config.checkpoint_entries = 1);
     fixture.settle();
     let (mut written, mut removed) = (0, 0);
     for request in 0..1_000 {
@@ -1106,7 +1106,7 @@ fn files_do_not_pile_up_under_load() {
 #[test]
 fn removals_are_urgent_only_if_a_client_or_the_log_waits_for_them() {
     for (defragments, puts, expected) in [(false, 10, false), (true, 1, true), (false, 20, true)] {
-        let mut fixture = fixture_as(wal::Config::standard(), |config| config.checkpoint_entries = 10);
+        let mut fixture = fixture_as(wal::WalConfig::standard(), |config| config.checkpoint_entries = 10);
         fixture.settle();
         fixture.node.storage.checkpoints.want();
         fixture.settle();
@@ -1147,7 +1147,7 @@ fn a_checkpoint_without_space_is_made_later() {
     let (token, _) = fixture.jobs.remove(write.expect("a checkpoint begins"));
     fixture.node.handle_file_done(token, Err(NoSpace), fixture.now);
     fixture.settle();
-    assert!(matches!(fixture.reply(2), Reply::Rejected(Rejection::NoSpace)));
+    assert!(matches!(fixture.reply(2), SequencerReply::Rejected(RequestRejection::NoSpace)));
     fixture.now = fixture.now + Duration::from_secs(60);
     fixture.settle();
     let is_manifest = |job: &Job| matches!(job, Job::Written(FileName::Unfinished(_)));
@@ -1164,7 +1164,7 @@ fn a_compaction_makes_space_on_a_full_disk() {
     for request in 0..20 {
         let value = vec![b'x'; 10_000].into();
         fixture
-            .propose(request, Operation::Put(PutRequest { key: "a".into(), value, ..PutRequest::default() }));
+            .propose(request, LogOperation::Put(PutRequest { key: "a".into(), value, ..PutRequest::default() }));
     }
     fixture.settle();
     fixture.node.storage.checkpoints.want();
@@ -1175,7 +1175,7 @@ fn a_compaction_makes_space_on_a_full_disk() {
     fixture.files.clear();
     fixture.settle();
     assert_eq!(fixture.files, [], "nothing could be won");
-    fixture.propose(10, Operation::Compaction(CompactionRequest { revision: 21, physical: true }));
+    fixture.propose(10, LogOperation::Compaction(CompactionRequest { revision: 21, physical: true }));
     fixture.settle();
     while fixture.node.wants_cleaning(None) {
         fixture.node.clean(None);
@@ -1192,7 +1192,7 @@ fn a_compaction_makes_space_on_a_full_disk() {
 #[test]
 fn a_full_disk_of_the_log_gets_space_by_a_checkpoint() {
     let config =
-        wal::Config { segment_bytes_first: 64 * 1024, segment_bytes: 64 * 1024, ..wal::Config::standard() };
+        wal::WalConfig { segment_bytes_first: 64 * 1024, segment_bytes: 64 * 1024, ..wal::WalConfig::standard() };
     let mut fixture = fixture_with(config);
     fixture.settle();
     // There are two segments, and no space for a third.
@@ -1219,13 +1219,13 @@ fn a_full_disk_of_the_log_gets_space_by_a_checkpoint() {
         }
     }
     assert!(recycled);
-    let reported = |report: &Report| matches!(report, Report::DiskFull { disk: Disk::Log, .. });
+    let reported = |report: &NodeReport| matches!(report, NodeReport::DiskFull { disk: FullDisk::Log, .. });
     assert!(fixture.reports.iter().any(reported), "{:?}", fixture.reports);
     fixture.now = fixture.now + Duration::from_secs(3);
     fixture.settle();
     fixture.put(900, "last");
     fixture.settle();
-    assert!(matches!(fixture.reply(900), Reply::Applied(Outcome::Put { .. })));
+    assert!(matches!(fixture.reply(900), SequencerReply::Applied(ApplyOutcome::Put { .. })));
 }
 
 /// Reading a file may take longer than the time until the next file is due.

@@ -2,24 +2,24 @@
 
 use std::sync::Arc;
 
-use super::core::Core;
+use super::core::NodeState;
 use etchd_state::api::responses::AuthOutcome;
-use etchd_state::auth::{Auth, Caller, User, rules};
+use etchd_state::auth::{AuthState, Caller, User, rules};
 use etchd_state::credentials::{SimpleTokens, TokenTable};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
 /// The tokens that are valid on this member.
-pub(super) struct Tokens(SimpleTokens);
+pub(super) struct MemberTokens(SimpleTokens);
 
-impl Tokens {
-    pub(super) fn new(tokens: SimpleTokens) -> Tokens {
-        Tokens(tokens)
+impl MemberTokens {
+    pub(super) fn new(tokens: SimpleTokens) -> MemberTokens {
+        MemberTokens(tokens)
     }
 
     /// Invalidates the tokens that the entries skipped by a snapshot would have invalidated. `before` is the old
     /// state.
-    pub(super) fn state_replaced(&mut self, core: &Core, before: &Auth) {
+    pub(super) fn state_replaced(&mut self, core: &NodeState, before: &AuthState) {
         let auth = core.applier.auth();
         if !auth.is_enabled() {
             return self.0.end_all();
@@ -36,7 +36,7 @@ impl Tokens {
     }
 
     /// Expires idle tokens.
-    pub(super) fn turn(&mut self, core: &mut Core) {
+    pub(super) fn turn(&mut self, core: &mut NodeState) {
         core.is_view_outdated |= self.0.end_unused(core.now);
     }
 
@@ -50,7 +50,7 @@ impl Tokens {
 
     /// Updates the tokens after the auth operation in entry `index`. As in etcd, tokens from before a restart are
     /// invalid, but those from logins at other members are valid, even if this member was down or starting then.
-    pub(super) fn auth_applied(&mut self, core: &Core, index: LogIndex, response: &mut AuthOutcome) {
+    pub(super) fn auth_applied(&mut self, core: &NodeState, index: LogIndex, response: &mut AuthOutcome) {
         let is_new = core.is_ready() || index > core.reported_to;
         match response {
             AuthOutcome::TokensVoid(user) => self.0.end_all_of(user),
@@ -66,7 +66,7 @@ impl Tokens {
     }
 
     /// True if the user of a token may change the cluster. `signed_for` is the user of a signed token.
-    pub(super) fn is_admin(&self, core: &Core, signed_for: Option<&str>, token: &str) -> bool {
+    pub(super) fn is_admin(&self, core: &NodeState, signed_for: Option<&str>, token: &str) -> bool {
         let auth = core.applier.auth();
         let user = signed_for.or_else(|| self.table().find(token).map(|(_, user)| &**user));
         let may_change = |name| rules::check_admin(auth, Caller { name, revision: auth.revision() }).is_ok();

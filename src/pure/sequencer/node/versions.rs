@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::config::VersionPolicy;
-use super::core::Core;
+use super::core::NodeState;
 use super::fatal_error::FatalError;
 use super::messages::QueryOrigin;
-use super::reports::Report;
+use super::reports::NodeReport;
 use etchd_consensus::cluster::joining::is_too_old;
 use etchd_consensus::cluster::{major_minor, version_text};
 use etchd_consensus::peers::PeerQuery;
 use etchd_consensus::raft::MemberId;
-use etchd_state::api::requests::{DowngradeInfoSet, Operation};
+use etchd_state::api::requests::{DowngradeInfoSet, LogOperation};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
@@ -29,21 +29,21 @@ type MajorMinor = (u64, u64);
 
 /// The versions of the other members, as far as the leader knows them.
 #[derive(Default)]
-pub(super) struct Versions {
+pub(super) struct PeerVersions {
     /// The responses since the last poll.
     known: Vec<(MemberId, MajorMinor)>,
     send_at: Option<Monotonic>,
 }
 
-impl Versions {
+impl PeerVersions {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         self.send_at
     }
 
     /// Polls the other members, if there are any and this member leads.
-    pub(super) fn turn(&mut self, core: &mut Core) {
+    pub(super) fn turn(&mut self, core: &mut NodeState) {
         if core.is_alone || !core.leads() {
-            *self = Versions::default();
+            *self = PeerVersions::default();
             return;
         }
         if self.send_at.is_some_and(|at| at > core.now) {
@@ -58,7 +58,7 @@ impl Versions {
     }
 
     /// Handles the version of another member, such as `3.5.1`.
-    pub(super) fn handle_version(&mut self, core: &mut Core, member: MemberId, version: &str) {
+    pub(super) fn handle_version(&mut self, core: &mut NodeState, member: MemberId, version: &str) {
         let Some(version) = major_minor(version) else { return };
         self.known.retain(|(known, _)| *known != member);
         self.known.push((member, version));
@@ -75,7 +75,7 @@ impl Versions {
 
 /// The operation to propose, given the other members' versions: the next cluster version, or the end of a
 /// downgrade.
-pub(super) fn decide(core: &mut Core, others: &[(MemberId, MajorMinor)]) -> Option<Operation> {
+pub(super) fn decide(core: &mut NodeState, others: &[(MemberId, MajorMinor)]) -> Option<LogOperation> {
     let own = major_minor(&core.config.cluster_version).expect("it is a version");
     let least = others.iter().map(|(_, version)| *version).fold(own, std::cmp::Ord::min);
     let decided = core.applier.cluster_version().and_then(|version| major_minor(version));
@@ -84,8 +84,8 @@ pub(super) fn decide(core: &mut Core, others: &[(MemberId, MajorMinor)]) -> Opti
         Some(target @ (major, minor)) => {
             let have_all = own == target && others.iter().all(|(_, version)| *version == target);
             if have_all && decided == Some(target) {
-                core.report(Report::Downgraded(version_text(target)));
-                return Some(Operation::DowngradeInfoSet(DowngradeInfoSet::default()));
+                core.report(NodeReport::Downgraded(version_text(target)));
+                return Some(LogOperation::DowngradeInfoSet(DowngradeInfoSet::default()));
             }
             let above = (major, minor + 1);
             (decided == Some(above) && (have_all || least == above)).then_some(target)
@@ -94,10 +94,10 @@ pub(super) fn decide(core: &mut Core, others: &[(MemberId, MajorMinor)]) -> Opti
             .is_none_or(|decided| decided < least && may_rise(core, !others.is_empty()))
             .then_some(least),
     };
-    next.map(|version| Operation::ClusterVersionSet(version_text(version)))
+    next.map(|version| LogOperation::ClusterVersionSet(version_text(version)))
 }
 
-fn may_rise(core: &Core, has_others: bool) -> bool {
+fn may_rise(core: &NodeState, has_others: bool) -> bool {
     match core.policy.version_policy {
         VersionPolicy::Keep => false,
         VersionPolicy::Raise => true,
@@ -112,7 +112,7 @@ fn may_rise(core: &Core, has_others: bool) -> bool {
 
 /// Handles the beginning or the end of a downgrade. A member that is alone decides the next version at once.
 /// Otherwise the other members' versions are polled first.
-pub(super) fn downgrade_applied(core: &mut Core) {
+pub(super) fn downgrade_applied(core: &mut NodeState) {
     if core.is_ready()
         && core.is_alone
         && let Some(decision) = decide(core, &[])
@@ -122,16 +122,16 @@ pub(super) fn downgrade_applied(core: &mut Core) {
 }
 
 /// Handles a new cluster version, set by the entry `index`. `from` is the previous one.
-pub(super) fn changed(core: &mut Core, index: LogIndex, from: Option<Arc<str>>) {
+pub(super) fn changed(core: &mut NodeState, index: LogIndex, from: Option<Arc<str>>) {
     if let Some(to) = core.applier.cluster_version().cloned().filter(|to| from.as_ref() != Some(to)) {
-        core.report_effect(index, Report::ClusterVersion { from, to });
+        core.report_effect(index, NodeReport::ClusterVersion { from, to });
     }
     check_own(core);
 }
 
 /// Compares the cluster's version with that of this member, once it is ready. Before that, the log may still
 /// contain the downgrade that has allowed this member to replace a newer one.
-pub(super) fn check_own(core: &mut Core) {
+pub(super) fn check_own(core: &mut NodeState) {
     let own = major_minor(&core.config.cluster_version);
     // Replayed entries do not count, because their downgrade may have ended long ago.
     if core.is_ready() {

@@ -3,24 +3,24 @@
 use std::sync::Arc;
 
 use super::memory_use::MemoryUse;
-use super::reports::Disk;
-use super::settings::Settings;
+use super::reports::FullDisk;
+use super::settings::RuntimeSettings;
 use etchd_consensus::cluster::{Member, RemovedMembers};
 use etchd_consensus::peers::LockRules;
 use etchd_state::api::responses::AlarmMember;
 use etchd_state::apply::alarms::kind;
-use etchd_state::apply::{Alarms, Applier, Marks};
-use etchd_state::auth::Auth;
+use etchd_state::apply::{Alarms, Applier, LockMarks};
+use etchd_state::auth::AuthState;
 use etchd_state::credentials::TokenTable;
 use etchd_state::lease::LeaseTable;
-use etchd_state::shadow::Verdict;
+use etchd_state::shadow::ShadowVerdict;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::mvcc::{HistoryHash, KvView};
 
 /// The state of a view's keys while a snapshot from the leader is being installed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Install {
+pub enum InstallPhase {
     /// No snapshot is being installed.
     #[default]
     None,
@@ -38,7 +38,7 @@ pub struct View {
     /// Changes when another store replaces the key space. Walks and cursors are valid in one generation only.
     pub generation: u32,
     /// The progress of a snapshot install.
-    pub install: Install,
+    pub install: InstallPhase,
     /// The leases.
     pub leases: LeaseTable,
     /// The members, sorted by id.
@@ -48,7 +48,7 @@ pub struct View {
     /// The target version of a downgrade in progress.
     pub downgrade_target: Option<Arc<str>>,
     /// Users and roles, and whether authentication is enabled.
-    pub auth: Auth,
+    pub auth: AuthState,
     /// The retained data about removed members.
     pub removed_members: Arc<RemovedMembers>,
     /// The last entry that was applied. `applied <= committed`.
@@ -74,7 +74,7 @@ pub struct View {
     /// True if this member leads as the sole voter, but hears the real leader of its cluster. It rejects clients.
     pub is_superseded: bool,
     /// This member's full disk, if any.
-    pub full_disk: Option<Disk>,
+    pub full_disk: Option<FullDisk>,
     /// This member's last memory measurement, excluding evictable memory.
     pub memory: Option<MemoryUse>,
     /// The bytes of memory that are free or could be evicted, beyond the margin.
@@ -98,15 +98,15 @@ pub struct View {
     /// Bytes of the records that are retained.
     pub db_bytes_in_use: u64,
     /// The settings of this member that apply now.
-    pub settings: Settings,
+    pub settings: RuntimeSettings,
     /// The time at which a write of another member's client was last applied here.
     pub others_wrote_at: Option<Monotonic>,
     /// The newest marks on keys of locks, and the shared keys that a clean-up has deleted.
-    pub marks: Marks,
+    pub marks: LockMarks,
     /// The rules that all voters are known to follow for Lock and Campaign calls.
     pub lock_rules: LockRules,
     /// The results of the comparisons, if the member was started as a shadow.
-    pub verdict: Option<Arc<Verdict>>,
+    pub verdict: Option<Arc<ShadowVerdict>>,
     /// False with `--keep-cluster-version=false`.
     pub keeps_version: bool,
 }
@@ -123,7 +123,7 @@ impl View {
         View {
             kv: state.store_mut().view(),
             generation: 0,
-            install: Install::None,
+            install: InstallPhase::None,
             leases: state.leases().clone(),
             members: state.members().clone(),
             cluster_version: state.cluster_version().cloned(),
@@ -151,9 +151,9 @@ impl View {
             hashes: Arc::default(),
             db_bytes: bytes.total,
             db_bytes_in_use: bytes.retained,
-            settings: Settings::STANDARD,
+            settings: RuntimeSettings::STANDARD,
             others_wrote_at: None,
-            marks: Marks::default(),
+            marks: LockMarks::default(),
             lock_rules: LockRules::OfEtcd,
             verdict: None,
             keeps_version: false,

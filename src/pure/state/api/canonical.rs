@@ -10,12 +10,12 @@
 //! this check: all fields are known and complete, each occurs once and in ascending order, varints are minimal,
 //! and zero values are omitted, except in a `oneof`.
 
-use etchd_protocol::wire::protobuf::{self as pb, DecodeError, Depth, Field, Reader, Value};
+use etchd_protocol::wire::protobuf::{self as pb, DecodeError, NestingDepth, ProtoField, FieldReader, FieldValue};
 use etchd_stdx::limits::request::PROTOBUF_LEVELS_MAX;
 
 /// The type of a field in the schema.
 #[derive(Clone, Copy)]
-pub enum Type {
+pub enum FieldType {
     /// `int64`.
     Int64,
     /// `uint64`.
@@ -30,12 +30,12 @@ pub enum Type {
     #[allow(dead_code, reason = "tests compare it with the schema")]
     Text,
     /// A nested message of this shape.
-    Message(&'static Shape),
+    Message(&'static MessageShape),
 }
 
 /// How often a field may occur.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Label {
+pub enum FieldLabel {
     /// At most once, and not if it is zero or empty. A nested message may be empty.
     Single,
     /// The field is a member of the message's only `oneof`.
@@ -53,13 +53,13 @@ pub struct FieldShape {
     #[allow(dead_code, reason = "tests compare it with the schema")]
     pub name: &'static str,
     /// The field's type.
-    pub kind: Type,
+    pub kind: FieldType,
     /// How often the field may occur.
-    pub label: Label,
+    pub label: FieldLabel,
 }
 
 /// The fields of a message.
-pub struct Shape {
+pub struct MessageShape {
     /// The message's full name.
     #[allow(dead_code, reason = "tests compare it with the schema")]
     pub name: &'static str,
@@ -73,19 +73,19 @@ macro_rules! shapes {
     })*) => {
         $(
             #[doc = concat!("`", $message, "`")]
-            pub static $constant: Shape = Shape {
+            pub static $constant: MessageShape = MessageShape {
                 name: $message,
                 fields: &[$(FieldShape {
                     number: $number,
                     name: stringify!($name),
-                    kind: Type::$kind $((&$shape))?,
-                    label: Label::$label,
+                    kind: FieldType::$kind $((&$shape))?,
+                    label: FieldLabel::$label,
                 }),*],
             };
         )*
         /// All shapes, so that a test can compare them with the schema.
         #[cfg(test)]
-        pub(super) static ALL: &[&Shape] = &[$(&$constant),*];
+        pub(super) static ALL: &[&MessageShape] = &[$(&$constant),*];
     };
 }
 
@@ -159,26 +159,26 @@ shapes! {
 }
 
 /// True if `message` is the canonical encoding of a message of this shape.
-pub fn is_canonical(shape: &Shape, message: &[u8]) -> bool {
-    check(shape, message, Depth::REQUEST.levels()).is_some()
+pub fn is_canonical(shape: &MessageShape, message: &[u8]) -> bool {
+    check(shape, message, NestingDepth::REQUEST.levels()).is_some()
 }
 
 /// Checks that a message can be decoded, without building it. `levels` is its nesting depth. The check is
 /// iterative, so deep nesting uses no stack.
-pub fn check_decodable(shape: &'static Shape, message: &[u8], levels: usize) -> Result<(), DecodeError> {
-    let mut open = vec![(shape, Reader::new(message))];
+pub fn check_decodable(shape: &'static MessageShape, message: &[u8], levels: usize) -> Result<(), DecodeError> {
+    let mut open = vec![(shape, FieldReader::new(message))];
     while let Some((shape, reader)) = open.last_mut() {
-        let Some(Field { number, value }) = reader.next()? else {
+        let Some(ProtoField { number, value }) = reader.next()? else {
             open.pop();
             continue;
         };
         let field = shape.fields.iter().find(|field| field.number == number);
         match (field.map(|field| field.kind), value) {
-            (Some(Type::Message(_)), Value::Bytes(_)) if levels + open.len() >= PROTOBUF_LEVELS_MAX => {
+            (Some(FieldType::Message(_)), FieldValue::Bytes(_)) if levels + open.len() >= PROTOBUF_LEVELS_MAX => {
                 return Err(DecodeError::TooDeep);
             }
-            (Some(Type::Message(nested)), Value::Bytes(message)) => open.push((nested, Reader::new(message))),
-            (Some(Type::Text), Value::Bytes(text)) => drop(pb::text(text)?),
+            (Some(FieldType::Message(nested)), FieldValue::Bytes(message)) => open.push((nested, FieldReader::new(message))),
+            (Some(FieldType::Text), FieldValue::Bytes(text)) => drop(pb::text(text)?),
             _ => {}
         }
     }
@@ -186,7 +186,7 @@ pub fn check_decodable(shape: &'static Shape, message: &[u8], levels: usize) -> 
 }
 
 // `None` means that the message is not canonical.
-fn check(shape: &Shape, mut rest: &[u8], depth: usize) -> Option<()> {
+fn check(shape: &MessageShape, mut rest: &[u8], depth: usize) -> Option<()> {
     let depth = depth.checked_sub(1)?;
     let mut last = 0;
     let mut union_seen = false;
@@ -194,35 +194,35 @@ fn check(shape: &Shape, mut rest: &[u8], depth: usize) -> Option<()> {
         let key = varint(&mut rest)?;
         let number = u32::try_from(key >> 3).ok()?;
         let field = shape.fields.iter().find(|field| field.number == number)?;
-        let again = number == last && field.label == Label::Repeated;
+        let again = number == last && field.label == FieldLabel::Repeated;
         if number <= last && !again {
             return None;
         }
         last = number;
-        if field.label == Label::Union && std::mem::replace(&mut union_seen, true) {
+        if field.label == FieldLabel::Union && std::mem::replace(&mut union_seen, true) {
             return None;
         }
-        let zero_allowed = field.label != Label::Single;
+        let zero_allowed = field.label != FieldLabel::Single;
         match (field.kind, key & 7) {
-            (Type::Int64 | Type::Uint64 | Type::Bool | Type::Enum, 0) => {
+            (FieldType::Int64 | FieldType::Uint64 | FieldType::Bool | FieldType::Enum, 0) => {
                 let value = varint(&mut rest)?;
                 let fits = match field.kind {
-                    Type::Bool => value <= 1,
+                    FieldType::Bool => value <= 1,
                     // Other decoders may truncate the high bits differently.
-                    Type::Enum => i32::try_from(value.cast_signed()).is_ok(),
+                    FieldType::Enum => i32::try_from(value.cast_signed()).is_ok(),
                     _ => true,
                 };
                 if !fits || value == 0 && !zero_allowed {
                     return None;
                 }
             }
-            (Type::Bytes | Type::Text | Type::Message(_), 2) => {
+            (FieldType::Bytes | FieldType::Text | FieldType::Message(_), 2) => {
                 let length = usize::try_from(varint(&mut rest)?).ok()?;
                 let (bytes, behind) = rest.split_at_checked(length)?;
                 rest = behind;
                 match field.kind {
-                    Type::Message(shape) => check(shape, bytes, depth)?,
-                    Type::Text if std::str::from_utf8(bytes).is_err() => return None,
+                    FieldType::Message(shape) => check(shape, bytes, depth)?,
+                    FieldType::Text if std::str::from_utf8(bytes).is_err() => return None,
                     _ if length == 0 && !zero_allowed => return None,
                     _ => {}
                 }
@@ -236,7 +236,7 @@ fn check(shape: &Shape, mut rest: &[u8], depth: usize) -> Option<()> {
 /// Reads a varint. Returns `None` unless its encoding is minimal.
 #[cfg_attr(not(debug_assertions), inline(always))]
 fn varint(rest: &mut &[u8]) -> Option<u64> {
-    let mut reader = Reader::new(rest);
+    let mut reader = FieldReader::new(rest);
     let value = reader.varint().ok()?;
     let (bytes, behind) = rest.split_at(rest.len() - reader.left());
     *rest = behind;

@@ -13,12 +13,12 @@ use super::canonical;
 use super::requests::*;
 use super::status::Status;
 use super::validate;
-use etchd_protocol::wire::protobuf::{self as pb, DecodeError, Depth, Field, Reader, Value};
+use etchd_protocol::wire::protobuf::{self as pb, DecodeError, NestingDepth, ProtoField, FieldReader, FieldValue};
 
 /// A message that can be decoded.
 pub trait Decode: Default {
     /// Reads the fields of a message into `self`, on top of the fields that are set already.
-    fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError>;
+    fn merge(&mut self, from: DecodeSource<'_>) -> Result<(), DecodeError>;
 }
 
 /// A message that can be encoded.
@@ -31,30 +31,30 @@ pub trait Encode {
 
 /// The bytes of a message, the buffer that contains them, and the remaining nesting depth.
 #[derive(Clone, Copy)]
-pub struct Source<'a> {
+pub struct DecodeSource<'a> {
     buffer: &'a Bytes,
     message: &'a [u8],
-    depth: Depth,
+    depth: NestingDepth,
     /// The transaction's remaining operation budget. `UNBOUNDED` if the count is not validated afterwards.
     ops_left: usize,
 }
 
 const UNBOUNDED: usize = usize::MAX;
 
-impl<'a> Source<'a> {
+impl<'a> DecodeSource<'a> {
     /// The whole of `message`, at the outermost level.
-    pub fn whole(message: &'a Bytes, depth: Depth) -> Source<'a> {
-        Source { buffer: message, message, depth, ops_left: UNBOUNDED }
+    pub fn whole(message: &'a Bytes, depth: NestingDepth) -> DecodeSource<'a> {
+        DecodeSource { buffer: message, message, depth, ops_left: UNBOUNDED }
     }
 
     /// A message that is nested in this one.
-    pub(super) fn nested(self, message: &'a [u8]) -> Result<Source<'a>, DecodeError> {
-        Ok(Source { message, depth: self.depth.inside()?, ..self })
+    pub(super) fn nested(self, message: &'a [u8]) -> Result<DecodeSource<'a>, DecodeError> {
+        Ok(DecodeSource { message, depth: self.depth.inside()?, ..self })
     }
 
     /// The nesting depth of a message inside this one.
     fn levels(self) -> usize {
-        Depth::REQUEST.levels() - self.depth.levels() + 1
+        NestingDepth::REQUEST.levels() - self.depth.levels() + 1
     }
 
     /// True for an operation of a bounded transaction at the depth limit: a transaction inside it could not nest
@@ -63,14 +63,14 @@ impl<'a> Source<'a> {
         self.ops_left != UNBOUNDED && self.depth.levels() <= 3
     }
 
-    pub(super) fn reader(self) -> Reader<'a> {
-        Reader::new(self.message)
+    pub(super) fn reader(self) -> FieldReader<'a> {
+        FieldReader::new(self.message)
     }
 }
 
 /// Decodes a request.
 pub fn decode<M: Decode>(message: &Bytes) -> Result<M, DecodeError> {
-    decode_from(Source::whole(message, Depth::REQUEST))
+    decode_from(DecodeSource::whole(message, NestingDepth::REQUEST))
 }
 
 /// Decodes a transaction that [`super::validate::validate_txn`] is going to check with `ops_max`.
@@ -80,7 +80,7 @@ pub fn decode<M: Decode>(message: &Bytes) -> Result<M, DecodeError> {
 /// counted. So a message with a million empty operations uses no memory, and one with transactions nested
 /// thousands of levels deep uses no stack.
 pub fn decode_txn(message: &Bytes, ops_max: usize) -> Result<TxnRequest, Status> {
-    let source = Source { ops_left: ops_max.min(UNBOUNDED - 1), ..Source::whole(message, Depth::REQUEST) };
+    let source = DecodeSource { ops_left: ops_max.min(UNBOUNDED - 1), ..DecodeSource::whole(message, NestingDepth::REQUEST) };
     decode_from(source).map_err(Status::undecodable_request)
 }
 
@@ -91,7 +91,7 @@ pub fn decode_request<M: Decode>(message: &Bytes) -> Result<M, Status> {
 }
 
 /// Decodes a message within a buffer.
-pub(super) fn decode_from<M: Decode>(from: Source<'_>) -> Result<M, DecodeError> {
+pub(super) fn decode_from<M: Decode>(from: DecodeSource<'_>) -> Result<M, DecodeError> {
     let mut message = M::default();
     message.merge(from)?;
     Ok(message)
@@ -106,7 +106,7 @@ pub fn encode<M: Encode>(message: &M) -> Vec<u8> {
 
 /// A field type that can be decoded. A value of another wire type is ignored, like an unknown field.
 pub(super) trait ReadField {
-    fn read(&mut self, value: Value<'_>, from: Source<'_>) -> Result<(), DecodeError>;
+    fn read(&mut self, value: FieldValue<'_>, from: DecodeSource<'_>) -> Result<(), DecodeError>;
 }
 
 /// A field type that can be encoded.
@@ -119,8 +119,8 @@ pub(super) trait WriteField {
 
 impl ReadField for Bytes {
     #[inline]
-    fn read(&mut self, value: Value<'_>, from: Source<'_>) -> Result<(), DecodeError> {
-        if let Value::Bytes(bytes) = value {
+    fn read(&mut self, value: FieldValue<'_>, from: DecodeSource<'_>) -> Result<(), DecodeError> {
+        if let FieldValue::Bytes(bytes) = value {
             *self = from.buffer.slice_ref(bytes);
         }
         Ok(())
@@ -139,8 +139,8 @@ impl WriteField for Bytes {
 }
 
 impl ReadField for String {
-    fn read(&mut self, value: Value<'_>, _: Source<'_>) -> Result<(), DecodeError> {
-        if let Value::Bytes(bytes) = value {
+    fn read(&mut self, value: FieldValue<'_>, _: DecodeSource<'_>) -> Result<(), DecodeError> {
+        if let FieldValue::Bytes(bytes) = value {
             *self = pb::text(bytes)?.to_owned();
         }
         Ok(())
@@ -160,7 +160,7 @@ impl WriteField for String {
 macro_rules! hidden {
     ($($type:ty)*) => {$(
         impl ReadField for $type {
-            fn read(&mut self, value: Value<'_>, from: Source<'_>) -> Result<(), DecodeError> {
+            fn read(&mut self, value: FieldValue<'_>, from: DecodeSource<'_>) -> Result<(), DecodeError> {
                 self.0.read(value, from)
             }
         }
@@ -182,8 +182,8 @@ hidden! { Secret PasswordHash }
 macro_rules! optional_messages {
     ($($type:ty)*) => {$(
         impl ReadField for Option<$type> {
-            fn read(&mut self, value: Value<'_>, from: Source<'_>) -> Result<(), DecodeError> {
-                if let Value::Bytes(message) = value {
+            fn read(&mut self, value: FieldValue<'_>, from: DecodeSource<'_>) -> Result<(), DecodeError> {
+                if let FieldValue::Bytes(message) = value {
                     self.get_or_insert_default().merge(from.nested(message)?)?;
                 }
                 Ok(())
@@ -206,8 +206,8 @@ macro_rules! optional_messages {
 optional_messages! { UserAddOptions Permission LeaderKey }
 
 impl ReadField for Vec<Permission> {
-    fn read(&mut self, value: Value<'_>, from: Source<'_>) -> Result<(), DecodeError> {
-        if let Value::Bytes(message) = value {
+    fn read(&mut self, value: FieldValue<'_>, from: DecodeSource<'_>) -> Result<(), DecodeError> {
+        if let FieldValue::Bytes(message) = value {
             self.push(decode_from(from.nested(message)?)?);
         }
         Ok(())
@@ -224,8 +224,8 @@ impl WriteField for Vec<Permission> {
 }
 
 impl ReadField for Vec<String> {
-    fn read(&mut self, value: Value<'_>, _: Source<'_>) -> Result<(), DecodeError> {
-        if let Value::Bytes(bytes) = value {
+    fn read(&mut self, value: FieldValue<'_>, _: DecodeSource<'_>) -> Result<(), DecodeError> {
+        if let FieldValue::Bytes(bytes) = value {
             self.push(pb::text(bytes)?.to_owned());
         }
         Ok(())
@@ -249,8 +249,8 @@ macro_rules! integer_scalar {
     ($($type:ty, $from:expr, $to:expr;)*) => {$(
         impl ReadField for $type {
             #[inline]
-            fn read(&mut self, value: Value<'_>, _: Source<'_>) -> Result<(), DecodeError> {
-                if let Value::Varint(number) = value {
+            fn read(&mut self, value: FieldValue<'_>, _: DecodeSource<'_>) -> Result<(), DecodeError> {
+                if let FieldValue::Varint(number) = value {
                     *self = $from(number);
                 }
                 Ok(())
@@ -283,9 +283,9 @@ macro_rules! flat_messages {
     ($($type:ident { $($number:literal $field:ident)* })*) => {$(
         impl Decode for $type {
             #[allow(clippy::allow_attributes, unused_variables, clippy::match_single_binding, reason = "empty messages")]
-            fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
+            fn merge(&mut self, from: DecodeSource<'_>) -> Result<(), DecodeError> {
                 let mut reader = from.reader();
-                while let Some(Field { number, value }) = reader.next()? {
+                while let Some(ProtoField { number, value }) = reader.next()? {
                     match number {
                         $($number => ReadField::read(&mut self.$field, value, from)?,)*
                         _ => {}
@@ -309,15 +309,15 @@ macro_rules! flat_messages {
 pub(super) use flat_messages;
 
 impl ReadField for WatchFilters {
-    fn read(&mut self, value: Value<'_>, _: Source<'_>) -> Result<(), DecodeError> {
+    fn read(&mut self, value: FieldValue<'_>, _: DecodeSource<'_>) -> Result<(), DecodeError> {
         let mut add = |number: u64| match number as i32 {
             0 => self.no_put = true,
             1 => self.no_delete = true,
             _ => self.has_unknown = true,
         };
         match value {
-            Value::Varint(number) => add(number),
-            Value::Bytes(packed) => pb::packed_varints(packed, add)?,
+            FieldValue::Varint(number) => add(number),
+            FieldValue::Bytes(packed) => pb::packed_varints(packed, add)?,
             _ => {}
         }
         Ok(())
@@ -347,11 +347,11 @@ impl<'a> GetView<'a> {
     /// decoded.
     pub fn decode(message: &'a [u8]) -> Option<GetView<'a>> {
         let mut get = GetView::default();
-        let mut reader = Reader::new(message);
-        while let Some(Field { number, value }) = reader.next().ok()? {
+        let mut reader = FieldReader::new(message);
+        while let Some(ProtoField { number, value }) = reader.next().ok()? {
             match (number, value) {
-                (1, Value::Bytes(key)) => get.key = key,
-                (7, Value::Varint(flag)) => get.serializable = flag != 0,
+                (1, FieldValue::Bytes(key)) => get.key = key,
+                (7, FieldValue::Varint(flag)) => get.serializable = flag != 0,
                 _ => return None,
             }
         }
@@ -363,15 +363,15 @@ impl<'a> PutView<'a> {
     /// Decodes a put without allocation. The view refers to the bytes of the message.
     pub fn decode(message: &'a [u8]) -> Result<PutView<'a>, DecodeError> {
         let mut put = PutView::default();
-        let mut reader = Reader::new(message);
-        while let Some(Field { number, value }) = reader.next()? {
+        let mut reader = FieldReader::new(message);
+        while let Some(ProtoField { number, value }) = reader.next()? {
             match (number, value) {
-                (1, Value::Bytes(key)) => put.key = key,
-                (2, Value::Bytes(value)) => put.value = value,
-                (3, Value::Varint(lease)) => put.lease = lease.cast_signed(),
-                (4, Value::Varint(flag)) => put.prev_kv = flag != 0,
-                (5, Value::Varint(flag)) => put.ignore_value = flag != 0,
-                (6, Value::Varint(flag)) => put.ignore_lease = flag != 0,
+                (1, FieldValue::Bytes(key)) => put.key = key,
+                (2, FieldValue::Bytes(value)) => put.value = value,
+                (3, FieldValue::Varint(lease)) => put.lease = lease.cast_signed(),
+                (4, FieldValue::Varint(flag)) => put.prev_kv = flag != 0,
+                (5, FieldValue::Varint(flag)) => put.ignore_value = flag != 0,
+                (6, FieldValue::Varint(flag)) => put.ignore_lease = flag != 0,
                 _ => {}
             }
         }
@@ -428,10 +428,10 @@ impl Encode for PutView<'_> {
 }
 
 impl Decode for WatchRequest {
-    fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
+    fn merge(&mut self, from: DecodeSource<'_>) -> Result<(), DecodeError> {
         let mut reader = from.reader();
-        while let Some(Field { number, value }) = reader.next()? {
-            let Value::Bytes(message) = value else { continue };
+        while let Some(ProtoField { number, value }) = reader.next()? {
+            let FieldValue::Bytes(message) = value else { continue };
             *self = match number {
                 1 => {
                     let mut create = match std::mem::take(self) {
@@ -487,26 +487,26 @@ pub(super) fn put_message<M: Encode>(out: &mut Vec<u8>, number: u32, message: &M
 }
 
 impl Decode for Compare {
-    fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
+    fn merge(&mut self, from: DecodeSource<'_>) -> Result<(), DecodeError> {
         let mut reader = from.reader();
-        while let Some(Field { number, value }) = reader.next()? {
+        while let Some(ProtoField { number, value }) = reader.next()? {
             match (number, value) {
-                (1, Value::Varint(result)) => self.result = result as i32,
-                (2, Value::Varint(target)) => self.target = target as i32,
+                (1, FieldValue::Varint(result)) => self.result = result as i32,
+                (2, FieldValue::Varint(target)) => self.target = target as i32,
                 (3, value) => self.key.read(value, from)?,
-                (4, Value::Varint(operand)) => {
+                (4, FieldValue::Varint(operand)) => {
                     self.operand = CompareOperand::Version(operand.cast_signed());
                 }
-                (5, Value::Varint(operand)) => {
+                (5, FieldValue::Varint(operand)) => {
                     self.operand = CompareOperand::CreateRevision(operand.cast_signed());
                 }
-                (6, Value::Varint(operand)) => {
+                (6, FieldValue::Varint(operand)) => {
                     self.operand = CompareOperand::ModRevision(operand.cast_signed());
                 }
-                (7, Value::Bytes(operand)) => {
+                (7, FieldValue::Bytes(operand)) => {
                     self.operand = CompareOperand::Value(from.buffer.slice_ref(operand));
                 }
-                (8, Value::Varint(operand)) => self.operand = CompareOperand::Lease(operand.cast_signed()),
+                (8, FieldValue::Varint(operand)) => self.operand = CompareOperand::Lease(operand.cast_signed()),
                 (64, value) => self.range_end.read(value, from)?,
                 _ => {}
             }
@@ -557,22 +557,22 @@ impl Encode for Compare {
     }
 }
 
-// `RequestOp` and `TxnRequest` are decoded by mutual recursion, limited by `Depth`. All other work is in functions
+// `RequestOp` and `TxnRequest` are decoded by mutual recursion, limited by `NestingDepth`. All other work is in functions
 // that are not inlined, which keeps the recursive frames small (test `the_deepest_txn_fits_a_small_stack`).
 
 impl Decode for RequestOp {
-    fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
+    fn merge(&mut self, from: DecodeSource<'_>) -> Result<(), DecodeError> {
         merge_op(self, from).map(|_| ())
     }
 }
 
 /// Decodes an operation. In a bounded transaction, returns whether validation will reject it.
-fn merge_op(op: &mut RequestOp, from: Source<'_>) -> Result<bool, DecodeError> {
+fn merge_op(op: &mut RequestOp, from: DecodeSource<'_>) -> Result<bool, DecodeError> {
     let mut reader = from.reader();
     // Whether validation will reject the nested transaction decoded so far.
     let mut is_rejected = false;
-    while let Some(Field { number, value }) = reader.next()? {
-        let Value::Bytes(message) = value else { continue };
+    while let Some(ProtoField { number, value }) = reader.next()? {
+        let FieldValue::Bytes(message) = value else { continue };
         match number {
             1..=3 => merge_leaf(op, number, from.nested(message)?)?,
             4 if from.is_deepest_txn() => {
@@ -599,7 +599,7 @@ fn is_leaf_rejected(op: &RequestOp) -> bool {
 }
 
 #[inline(never)]
-fn merge_leaf(op: &mut RequestOp, number: u32, from: Source<'_>) -> Result<(), DecodeError> {
+fn merge_leaf(op: &mut RequestOp, number: u32, from: DecodeSource<'_>) -> Result<(), DecodeError> {
     match (number, &*op) {
         (1, RequestOp::Range(_)) | (2, RequestOp::Put(_)) | (3, RequestOp::DeleteRange(_)) => {}
         (1, _) => *op = RequestOp::Range(RangeRequest::default()),
@@ -633,7 +633,7 @@ fn become_txn(op: &mut RequestOp) -> &mut TxnRequest {
 }
 
 impl Decode for TxnRequest {
-    fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
+    fn merge(&mut self, from: DecodeSource<'_>) -> Result<(), DecodeError> {
         merge_txn(self, from).map(|_| ())
     }
 }
@@ -651,11 +651,11 @@ enum ErrorLocation {
 }
 
 /// Decodes a transaction. For a bounded one, returns whether validation will reject it.
-fn merge_txn(txn: &mut TxnRequest, from: Source<'_>) -> Result<bool, DecodeError> {
+fn merge_txn(txn: &mut TxnRequest, from: DecodeSource<'_>) -> Result<bool, DecodeError> {
     let mut reader = from.reader();
     let mut first = ErrorLocation::None;
-    while let Some(Field { number, value }) = reader.next()? {
-        let Value::Bytes(message) = value else { continue };
+    while let Some(ProtoField { number, value }) = reader.next()? {
+        let FieldValue::Bytes(message) = value else { continue };
         let from = from.nested(message)?;
         let fault = match number {
             1 => push_compare(&mut txn.compare, from)?,
@@ -678,7 +678,7 @@ fn merge_txn(txn: &mut TxnRequest, from: Source<'_>) -> Result<bool, DecodeError
 }
 
 #[inline(never)]
-fn push_compare(compares: &mut Vec<Compare>, from: Source<'_>) -> Result<ErrorLocation, DecodeError> {
+fn push_compare(compares: &mut Vec<Compare>, from: DecodeSource<'_>) -> Result<ErrorLocation, DecodeError> {
     let compare: Compare = decode_from(from)?;
     if from.ops_left == UNBOUNDED {
         compares.push(compare);
@@ -707,9 +707,9 @@ fn push_op<'t, 's>(
     txn: &'t mut TxnRequest,
     place: ErrorLocation,
     first: ErrorLocation,
-    from: Source<'s>,
+    from: DecodeSource<'s>,
     bytes_left: usize,
-) -> (&'t mut RequestOp, Source<'s>, bool) {
+) -> (&'t mut RequestOp, DecodeSource<'s>, bool) {
     let others = txn.compare.len();
     let (ops, others) = match place {
         ErrorLocation::Success => (&mut txn.success, others.max(txn.failure.len())),
@@ -735,7 +735,7 @@ fn push_op<'t, 's>(
         // The lists may still grow, which would leave even fewer operations.
         left => left.saturating_sub(count.max(others)),
     };
-    (ops.last_mut().expect("just pushed"), Source { ops_left, ..from }, count > from.ops_left)
+    (ops.last_mut().expect("just pushed"), DecodeSource { ops_left, ..from }, count > from.ops_left)
 }
 
 #[inline(never)]
@@ -811,10 +811,10 @@ fn write_txn(txn: &TxnRequest, lengths: &mut impl Iterator<Item = usize>, out: &
 pub(super) struct LeaseCheckpoints(pub Vec<LeaseCheckpoint>);
 
 impl Decode for LeaseCheckpoints {
-    fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
+    fn merge(&mut self, from: DecodeSource<'_>) -> Result<(), DecodeError> {
         let mut reader = from.reader();
         while let Some(field) = reader.next()? {
-            if let Field { number: 1, value: Value::Bytes(message) } = field {
+            if let ProtoField { number: 1, value: FieldValue::Bytes(message) } = field {
                 self.0.push(decode_from(from.nested(message)?)?);
             }
         }
@@ -830,24 +830,24 @@ pub(super) struct ClusterVersionSet {
 
 /// etcd's membershippb.Attributes.
 #[derive(Default)]
-struct Attributes {
+struct PublishedAttributes {
     name: String,
     client_urls: Vec<String>,
 }
 
 flat_messages! {
     ClusterVersionSet { 1 ver }
-    Attributes { 1 name 2 client_urls }
+    PublishedAttributes { 1 name 2 client_urls }
 }
 
 impl Decode for MemberAttributes {
-    fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
+    fn merge(&mut self, from: DecodeSource<'_>) -> Result<(), DecodeError> {
         let mut reader = from.reader();
-        while let Some(Field { number, value }) = reader.next()? {
+        while let Some(ProtoField { number, value }) = reader.next()? {
             match (number, value) {
-                (1, Value::Varint(id)) => self.member_id = id,
-                (2, Value::Bytes(message)) => {
-                    let mut attributes = Attributes {
+                (1, FieldValue::Varint(id)) => self.member_id = id,
+                (2, FieldValue::Bytes(message)) => {
+                    let mut attributes = PublishedAttributes {
                         name: std::mem::take(&mut self.name),
                         client_urls: std::mem::take(&mut self.client_urls),
                     };

@@ -10,19 +10,19 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::canonical::{self, Shape};
+use super::canonical::{self, MessageShape};
 use super::codec::{
-    ClusterVersionSet, Decode, Encode, LeaseCheckpoints, LeaseCheckpointsRef, Source, decode_from,
+    ClusterVersionSet, Decode, Encode, LeaseCheckpoints, LeaseCheckpointsRef, DecodeSource, decode_from,
     put_message,
 };
 use super::requests::*;
 use super::status::{self, Status};
-use etchd_protocol::wire::protobuf::{self as pb, DecodeError, Depth, Field, Reader, Value};
+use etchd_protocol::wire::protobuf::{self as pb, DecodeError, NestingDepth, ProtoField, FieldReader, FieldValue};
 use etchd_stdx::types::LeaseId;
 
 /// The header of an entry: who proposed it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Header<'a> {
+pub struct EntryHeader<'a> {
     /// The request's id, unique per proposer ([`RequestIds`]).
     pub id: u64,
     /// Name of the authorized user, empty without authentication.
@@ -105,18 +105,18 @@ mod field {
 }
 
 /// A client's request that goes into the log with the bytes that the client sent, if these are canonical.
-pub trait Logged: Encode {
+pub trait LoggedRequest: Encode {
     /// The request's field number in InternalRaftRequest.
     const FIELD: u32;
     /// The shape of its canonical encoding.
-    fn shape() -> &'static Shape;
+    fn shape() -> &'static MessageShape;
 }
 
 macro_rules! logged {
     ($($type:ty, $field:ident;)*) => {$(
-        impl Logged for $type {
+        impl LoggedRequest for $type {
             const FIELD: u32 = field::$field;
-            fn shape() -> &'static Shape {
+            fn shape() -> &'static MessageShape {
                 &canonical::$field
             }
         }
@@ -135,7 +135,7 @@ logged! {
     AlarmRequest, ALARM;
 }
 
-impl Encode for Header<'_> {
+impl Encode for EntryHeader<'_> {
     #[inline]
     fn encoded_len(&self) -> usize {
         pb::uint_field_len(1, self.id)
@@ -151,16 +151,16 @@ impl Encode for Header<'_> {
     }
 }
 
-impl<'a> Header<'a> {
+impl<'a> EntryHeader<'a> {
     /// Reads the fields of a message and overwrites those that are already set.
     #[inline]
     fn merge(&mut self, message: &'a [u8]) -> Result<(), DecodeError> {
-        let mut reader = Reader::new(message);
-        while let Some(Field { number, value }) = reader.next()? {
+        let mut reader = FieldReader::new(message);
+        while let Some(ProtoField { number, value }) = reader.next()? {
             match (number, value) {
-                (1, Value::Varint(id)) => self.id = id,
-                (2, Value::Bytes(name)) => self.username = pb::text(name)?,
-                (3, Value::Varint(revision)) => self.auth_revision = revision,
+                (1, FieldValue::Varint(id)) => self.id = id,
+                (2, FieldValue::Bytes(name)) => self.username = pb::text(name)?,
+                (3, FieldValue::Varint(revision)) => self.auth_revision = revision,
                 _ => {}
             }
         }
@@ -169,13 +169,13 @@ impl<'a> Header<'a> {
 }
 
 /// Encodes the payload of a typed request.
-pub fn encode_typed<M: Logged>(header: &Header<'_>, request: &M) -> Vec<u8> {
+pub fn encode_typed<M: LoggedRequest>(header: &EntryHeader<'_>, request: &M) -> Vec<u8> {
     around(header, M::FIELD, request.encoded_len(), |out| request.encode(out))
 }
 
 /// Encodes the payload of a client's request. The client's own bytes are copied if they are canonical;
 /// otherwise the request is encoded again. Both ways give the same payload for the same request.
-pub fn encode_raw<M: Logged>(header: &Header<'_>, raw: &[u8], request: &M) -> Vec<u8> {
+pub fn encode_raw<M: LoggedRequest>(header: &EntryHeader<'_>, raw: &[u8], request: &M) -> Vec<u8> {
     if canonical::is_canonical(M::shape(), raw) {
         around(header, M::FIELD, raw.len(), |out| out.extend_from_slice(raw))
     } else {
@@ -186,46 +186,46 @@ pub fn encode_raw<M: Logged>(header: &Header<'_>, raw: &[u8], request: &M) -> Ve
 /// Encodes the payload of a put directly from the client's message, with one allocation and one copy. A put
 /// has no nested messages, so encoding it from its view needs no check and costs no more than copying it.
 #[inline]
-pub fn encode_put(header: &Header<'_>, put: &PutView<'_>) -> Vec<u8> {
+pub fn encode_put(header: &EntryHeader<'_>, put: &PutView<'_>) -> Vec<u8> {
     encode_typed(header, put)
 }
 
 /// Encodes the payload of any operation.
 pub fn encode(request: &InternalRequest) -> Vec<u8> {
     let header =
-        &Header { id: request.id, username: &request.username, auth_revision: request.auth_revision };
+        &EntryHeader { id: request.id, username: &request.username, auth_revision: request.auth_revision };
     match &request.operation {
-        Operation::Range(range) => encode_typed(header, range),
-        Operation::Put(put) => encode_typed(header, put),
-        Operation::DeleteRange(delete) => encode_typed(header, delete),
-        Operation::Txn(txn) => encode_typed(header, txn),
-        Operation::Compaction(compaction) => encode_typed(header, compaction),
-        Operation::LeaseGrant(grant) => encode_typed(header, grant),
-        Operation::LeaseRevoke(revoke) => encode_typed(header, revoke),
-        Operation::Alarm(alarm) => encode_typed(header, alarm),
-        Operation::LeaseCheckpoint(checkpoints) => {
+        LogOperation::Range(range) => encode_typed(header, range),
+        LogOperation::Put(put) => encode_typed(header, put),
+        LogOperation::DeleteRange(delete) => encode_typed(header, delete),
+        LogOperation::Txn(txn) => encode_typed(header, txn),
+        LogOperation::Compaction(compaction) => encode_typed(header, compaction),
+        LogOperation::LeaseGrant(grant) => encode_typed(header, grant),
+        LogOperation::LeaseRevoke(revoke) => encode_typed(header, revoke),
+        LogOperation::Alarm(alarm) => encode_typed(header, alarm),
+        LogOperation::LeaseCheckpoint(checkpoints) => {
             let request = LeaseCheckpointsRef(checkpoints);
             around(header, field::LEASE_CHECKPOINT, request.encoded_len(), |out| request.encode(out))
         }
-        Operation::ClusterVersionSet(version) => {
+        LogOperation::ClusterVersionSet(version) => {
             let request = ClusterVersionSet { ver: version.clone() };
             around(header, field::CLUSTER_VERSION_SET, request.encoded_len(), |out| request.encode(out))
         }
-        Operation::ClusterMemberAttrSet(attributes) => {
+        LogOperation::ClusterMemberAttrSet(attributes) => {
             let length = attributes.encoded_len();
             around(header, field::CLUSTER_MEMBER_ATTR_SET, length, |out| attributes.encode(out))
         }
-        Operation::DowngradeInfoSet(request) => {
+        LogOperation::DowngradeInfoSet(request) => {
             around(header, field::DOWNGRADE_INFO_SET, request.encoded_len(), |out| request.encode(out))
         }
-        Operation::DowngradeVersionTest => around(header, field::DOWNGRADE_VERSION_TEST, 0, |_| {}),
-        Operation::Auth(operation) => encode_auth(header, operation),
+        LogOperation::DowngradeVersionTest => around(header, field::DOWNGRADE_VERSION_TEST, 0, |_| {}),
+        LogOperation::Auth(operation) => encode_auth(header, operation),
     }
 }
 
 /// Encodes an operation of the Auth service. Only password hashes enter the log, never passwords.
-fn encode_auth(header: &Header<'_>, operation: &AuthOperation) -> Vec<u8> {
-    fn one(header: &Header<'_>, number: u32, request: &impl Encode) -> Vec<u8> {
+fn encode_auth(header: &EntryHeader<'_>, operation: &AuthOperation) -> Vec<u8> {
+    fn one(header: &EntryHeader<'_>, number: u32, request: &impl Encode) -> Vec<u8> {
         around(header, number, request.encoded_len(), |out| request.encode(out))
     }
     let password = Secret::default();
@@ -265,7 +265,7 @@ fn encode_auth(header: &Header<'_>, operation: &AuthOperation) -> Vec<u8> {
 
 /// Writes the request's field and the header in ascending order of their numbers.
 #[inline]
-fn around(header: &Header<'_>, number: u32, length: usize, request: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+fn around(header: &EntryHeader<'_>, number: u32, length: usize, request: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let total =
         pb::message_field_len(number, length) + pb::message_field_len(field::HEADER, header.encoded_len());
     let mut out = Vec::with_capacity(total);
@@ -325,26 +325,26 @@ impl From<DecodeError> for PayloadError {
 }
 
 /// The nesting limit of a payload: a request's, plus one level for the wrapper and one that a later etcd may add.
-const DEPTH: Depth = Depth::REQUEST.plus(2);
+const DEPTH: NestingDepth = NestingDepth::REQUEST.plus(2);
 
 /// Decodes a payload. Byte fields of the result share its buffer.
 ///
 /// # Errors
 /// Any error is fatal to the member; see [`PayloadError`].
 pub fn decode(payload: &Bytes) -> Result<InternalRequest, PayloadError> {
-    let from = Source::whole(payload, DEPTH);
+    let from = DecodeSource::whole(payload, DEPTH);
     let mut reader = from.reader();
     let mut old_id = 0;
-    let mut header: Option<Header<'_>> = None;
-    let mut operation: Option<(u32, Operation)> = None;
+    let mut header: Option<EntryHeader<'_>> = None;
+    let mut operation: Option<(u32, LogOperation)> = None;
     let mut unsupported = None;
-    while let Some(Field { number, value }) = reader.next()? {
+    while let Some(ProtoField { number, value }) = reader.next()? {
         match (number, value) {
-            (field::OLD_ID, Value::Varint(id)) => old_id = id,
-            (field::HEADER, Value::Bytes(message)) => {
+            (field::OLD_ID, FieldValue::Varint(id)) => old_id = id,
+            (field::HEADER, FieldValue::Bytes(message)) => {
                 header.get_or_insert_default().merge(message)?;
             }
-            (number, Value::Bytes(message)) => {
+            (number, FieldValue::Bytes(message)) => {
                 let earlier = match operation.take() {
                     Some((same, earlier)) if same == number => Some(earlier),
                     Some(_) if is_operation(number) => return Err(PayloadError::SeveralOperations),
@@ -364,7 +364,7 @@ pub fn decode(payload: &Bytes) -> Result<InternalRequest, PayloadError> {
     let header = match (header, old_id) {
         (Some(header), 0) => header,
         (None, 0) => return Err(PayloadError::NoId),
-        (header, id) => Header { id, ..header.unwrap_or_default() },
+        (header, id) => EntryHeader { id, ..header.unwrap_or_default() },
     };
     match (operation, unsupported) {
         (Some((_, operation)), None) => Ok(InternalRequest {
@@ -386,17 +386,17 @@ fn is_operation(number: u32) -> bool {
 /// means that the field holds no operation that this version knows.
 fn merge_operation(
     number: u32,
-    earlier: Option<Operation>,
-    from: Source<'_>,
-) -> Result<Option<Operation>, DecodeError> {
+    earlier: Option<LogOperation>,
+    from: DecodeSource<'_>,
+) -> Result<Option<LogOperation>, DecodeError> {
     macro_rules! merge {
         ($variant:ident) => {{
             let mut request = match earlier {
-                Some(Operation::$variant(request)) => request,
+                Some(LogOperation::$variant(request)) => request,
                 _ => Default::default(),
             };
             Decode::merge(&mut request, from)?;
-            Operation::$variant(request)
+            LogOperation::$variant(request)
         }};
     }
     Ok(Some(match number {
@@ -410,28 +410,28 @@ fn merge_operation(
         field::ALARM => merge!(Alarm),
         field::CLUSTER_MEMBER_ATTR_SET => merge!(ClusterMemberAttrSet),
         field::DOWNGRADE_INFO_SET => merge!(DowngradeInfoSet),
-        field::DOWNGRADE_VERSION_TEST => Operation::DowngradeVersionTest,
+        field::DOWNGRADE_VERSION_TEST => LogOperation::DowngradeVersionTest,
         field::LEASE_CHECKPOINT => {
             let mut all = match earlier {
-                Some(Operation::LeaseCheckpoint(checkpoints)) => LeaseCheckpoints(checkpoints),
+                Some(LogOperation::LeaseCheckpoint(checkpoints)) => LeaseCheckpoints(checkpoints),
                 _ => LeaseCheckpoints::default(),
             };
             all.merge(from)?;
-            Operation::LeaseCheckpoint(all.0)
+            LogOperation::LeaseCheckpoint(all.0)
         }
         field::CLUSTER_VERSION_SET => {
             let mut request: ClusterVersionSet = decode_from(from)?;
-            if let (true, Some(Operation::ClusterVersionSet(earlier))) = (request.ver.is_empty(), earlier) {
+            if let (true, Some(LogOperation::ClusterVersionSet(earlier))) = (request.ver.is_empty(), earlier) {
                 request.ver = earlier;
             }
-            Operation::ClusterVersionSet(request.ver)
+            LogOperation::ClusterVersionSet(request.ver)
         }
         number => {
             let earlier = match earlier {
-                Some(Operation::Auth(earlier)) => Some(earlier),
+                Some(LogOperation::Auth(earlier)) => Some(earlier),
                 _ => None,
             };
-            return Ok(merge_auth(number, earlier, from)?.map(Operation::Auth));
+            return Ok(merge_auth(number, earlier, from)?.map(LogOperation::Auth));
         }
     }))
 }
@@ -440,7 +440,7 @@ fn merge_operation(
 fn merge_auth(
     number: u32,
     earlier: Option<AuthOperation>,
-    from: Source<'_>,
+    from: DecodeSource<'_>,
 ) -> Result<Option<AuthOperation>, DecodeError> {
     macro_rules! merge {
         ($variant:ident) => {{
@@ -478,16 +478,16 @@ fn merge_auth(
 /// Decodes a payload that consists of just a put and its header, without allocation. This is the fast path of
 /// apply. On `None`, the caller must fall back to [`decode`].
 #[inline]
-pub fn decode_put(payload: &[u8]) -> Option<(Header<'_>, PutView<'_>)> {
-    let mut reader = Reader::new(payload);
-    let Field { number: field::PUT, value: Value::Bytes(put) } = reader.next().ok()?? else { return None };
-    let Field { number: field::HEADER, value: Value::Bytes(message) } = reader.next().ok()?? else {
+pub fn decode_put(payload: &[u8]) -> Option<(EntryHeader<'_>, PutView<'_>)> {
+    let mut reader = FieldReader::new(payload);
+    let ProtoField { number: field::PUT, value: FieldValue::Bytes(put) } = reader.next().ok()?? else { return None };
+    let ProtoField { number: field::HEADER, value: FieldValue::Bytes(message) } = reader.next().ok()?? else {
         return None;
     };
     if !reader.is_empty() {
         return None;
     }
-    let mut header = Header::default();
+    let mut header = EntryHeader::default();
     header.merge(message).ok()?;
     Some((header, PutView::decode(put).ok()?))
 }
@@ -508,7 +508,7 @@ pub fn peek_txn_or_delete(payload: &[u8]) -> Option<&[u8]> {
 pub fn peek_revoked_lease(payload: &Bytes) -> Option<LeaseId> {
     pb::find_bytes(payload, field::LEASE_REVOKE)?;
     match decode(payload).ok()?.operation {
-        Operation::LeaseRevoke(revoke) => Some(revoke.id),
+        LogOperation::LeaseRevoke(revoke) => Some(revoke.id),
         _ => None,
     }
 }

@@ -1,6 +1,6 @@
 //! The messages of a login (Authenticate), as a client writes and reads them.
 
-use etchd_protocol::wire::protobuf::{DecodeError, Reader, Value, put_bytes_field};
+use etchd_protocol::wire::protobuf::{DecodeError, FieldReader, FieldValue, put_bytes_field};
 
 /// Encodes an AuthenticateRequest.
 pub fn request_token(user: &str, password: &str) -> Vec<u8> {
@@ -15,9 +15,9 @@ pub fn request_token(user: &str, password: &str) -> Vec<u8> {
 /// # Errors
 /// The response cannot be decoded.
 pub fn read_token(response: &[u8]) -> Result<String, DecodeError> {
-    let (mut token, mut fields) = (String::new(), Reader::new(response));
+    let (mut token, mut fields) = (String::new(), FieldReader::new(response));
     while let Some(field) = fields.next()? {
-        if let (2, Value::Bytes(text)) = (field.number, field.value) {
+        if let (2, FieldValue::Bytes(text)) = (field.number, field.value) {
             token = String::from_utf8_lossy(text).into_owned();
         }
     }

@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 
-use super::codec::{Decode, Encode, ReadField, Source, WriteField, flat_messages};
-use etchd_protocol::wire::protobuf::{DecodeError, Field};
+use super::codec::{Decode, Encode, ReadField, DecodeSource, WriteField, flat_messages};
+use etchd_protocol::wire::protobuf::{DecodeError, ProtoField};
 use etchd_stdx::types::{LeaseId, Revision};
 
 flat_messages! {
@@ -404,7 +404,7 @@ pub enum AuthOperation {
 
 /// The operation of a log entry's `InternalRaftRequest`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub enum LogOperation {
     Range(RangeRequest),
     Put(PutRequest),
     DeleteRange(DeleteRangeRequest),
@@ -432,47 +432,47 @@ pub struct InternalRequest {
     pub username: String,
     /// `header.auth_revision`: the revision of users and roles on which the authorization is based.
     pub auth_revision: u64,
-    pub operation: Operation,
+    pub operation: LogOperation,
 }
 
-impl Operation {
+impl LogOperation {
     /// The operation's name in etcd's log and metrics.
     pub fn name(&self) -> &'static str {
         match self {
-            Operation::Range(_) => "Range",
-            Operation::Put(_) => "Put",
-            Operation::DeleteRange(_) => "DeleteRange",
-            Operation::Txn(_) => "Txn",
-            Operation::Compaction(_) => "Compaction",
-            Operation::LeaseGrant(_) => "LeaseGrant",
-            Operation::LeaseRevoke(_) => "LeaseRevoke",
-            Operation::LeaseCheckpoint(_) => "LeaseCheckpoint",
-            Operation::Alarm(_) => "Alarm",
-            Operation::ClusterVersionSet(_) => "ClusterVersionSet",
-            Operation::ClusterMemberAttrSet(_) => "ClusterMemberAttrSet",
-            Operation::DowngradeInfoSet(_) => "DowngradeInfoSet",
-            Operation::DowngradeVersionTest => "DowngradeVersionTest",
-            Operation::Auth(operation) => operation.name(),
+            LogOperation::Range(_) => "Range",
+            LogOperation::Put(_) => "Put",
+            LogOperation::DeleteRange(_) => "DeleteRange",
+            LogOperation::Txn(_) => "Txn",
+            LogOperation::Compaction(_) => "Compaction",
+            LogOperation::LeaseGrant(_) => "LeaseGrant",
+            LogOperation::LeaseRevoke(_) => "LeaseRevoke",
+            LogOperation::LeaseCheckpoint(_) => "LeaseCheckpoint",
+            LogOperation::Alarm(_) => "Alarm",
+            LogOperation::ClusterVersionSet(_) => "ClusterVersionSet",
+            LogOperation::ClusterMemberAttrSet(_) => "ClusterMemberAttrSet",
+            LogOperation::DowngradeInfoSet(_) => "DowngradeInfoSet",
+            LogOperation::DowngradeVersionTest => "DowngradeVersionTest",
+            LogOperation::Auth(operation) => operation.name(),
         }
     }
 
     /// True if the cost of applying the operation is bounded by its size, because it scans no key range.
     pub fn is_bounded(&self) -> bool {
         match self {
-            Operation::DeleteRange(request) => request.range_end.is_empty(),
-            Operation::Txn(txn) => txn.is_bounded(),
-            Operation::LeaseRevoke(_) => false,
-            Operation::Range(_)
-            | Operation::Put(_)
-            | Operation::Compaction(_)
-            | Operation::LeaseGrant(_)
-            | Operation::LeaseCheckpoint(_)
-            | Operation::Alarm(_)
-            | Operation::ClusterVersionSet(_)
-            | Operation::ClusterMemberAttrSet(_)
-            | Operation::DowngradeInfoSet(_)
-            | Operation::DowngradeVersionTest
-            | Operation::Auth(_) => true,
+            LogOperation::DeleteRange(request) => request.range_end.is_empty(),
+            LogOperation::Txn(txn) => txn.is_bounded(),
+            LogOperation::LeaseRevoke(_) => false,
+            LogOperation::Range(_)
+            | LogOperation::Put(_)
+            | LogOperation::Compaction(_)
+            | LogOperation::LeaseGrant(_)
+            | LogOperation::LeaseCheckpoint(_)
+            | LogOperation::Alarm(_)
+            | LogOperation::ClusterVersionSet(_)
+            | LogOperation::ClusterMemberAttrSet(_)
+            | LogOperation::DowngradeInfoSet(_)
+            | LogOperation::DowngradeVersionTest
+            | LogOperation::Auth(_) => true,
         }
     }
 }

@@ -33,12 +33,12 @@ use etchd_store::mvcc;
 
 pub use auth::{AuthOutcome, AuthResponse};
 pub use long_txn::{LongList, LongTxn};
-pub use pieces::{Body, Piece};
+pub use pieces::{BodyBuilder, BodyPiece};
 pub use snapshot::SnapshotResponse;
 pub use txn::{
-    DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse, Values, range_stream_chunk,
+    DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse, ValueInclusion, range_stream_chunk,
 };
-pub use unsent::{Required, Unsent};
+pub use unsent::{RequiredRecords, UnsentPieces};
 
 /// The interface that responses need from a stored version of a key.
 pub trait StoredKv: Clone {
@@ -324,9 +324,9 @@ pub struct HashResponse {
 
 /// The response to Defragment and to MoveLeader. It has no header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Empty;
+pub struct EmptyResponse;
 
-impl Encode for Empty {
+impl Encode for EmptyResponse {
     fn encoded_len(&self) -> usize {
         0
     }

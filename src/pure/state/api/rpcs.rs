@@ -7,7 +7,7 @@
 /// How many messages each side of a call sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(dead_code, reason = "the protocol's values are complete")]
-pub enum Kind {
+pub enum StreamingKind {
     /// The client sends one request and gets one response.
     Unary,
     /// The client sends one request and gets a stream of responses.
@@ -20,7 +20,7 @@ pub enum Kind {
 
 /// The permission that a caller needs while authentication is on. It is checked before the request runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Permission {
+pub enum RequiredPermission {
     /// Anyone may call it, and any token is ignored.
     Open,
     /// Anyone may call it, but a token, if present, must be valid. The request becomes a log entry, and apply
@@ -45,7 +45,7 @@ pub enum Permission {
 
 /// How far apply may lag before the request is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Priority {
+pub enum RequestPriority {
     /// Up to `limits::request::APPLY_BACKLOG_ENTRIES_MAX` entries.
     Normal,
     /// Up to twice as many. LeaseRevoke has this priority with the feature gate `PriorityRequest`, because it
@@ -55,7 +55,7 @@ pub enum Priority {
 
 /// How the requests of an RPC are scheduled among those of other clients and of their own connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
+pub enum SchedulingClass {
     /// It waits for its client's share, and counts toward the client's limits.
     Plain,
     /// It decides whether a client or this member counts as alive. It has priority, and is exempt from limits.
@@ -75,17 +75,17 @@ pub enum Class {
     Unlimited,
 }
 
-impl Class {
+impl SchedulingClass {
     /// True if a long read of this class lists keys for a client. The others are snapshots, hashes and sizes.
     #[inline]
     pub fn lists_keys(self) -> bool {
-        matches!(self, Class::List | Class::Transaction)
+        matches!(self, SchedulingClass::List | SchedulingClass::Transaction)
     }
 
     /// True if a long response of this class must be the only one that its connection is building.
     #[inline]
     pub fn is_made_in_one_piece(self) -> bool {
-        matches!(self, Class::Transaction | Class::LeaseList)
+        matches!(self, SchedulingClass::Transaction | SchedulingClass::LeaseList)
     }
 }
 
@@ -100,7 +100,7 @@ pub enum ServedBy {
 
 /// A row of the RPC table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Row {
+pub struct RpcSpec {
     /// The call's `:path`: `/`, the service, `/` and the method.
     pub path: &'static str,
     /// The service's name with its package.
@@ -108,13 +108,13 @@ pub struct Row {
     /// The method's name.
     pub method: &'static str,
     /// How many messages each side sends.
-    pub kind: Kind,
+    pub kind: StreamingKind,
     /// The permission that the caller needs.
-    pub permission: Permission,
+    pub permission: RequiredPermission,
     /// How far apply may lag.
-    pub priority: Priority,
+    pub priority: RequestPriority,
     /// How its requests are scheduled.
-    pub class: Class,
+    pub class: SchedulingClass,
     /// Which members serve it.
     pub served_by: ServedBy,
     /// The label `type` of its requests in `etcd_server_request_duration_seconds`; `None` if etcd does not
@@ -165,14 +165,14 @@ macro_rules! rpcs {
             }
         }
 
-        const TABLE: &[Row] = &[$(Row {
+        const TABLE: &[RpcSpec] = &[$(RpcSpec {
             path: concat!("/", $service, "/", $method),
             service: $service,
             method: $method,
-            kind: Kind::$kind,
-            permission: Permission::$permission,
-            priority: Priority::$priority,
-            class: Class::$class,
+            kind: StreamingKind::$kind,
+            permission: RequiredPermission::$permission,
+            priority: RequestPriority::$priority,
+            class: SchedulingClass::$class,
             served_by: ServedBy::$served_by,
             duration_type: duration_type!($name, $duration_type),
             gateway_paths: &[$($gateway_path),*],
@@ -242,7 +242,7 @@ rpcs! {
 impl Rpc {
     /// The RPC's row in the table.
     #[inline]
-    pub fn row(self) -> &'static Row {
+    pub fn row(self) -> &'static RpcSpec {
         &TABLE[self as usize]
     }
 }

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::entries::{self, Content};
+use super::entries::{self, EntryContent};
 use super::key_range;
-use crate::api::requests::{DeleteRangeRequest, Operation, PutRequest, RequestOp};
+use crate::api::requests::{DeleteRangeRequest, LogOperation, PutRequest, RequestOp};
 use etchd_consensus::raft::Entry;
 use etchd_stdx::types::{LogIndex, Revision};
 use etchd_store::mvcc::{KeyRange, KvView, LogCursor, RecordRef};
@@ -20,7 +20,7 @@ pub fn last_applied(view: &KvView, entries: &BTreeMap<LogIndex, Entry>) -> LogIn
     let before = entries.first_key_value().map_or(LogIndex(0), |(first, _)| LogIndex(first.0 - 1));
     let Some(newest) = transactions.front().and_then(Option::as_ref) else { return before };
     // Newest first, so that each candidate is compared with a suffix. Each entry is decoded once.
-    let operations: Vec<(LogIndex, Option<Operation>)> =
+    let operations: Vec<(LogIndex, Option<LogOperation>)> =
         entries.iter().rev().map(|(index, entry)| (*index, operation(entry))).collect();
     let agreement = |at: usize| {
         let (index, operation) = &operations[at];
@@ -49,16 +49,16 @@ fn last_transactions(view: &KvView) -> VecDeque<Option<Vec<RecordRef>>> {
     transactions
 }
 
-fn operation(entry: &Entry) -> Option<Operation> {
+fn operation(entry: &Entry) -> Option<LogOperation> {
     match entries::decode(entry) {
-        Ok(Content::Operation(operation)) => Some(operation),
-        Ok(Content::Nothing | Content::Members(_)) | Err(_) => None,
+        Ok(EntryContent::Operation(operation)) => Some(operation),
+        Ok(EntryContent::Nothing | EntryContent::Members(_)) | Err(_) => None,
     }
 }
 
 /// Compares entries with transactions, both newest first. Returns how many match, or `None` on a contradiction.
 fn agree(
-    operations: &[(LogIndex, Option<Operation>)],
+    operations: &[(LogIndex, Option<LogOperation>)],
     transactions: &VecDeque<Option<Vec<RecordRef>>>,
 ) -> Option<usize> {
     let mut left = transactions.iter();
@@ -79,17 +79,17 @@ fn agree(
     Some(count)
 }
 
-fn always_writes(operation: &Operation) -> bool {
-    matches!(operation, Operation::Put(PutRequest { lease: 0, ignore_value: false, ignore_lease: false, .. }))
+fn always_writes(operation: &LogOperation) -> bool {
+    matches!(operation, LogOperation::Put(PutRequest { lease: 0, ignore_value: false, ignore_lease: false, .. }))
 }
 
 /// True if the operation could have written these records.
-fn fits(operation: &Operation, records: &[RecordRef]) -> bool {
+fn fits(operation: &LogOperation, records: &[RecordRef]) -> bool {
     match operation {
-        Operation::Put(put) => matches!(records, [record] if puts(put, record)),
-        Operation::DeleteRange(delete) => records.iter().all(|record| deletes(delete, record)),
-        Operation::LeaseRevoke(_) => records.iter().all(RecordRef::is_tombstone),
-        Operation::Txn(txn) => {
+        LogOperation::Put(put) => matches!(records, [record] if puts(put, record)),
+        LogOperation::DeleteRange(delete) => records.iter().all(|record| deletes(delete, record)),
+        LogOperation::LeaseRevoke(_) => records.iter().all(RecordRef::is_tombstone),
+        LogOperation::Txn(txn) => {
             let branches = || txn.success.iter().chain(&txn.failure);
             records.iter().all(|record| branches().any(|part| may_write(part, record)))
         }
@@ -126,17 +126,17 @@ fn deletes(delete: &DeleteRangeRequest, record: &RecordRef) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::log_payload::{Header, encode_typed};
+    use crate::api::log_payload::{EntryHeader, encode_typed};
     use crate::api::requests::{PutView, TxnRequest};
     use crate::apply::Applier;
     use crate::apply::replay::replay;
-    use crate::checkpoint::Replicated;
+    use crate::checkpoint::ReplicatedState;
     use etchd_stdx::prng::Prng;
     use etchd_stdx::types::Term;
     use etchd_store::mvcc::Store;
 
     fn entry(index: u64, random: &mut Prng) -> Entry {
-        let header = Header { id: index, ..Header::default() };
+        let header = EntryHeader { id: index, ..EntryHeader::default() };
         let key = format!("k{}", random.below(5));
         // Some values repeat.
         let value = format!("v{}", if random.chance(1, 2) { 0 } else { index });
@@ -176,8 +176,8 @@ mod tests {
             let mut log: BTreeMap<LogIndex, Entry> =
                 (1..=60).map(|index| (LogIndex(index), entry(index, &mut random))).collect();
             let end = LogIndex(20 + random.below(41));
-            let mut whole = Applier::new(Store::new(1), Replicated::default(), 2);
-            let mut state = Applier::new(Store::new(1), Replicated::default(), 2);
+            let mut whole = Applier::new(Store::new(1), ReplicatedState::default(), 2);
+            let mut state = Applier::new(Store::new(1), ReplicatedState::default(), 2);
             for (index, entry) in &log {
                 replay(&mut whole, entry, None).expect("it can be read");
                 if *index <= end {

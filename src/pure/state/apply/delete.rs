@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Applier, key_range};
 use crate::api::requests::DeleteRangeRequest;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{KeyRange, RecordRef};
 
 /// Units of work for each key that is deleted.
@@ -12,7 +12,7 @@ pub(super) const DELETE_UNITS: u32 = 3;
 
 /// The result of a delete.
 #[derive(Default)]
-pub struct Deleted {
+pub struct DeleteResult {
     /// The number of deleted keys.
     pub count: i64,
     /// The records of the deleted keys, if the request set `prev_kv`.
@@ -25,19 +25,19 @@ pub struct DeleteRun {
     pub(super) wants_previous: bool,
     /// The last key that was deleted.
     after: Option<Bytes>,
-    deleted: Deleted,
+    deleted: DeleteResult,
 }
 
 impl DeleteRun {
     pub(crate) fn new(request: &DeleteRangeRequest) -> DeleteRun {
         let keys = key_range(&request.key, &request.range_end);
-        DeleteRun { keys, wants_previous: request.prev_kv, after: None, deleted: Deleted::default() }
+        DeleteRun { keys, wants_previous: request.prev_kv, after: None, deleted: DeleteResult::default() }
     }
 
-    pub(crate) fn step(&mut self, applier: &mut Applier, work: &mut Work) -> Step<Deleted> {
+    pub(crate) fn step(&mut self, applier: &mut Applier, work: &mut WorkBudget) -> SliceStep<DeleteResult> {
         if let KeyRange::Point(key) = self.keys.clone() {
             self.delete_one(&key, applier, work);
-            return Step::Done(std::mem::take(&mut self.deleted));
+            return SliceStep::Done(std::mem::take(&mut self.deleted));
         }
         #[cfg(any(test, feature = "testing"))]
         if let Some(seed) = applier.delete_order_seed {
@@ -59,14 +59,14 @@ impl DeleteRun {
             self.deleted.previous.extend(previous.drain(..).map(|addr| store.record(addr)));
             work.charge(1 + (DELETE_UNITS + u32::from(self.wants_previous)) * count);
             if last.is_none() {
-                return Step::Done(std::mem::take(&mut self.deleted));
+                return SliceStep::Done(std::mem::take(&mut self.deleted));
             }
             self.after = last;
         }
-        Step::More
+        SliceStep::More
     }
 
-    fn delete_one(&mut self, key: &[u8], applier: &mut Applier, work: &mut Work) {
+    fn delete_one(&mut self, key: &[u8], applier: &mut Applier, work: &mut WorkBudget) {
         work.charge(1 + DELETE_UNITS);
         let Some(before) = applier.delete(key) else { return };
         self.deleted.count += 1;
@@ -77,11 +77,11 @@ impl DeleteRun {
 
     /// Injected bug M19: the keys are deleted in the order of a hash with this seed.
     #[cfg(any(test, feature = "testing"))]
-    fn delete_in_any_order(&mut self, seed: u64, applier: &mut Applier, work: &mut Work) {
-        use etchd_store::mvcc::{RangeQuery, RangeWalk, Reads};
+    fn delete_in_any_order(&mut self, seed: u64, applier: &mut Applier, work: &mut WorkBudget) {
+        use etchd_store::mvcc::{RangeQuery, RangeWalk, RecordAccess};
         let query = RangeQuery::plain(self.keys.clone(), applier.store.working_revision());
-        let mut walk = RangeWalk::new(RangeQuery { reads: Reads::Keys, ..query });
-        let Step::Done(mut found) = walk.step(&applier.store.view(), &mut Work::new(u32::MAX)) else {
+        let mut walk = RangeWalk::new(RangeQuery { reads: RecordAccess::Keys, ..query });
+        let SliceStep::Done(mut found) = walk.step(&applier.store.view(), &mut WorkBudget::new(u32::MAX)) else {
             return;
         };
         let hasher = foldhash::fast::FixedState::with_seed(seed);

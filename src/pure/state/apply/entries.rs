@@ -8,36 +8,36 @@
 use std::fmt;
 
 use crate::api::log_payload::{self, PayloadError};
-use crate::api::requests::{AuthOperation, MemberAttributes, Operation};
+use crate::api::requests::{AuthOperation, MemberAttributes, LogOperation};
 use etchd_consensus::raft::{ConfChange, Entry, EntryKind};
-use etchd_protocol::wire::protobuf::{Reader, Value};
+use etchd_protocol::wire::protobuf::{FieldReader, FieldValue};
 use etchd_stdx::types::LogIndex;
 
 use etchd_consensus::cluster::context::decode_member;
 
 /// The request in an entry.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Content {
+pub enum EntryContent {
     /// The entry changes nothing.
     Nothing,
     /// The entry changes the members of the cluster.
     Members(ConfChange),
     /// The entry changes the replicated state.
-    Operation(Operation),
+    Operation(LogOperation),
 }
 
 /// An entry that cannot be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Error {
+pub struct EntryError {
     /// The index of the entry.
     pub index: LogIndex,
     /// The reason why it cannot be applied.
-    pub reason: Reason,
+    pub reason: EntryErrorReason,
 }
 
 /// Why an entry cannot be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum EntryErrorReason {
     /// It contains nothing that etcd would write.
     Undecodable,
     /// It contains a plaintext password, as etcd wrote it before 3.5. The hash that etcd computed is not in the
@@ -47,18 +47,18 @@ pub enum Reason {
     Unsupported(u32),
 }
 
-impl fmt::Display for Error {
+impl fmt::Display for EntryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "log entry {} ", self.index.0)?;
         match self.reason {
-            Reason::Undecodable => write!(f, "cannot be decoded"),
-            Reason::Password => {
+            EntryErrorReason::Undecodable => write!(f, "cannot be decoded"),
+            EntryErrorReason::Password => {
                 write!(
                     f,
                     "sets a password in the etcd 3.4 format: start etcd once more, so that it applies the entry to its database"
                 )
             }
-            Reason::Unsupported(field) => {
+            EntryErrorReason::Unsupported(field) => {
                 write!(
                     f,
                     "contains a request that etchd does not support (field {field} of InternalRaftRequest)"
@@ -68,21 +68,21 @@ impl fmt::Display for Error {
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for EntryError {}
 
 /// A request that etcd's own tests write to the log. It changes nothing.
 const VERSION_TEST: u32 = 9900;
 
 /// True if the operation contains a password that still has to be hashed.
-fn has_password(operation: &Operation) -> bool {
+fn has_password(operation: &LogOperation) -> bool {
     let (password, hash) = match operation {
         // A user without a password needs no hash.
-        Operation::Auth(AuthOperation::UserAdd(request))
+        LogOperation::Auth(AuthOperation::UserAdd(request))
             if !request.options.is_some_and(|options| options.no_password) =>
         {
             (&request.password, &request.hashed_password)
         }
-        Operation::Auth(AuthOperation::UserChangePassword(request)) => {
+        LogOperation::Auth(AuthOperation::UserChangePassword(request)) => {
             (&request.password, &request.hashed_password)
         }
         _ => return false,
@@ -94,34 +94,34 @@ fn has_password(operation: &Operation) -> bool {
 ///
 /// # Errors
 /// Returns an error if the entry cannot be applied.
-pub fn decode(entry: &Entry) -> Result<Content, Error> {
-    let error = |reason| Error { index: entry.index, reason };
+pub fn decode(entry: &Entry) -> Result<EntryContent, EntryError> {
+    let error = |reason| EntryError { index: entry.index, reason };
     match entry.kind {
-        EntryKind::Normal if entry.payload.is_empty() => return Ok(Content::Nothing),
+        EntryKind::Normal if entry.payload.is_empty() => return Ok(EntryContent::Nothing),
         EntryKind::Normal => {}
         EntryKind::ConfChange => {
-            let change = ConfChange::decode(&entry.payload).ok_or(error(Reason::Undecodable))?;
-            return Ok(Content::Members(change));
+            let change = ConfChange::decode(&entry.payload).ok_or(error(EntryErrorReason::Undecodable))?;
+            return Ok(EntryContent::Members(change));
         }
-        EntryKind::ConfChangeV2 => return Err(error(Reason::Undecodable)),
+        EntryKind::ConfChangeV2 => return Err(error(EntryErrorReason::Undecodable)),
     }
     if let Some(content) = decode_v2(&entry.payload) {
-        return content.ok_or(error(Reason::Undecodable));
+        return content.ok_or(error(EntryErrorReason::Undecodable));
     }
     match log_payload::decode(&entry.payload) {
-        Ok(request) if has_password(&request.operation) => Err(error(Reason::Password)),
-        Ok(request) => Ok(Content::Operation(request.operation)),
-        Err(PayloadError::Unsupported(VERSION_TEST)) => Ok(Content::Nothing),
-        Err(PayloadError::Unsupported(field)) => Err(error(Reason::Unsupported(field))),
-        Err(_) => Err(error(Reason::Undecodable)),
+        Ok(request) if has_password(&request.operation) => Err(error(EntryErrorReason::Password)),
+        Ok(request) => Ok(EntryContent::Operation(request.operation)),
+        Err(PayloadError::Unsupported(VERSION_TEST)) => Ok(EntryContent::Nothing),
+        Err(PayloadError::Unsupported(field)) => Err(error(EntryErrorReason::Unsupported(field))),
+        Err(_) => Err(error(EntryErrorReason::Undecodable)),
     }
 }
 
 /// Decodes a request of the old v2 API, which releases up to 3.5 use to publish member attributes and the cluster
 /// version. Returns `None` if the payload is not such a request.
-fn decode_v2(payload: &[u8]) -> Option<Option<Content>> {
+fn decode_v2(payload: &[u8]) -> Option<Option<EntryContent>> {
     let [method, path, value] = v2_request(payload)?;
-    Some(if method == b"PUT" { decode_v2_put(path, value) } else { Some(Content::Nothing) })
+    Some(if method == b"PUT" { decode_v2_put(path, value) } else { Some(EntryContent::Nothing) })
 }
 
 /// True if the entry sets a client's key through the v2 API. etchd drops such keys.
@@ -142,9 +142,9 @@ fn v2_request(payload: &[u8]) -> Option<[&[u8]; 3]> {
 /// The method, the path and the value of a v2 request.
 fn v2_fields(message: &[u8]) -> [&[u8]; 3] {
     let mut fields: [&[u8]; 3] = [b""; 3];
-    let mut reader = Reader::new(message);
+    let mut reader = FieldReader::new(message);
     while let Ok(Some(field)) = reader.next() {
-        if let (2..=4, Value::Bytes(bytes)) = (field.number, field.value) {
+        if let (2..=4, FieldValue::Bytes(bytes)) = (field.number, field.value) {
             fields[field.number as usize - 2] = bytes;
         }
     }
@@ -153,17 +153,17 @@ fn v2_fields(message: &[u8]) -> [&[u8]; 3] {
 
 /// Of the v2 key space, only the members' attributes and the cluster version still have a meaning. Other
 /// writes change nothing.
-fn decode_v2_put(path: &[u8], value: &[u8]) -> Option<Content> {
+fn decode_v2_put(path: &[u8], value: &[u8]) -> Option<EntryContent> {
     if path == b"/0/version" {
-        return Some(Content::Operation(Operation::ClusterVersionSet(
+        return Some(EntryContent::Operation(LogOperation::ClusterVersionSet(
             String::from_utf8(value.to_vec()).ok()?,
         )));
     }
     let id = path.strip_prefix(b"/0/members/").and_then(|rest| rest.strip_suffix(b"/attributes"));
-    let Some(id) = id else { return Some(Content::Nothing) };
+    let Some(id) = id else { return Some(EntryContent::Nothing) };
     let id = u64::from_str_radix(std::str::from_utf8(id).ok()?, 16).ok()?;
     let member = decode_member(id, &[&serde_json::from_slice(value).ok()?])?;
-    Some(Content::Operation(Operation::ClusterMemberAttrSet(MemberAttributes {
+    Some(EntryContent::Operation(LogOperation::ClusterMemberAttrSet(MemberAttributes {
         member_id: id,
         name: member.name,
         client_urls: member.client_urls,

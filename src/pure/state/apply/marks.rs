@@ -17,10 +17,10 @@ const MARKS_MAX: usize = 1_024;
 
 /// The newest marks and withdrawals. A clone costs O(1) and never changes.
 #[derive(Clone, Debug, Default)]
-pub struct Marks(Arc<Revisions>);
+pub struct LockMarks(Arc<MarkedRevisions>);
 
 #[derive(Clone, Debug, Default)]
-struct Revisions {
+struct MarkedRevisions {
     /// The revisions of marks, in ascending order.
     marked: VecDeque<Revision>,
     /// The create revisions of the keys that were withdrawn.
@@ -34,7 +34,7 @@ fn remember(revisions: &mut VecDeque<Revision>, revision: Revision) {
     revisions.push_back(revision);
 }
 
-impl Marks {
+impl LockMarks {
     pub(super) fn add(&mut self, revision: Revision) {
         remember(&mut Arc::make_mut(&mut self.0).marked, revision);
     }

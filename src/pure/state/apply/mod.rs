@@ -24,28 +24,28 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use alarms::Alarms;
-pub use delete::{DeleteRun, Deleted};
-pub use marks::Marks;
-pub use outcome::{ApplyError, Outcome};
+pub use delete::{DeleteRun, DeleteResult};
+pub use marks::LockMarks;
+pub use outcome::{ApplyError, ApplyOutcome};
 pub use statuses::status_of;
 pub use txn::{ReadState, TxnRun, TxnState};
 
 use self::delete::DELETE_UNITS;
 use crate::api::cost;
 use crate::api::requests::{
-    CompactionRequest, LeaseGrantRequest, MemberAttributes, Operation, PutView, RangeEnd, RangeRequest,
+    CompactionRequest, LeaseGrantRequest, MemberAttributes, LogOperation, PutView, RangeEnd, RangeRequest,
 };
-use crate::auth::{AccessKind, Auth, AuthError, Caller, rules};
-use crate::checkpoint::Replicated;
+use crate::auth::{AccessKind, AuthState, AuthError, Caller, rules};
+use crate::checkpoint::ReplicatedState;
 use crate::lease::{Lease, LeaseTable};
 use etchd_consensus::cluster::change::{MembershipError, apply_change, publish};
 use etchd_consensus::cluster::{Member, RemovedMembers};
 use etchd_consensus::raft::ConfChange;
 use etchd_stdx::limits;
 use etchd_stdx::types::{LeaseId, Revision};
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{
-    KeyRange, LOOK_AHEAD, RangeQuery, Reads, RecordRef, SortOrder, SortTarget, Store, Version,
+    KeyRange, LOOK_AHEAD, RangeQuery, RecordAccess, RecordRef, SortOrder, SortTarget, Store, KeyVersion,
 };
 
 /// A revoked lease with more keys than this is freed outside the event loop.
@@ -59,11 +59,11 @@ pub struct Applier {
     cluster_version: Option<Arc<str>>,
     downgrade_target: Option<Arc<str>>,
     alarms: Alarms,
-    auth: Auth,
+    auth: AuthState,
     removed_members: Arc<RemovedMembers>,
     ttl_seconds_min: i64,
-    running: Option<Running>,
-    marks: Marks,
+    running: Option<RunningOperation>,
+    marks: LockMarks,
     /// The last lease with many keys that was revoked, until it is taken.
     revoked: Option<Arc<Lease>>,
     /// Injected bug M19: the seed of the order in which deletes walk their keys.
@@ -72,7 +72,7 @@ pub struct Applier {
 }
 
 /// An operation that may take more than one slice.
-enum Running {
+enum RunningOperation {
     Delete(DeleteRun),
     Txn(Box<TxnRun>),
     Revoke(RevokeRun),
@@ -81,8 +81,8 @@ enum Running {
 impl Applier {
     /// Resumes from a state. As in etcd, a grant's TTL is raised to `ttl_seconds_min`, unless its proposer has
     /// marked it as final.
-    pub fn new(store: Store, replicated: Replicated, ttl_seconds_min: i64) -> Applier {
-        let Replicated { leases, members, cluster_version, downgrade_target, alarms, auth, removed_members } =
+    pub fn new(store: Store, replicated: ReplicatedState, ttl_seconds_min: i64) -> Applier {
+        let ReplicatedState { leases, members, cluster_version, downgrade_target, alarms, auth, removed_members } =
             replicated;
         Applier {
             store,
@@ -96,7 +96,7 @@ impl Applier {
             ttl_seconds_min,
             running: None,
             revoked: None,
-            marks: Marks::default(),
+            marks: LockMarks::default(),
             #[cfg(any(test, feature = "testing"))]
             delete_order_seed: None,
         }
@@ -111,7 +111,7 @@ impl Applier {
     }
 
     /// Switches to another state, and returns the old one.
-    pub fn replace(&mut self, mut store: Store, replicated: Replicated) -> Applier {
+    pub fn replace(&mut self, mut store: Store, replicated: ReplicatedState) -> Applier {
         assert!(!self.is_busy(), "the state is replaced between entries");
         store.adopt_orphans(&self.store);
         let new = Applier::new(store, replicated, self.ttl_seconds_min);
@@ -138,7 +138,7 @@ impl Applier {
     /// The approximate memory held by the response to the partly applied entry.
     #[cfg(any(test, feature = "testing"))]
     pub fn response_bytes(&self) -> usize {
-        if let Some(Running::Txn(run)) = &self.running { run.kept_bytes() } else { 0 }
+        if let Some(RunningOperation::Txn(run)) = &self.running { run.kept_bytes() } else { 0 }
     }
 
     /// The key space, for cleaning and counting. Only entries may change what it contains.
@@ -157,7 +157,7 @@ impl Applier {
     }
 
     /// The newest marks and withdrawals on lock keys.
-    pub fn marks(&self) -> &Marks {
+    pub fn marks(&self) -> &LockMarks {
         &self.marks
     }
 
@@ -167,8 +167,8 @@ impl Applier {
     }
 
     /// All replicated state except the keys, at this moment.
-    pub fn replicated(&self) -> Replicated {
-        Replicated {
+    pub fn replicated(&self) -> ReplicatedState {
+        ReplicatedState {
             leases: self.leases.clone(),
             members: Arc::clone(&self.members),
             cluster_version: self.cluster_version.clone(),
@@ -200,16 +200,16 @@ impl Applier {
     }
 
     /// The users and roles, and whether authentication is enabled.
-    pub fn auth(&self) -> &Auth {
+    pub fn auth(&self) -> &AuthState {
         &self.auth
     }
 
     /// Replaces the users and roles. This bypasses Raft, so it is only for offline recovery.
-    pub fn replace_auth(&mut self, auth: Auth) {
+    pub fn replace_auth(&mut self, auth: AuthState) {
         self.auth = auth;
     }
 
-    /// Injected bug; see [`Auth::skips_nested`].
+    /// Injected bug; see [`AuthState::skips_nested`].
     #[cfg(any(test, feature = "testing"))]
     pub fn inject_skips_nested(&mut self, skips: bool) {
         self.auth.skips_nested = skips;
@@ -235,125 +235,125 @@ impl Applier {
 
     /// Schedules a fetch of the single-key values that an operation may read, so that it need not wait for the
     /// disk once it has begun.
-    pub fn require_values(&self, operation: &Operation, work: &mut Work) {
-        if let Operation::Txn(txn) = operation {
+    pub fn require_values(&self, operation: &LogOperation, work: &mut WorkBudget) {
+        if let LogOperation::Txn(txn) = operation {
             txn::keys_of_values(txn, &mut |key| self.require_value(key, work));
         }
     }
 
     /// Schedules a fetch of a live key's value, if it needs one.
-    pub fn require_value(&self, key: &[u8], work: &mut Work) {
+    pub fn require_value(&self, key: &[u8], work: &mut WorkBudget) {
         self.store.live(key).iter().for_each(|version| self.store.record(version.addr).require(work));
     }
 
     /// Applies a put without copying its request. Most writes are puts, and one always fits into a slice.
-    pub fn put(&mut self, caller: Caller<'_>, put: &PutView<'_>) -> Outcome {
+    pub fn put(&mut self, caller: Caller<'_>, put: &PutView<'_>) -> ApplyOutcome {
         assert!(self.running.is_none(), "an entry began inside another");
         if let Some(error) = self.alarms.growth_error() {
-            return Outcome::Failed(error);
+            return ApplyOutcome::Failed(error);
         }
         if let Err(error) = rules::check_put(&self.auth, &self.leases, caller, put) {
-            return Outcome::Failed(error.into());
+            return ApplyOutcome::Failed(error.into());
         }
         match self.check_put(put.key, put.lease, put.ignore_value, put.ignore_lease) {
-            Err(error) => Outcome::Failed(error),
+            Err(error) => ApplyOutcome::Failed(error),
             Ok(()) => {
                 let previous = self.write_put(put);
-                Outcome::Put { revision: self.store.end_txn(), previous }
+                ApplyOutcome::Put { revision: self.store.end_txn(), previous }
             }
         }
     }
 
     /// Begins an operation. Returns its outcome if it is done at once; otherwise [`Applier::step`] continues
     /// it.
-    pub fn begin(&mut self, caller: Caller<'_>, operation: Operation) -> Option<Outcome> {
+    pub fn begin(&mut self, caller: Caller<'_>, operation: LogOperation) -> Option<ApplyOutcome> {
         assert!(self.running.is_none(), "an entry began inside another");
         if let Some(error) = self.check_alarms(&operation) {
-            return Some(Outcome::Failed(error));
+            return Some(ApplyOutcome::Failed(error));
         }
         if let Err(error) = self.check_caller(caller, &operation) {
-            return Some(Outcome::Failed(error.into()));
+            return Some(ApplyOutcome::Failed(error.into()));
         }
         match operation {
-            Operation::Put(put) => Some(self.put(caller, &PutView::from(&put))),
-            Operation::DeleteRange(request) => self.run(Running::Delete(DeleteRun::new(&request))),
-            Operation::Txn(request) => self.run(Running::Txn(Box::new(TxnRun::new(request)))),
-            Operation::LeaseRevoke(request) => self.begin_revoke(request.id),
-            Operation::LeaseGrant(request) => Some(self.grant(request)),
-            Operation::Compaction(request) => Some(self.compact(request)),
-            Operation::LeaseCheckpoint(leases) => {
+            LogOperation::Put(put) => Some(self.put(caller, &PutView::from(&put))),
+            LogOperation::DeleteRange(request) => self.run(RunningOperation::Delete(DeleteRun::new(&request))),
+            LogOperation::Txn(request) => self.run(RunningOperation::Txn(Box::new(TxnRun::new(request)))),
+            LogOperation::LeaseRevoke(request) => self.begin_revoke(request.id),
+            LogOperation::LeaseGrant(request) => Some(self.grant(request)),
+            LogOperation::Compaction(request) => Some(self.compact(request)),
+            LogOperation::LeaseCheckpoint(leases) => {
                 for lease in leases {
                     self.leases.checkpoint(lease.id, lease.remaining_ttl);
                 }
-                Some(Outcome::Nothing)
+                Some(ApplyOutcome::Nothing)
             }
-            Operation::ClusterMemberAttrSet(attributes) => Some(self.publish(&attributes)),
-            Operation::ClusterVersionSet(version) => {
+            LogOperation::ClusterMemberAttrSet(attributes) => Some(self.publish(&attributes)),
+            LogOperation::ClusterVersionSet(version) => {
                 let from = self.cluster_version.replace(version.into());
-                Some(Outcome::ClusterVersion { from })
+                Some(ApplyOutcome::ClusterVersion { from })
             }
-            Operation::DowngradeInfoSet(request) => {
+            LogOperation::DowngradeInfoSet(request) => {
                 self.downgrade_target = request.enabled.then(|| request.ver.into());
-                Some(Outcome::Downgrade)
+                Some(ApplyOutcome::Downgrade)
             }
-            Operation::DowngradeVersionTest => Some(Outcome::Nothing),
-            Operation::Alarm(request) => Some(Outcome::Alarms(self.alarms.apply(&request))),
+            LogOperation::DowngradeVersionTest => Some(ApplyOutcome::Nothing),
+            LogOperation::Alarm(request) => Some(ApplyOutcome::Alarms(self.alarms.apply(&request))),
             // Reads change nothing. Only logs that etcd wrote contain them.
-            Operation::Range(_) => Some(Outcome::Nothing),
-            Operation::Auth(operation) => Some(match self.auth.apply(caller, operation) {
-                Ok(response) => Outcome::Auth { revision: self.store.revision(), response },
-                Err(error) => Outcome::Failed(error.into()),
+            LogOperation::Range(_) => Some(ApplyOutcome::Nothing),
+            LogOperation::Auth(operation) => Some(match self.auth.apply(caller, operation) {
+                Ok(response) => ApplyOutcome::Auth { revision: self.store.revision(), response },
+                Err(error) => ApplyOutcome::Failed(error.into()),
             }),
         }
     }
 
     /// The error of the alarm that rejects an operation, if any.
-    fn check_alarms(&self, operation: &Operation) -> Option<ApplyError> {
+    fn check_alarms(&self, operation: &LogOperation) -> Option<ApplyError> {
         self.alarms.growth_error()?;
         match operation {
-            Operation::Put(_) | Operation::LeaseGrant(_) => self.alarms.growth_error(),
-            Operation::Txn(txn) if cost::of_txn(txn) > 0 => self.alarms.growth_error(),
-            Operation::Txn(_)
-            | Operation::DeleteRange(_)
-            | Operation::Compaction(_)
-            | Operation::LeaseRevoke(_) => self.alarms.change_error(),
-            Operation::Range(_)
-            | Operation::Alarm(_)
-            | Operation::LeaseCheckpoint(_)
-            | Operation::ClusterVersionSet(_)
-            | Operation::ClusterMemberAttrSet(_)
-            | Operation::DowngradeInfoSet(_)
-            | Operation::DowngradeVersionTest
-            | Operation::Auth(_) => None,
+            LogOperation::Put(_) | LogOperation::LeaseGrant(_) => self.alarms.growth_error(),
+            LogOperation::Txn(txn) if cost::of_txn(txn) > 0 => self.alarms.growth_error(),
+            LogOperation::Txn(_)
+            | LogOperation::DeleteRange(_)
+            | LogOperation::Compaction(_)
+            | LogOperation::LeaseRevoke(_) => self.alarms.change_error(),
+            LogOperation::Range(_)
+            | LogOperation::Alarm(_)
+            | LogOperation::LeaseCheckpoint(_)
+            | LogOperation::ClusterVersionSet(_)
+            | LogOperation::ClusterMemberAttrSet(_)
+            | LogOperation::DowngradeInfoSet(_)
+            | LogOperation::DowngradeVersionTest
+            | LogOperation::Auth(_) => None,
         }
     }
 
     /// Checks the caller's permission for an operation. Auth operations check it themselves, and the members'
     /// internal operations need none.
-    fn check_caller(&self, caller: Caller<'_>, operation: &Operation) -> Result<(), AuthError> {
+    fn check_caller(&self, caller: Caller<'_>, operation: &LogOperation) -> Result<(), AuthError> {
         let (auth, leases) = (&self.auth, &self.leases);
         match operation {
-            Operation::DeleteRange(delete) => rules::check_delete_range(auth, caller, delete),
-            Operation::Txn(txn) => rules::check_txn(auth, leases, caller, txn),
-            Operation::LeaseRevoke(revoke) => {
+            LogOperation::DeleteRange(delete) => rules::check_delete_range(auth, caller, delete),
+            LogOperation::Txn(txn) => rules::check_txn(auth, leases, caller, txn),
+            LogOperation::LeaseRevoke(revoke) => {
                 rules::check_lease_keys(auth, leases, caller, revoke.id, AccessKind::Write)
             }
             // The put itself checks this.
-            Operation::Put(_) => Ok(()),
-            Operation::Range(_)
-            | Operation::Compaction(_)
-            | Operation::LeaseGrant(_)
-            | Operation::LeaseCheckpoint(_)
-            | Operation::Alarm(_)
-            | Operation::ClusterVersionSet(_)
-            | Operation::ClusterMemberAttrSet(_)
-            | Operation::DowngradeInfoSet(_)
-            | Operation::DowngradeVersionTest
-            | Operation::Auth(_) => Ok(()),
+            LogOperation::Put(_) => Ok(()),
+            LogOperation::Range(_)
+            | LogOperation::Compaction(_)
+            | LogOperation::LeaseGrant(_)
+            | LogOperation::LeaseCheckpoint(_)
+            | LogOperation::Alarm(_)
+            | LogOperation::ClusterVersionSet(_)
+            | LogOperation::ClusterMemberAttrSet(_)
+            | LogOperation::DowngradeInfoSet(_)
+            | LogOperation::DowngradeVersionTest
+            | LogOperation::Auth(_) => Ok(()),
         }
     }
 
-    fn run(&mut self, running: Running) -> Option<Outcome> {
+    fn run(&mut self, running: RunningOperation) -> Option<ApplyOutcome> {
         self.running = Some(running);
         None
     }
@@ -362,26 +362,26 @@ impl Applier {
     /// is the same.
     pub fn forgo_response(&mut self) {
         match &mut self.running {
-            Some(Running::Txn(run)) => run.has_response = false,
-            Some(Running::Delete(run)) => run.wants_previous = false,
-            Some(Running::Revoke(_)) | None => {}
+            Some(RunningOperation::Txn(run)) => run.has_response = false,
+            Some(RunningOperation::Delete(run)) => run.wants_previous = false,
+            Some(RunningOperation::Revoke(_)) | None => {}
         }
     }
 
     /// Continues the current operation for a slice.
-    pub fn step(&mut self, work: &mut Work) -> Step<Outcome> {
+    pub fn step(&mut self, work: &mut WorkBudget) -> SliceStep<ApplyOutcome> {
         let mut running = self.running.take().expect("step follows begin");
         let step = match &mut running {
-            Running::Delete(run) => run.step(self, work).map(|deleted| {
+            RunningOperation::Delete(run) => run.step(self, work).map(|deleted| {
                 let revision = self.store.end_txn();
-                Outcome::DeleteRange { revision, deleted: deleted.count, previous: deleted.previous }
+                ApplyOutcome::DeleteRange { revision, deleted: deleted.count, previous: deleted.previous }
             }),
-            Running::Txn(run) => {
-                run.step(self, work).map(|result| result.map_or_else(Outcome::Failed, Outcome::Txn))
+            RunningOperation::Txn(run) => {
+                run.step(self, work).map(|result| result.map_or_else(ApplyOutcome::Failed, ApplyOutcome::Txn))
             }
-            Running::Revoke(run) => run.step(self, work),
+            RunningOperation::Revoke(run) => run.step(self, work),
         };
-        if !matches!(step, Step::Done(_)) {
+        if !matches!(step, SliceStep::Done(_)) {
             self.running = Some(running);
         }
         step
@@ -434,52 +434,52 @@ impl Applier {
         }
     }
 
-    fn delete(&mut self, key: &[u8]) -> Option<Version> {
+    fn delete(&mut self, key: &[u8]) -> Option<KeyVersion> {
         self.store.delete(key).inspect(|before| self.move_lease(key, before.lease, 0))
     }
 
-    fn grant(&mut self, request: LeaseGrantRequest) -> Outcome {
+    fn grant(&mut self, request: LeaseGrantRequest) -> ApplyOutcome {
         if request.id == 0 {
-            return Outcome::Failed(ApplyError::LeaseNotFound);
+            return ApplyOutcome::Failed(ApplyError::LeaseNotFound);
         }
         if request.ttl > limits::request::LEASE_TTL_SECONDS_MAX {
-            return Outcome::Failed(ApplyError::LeaseTtlTooLarge);
+            return ApplyOutcome::Failed(ApplyError::LeaseTtlTooLarge);
         }
         if self.leases.get(request.id).is_some() {
-            return Outcome::Failed(ApplyError::LeaseExists);
+            return ApplyOutcome::Failed(ApplyError::LeaseExists);
         }
         let ttl = request.ttl.max(if request.is_ttl_final { 1 } else { self.ttl_seconds_min });
         self.leases.grant(request.id, ttl);
-        Outcome::LeaseGrant { revision: self.store.revision(), id: request.id, ttl }
+        ApplyOutcome::LeaseGrant { revision: self.store.revision(), id: request.id, ttl }
     }
 
-    fn begin_revoke(&mut self, id: LeaseId) -> Option<Outcome> {
+    fn begin_revoke(&mut self, id: LeaseId) -> Option<ApplyOutcome> {
         let Some(lease) = self.leases.get(id) else {
-            return Some(Outcome::Failed(ApplyError::LeaseNotFound));
+            return Some(ApplyOutcome::Failed(ApplyError::LeaseNotFound));
         };
         let lease = Arc::clone(lease);
         // Revoking first avoids detaching each key from the lease.
         self.leases.revoke(id);
-        self.run(Running::Revoke(RevokeRun { lease, after: None }))
+        self.run(RunningOperation::Revoke(RevokeRun { lease, after: None }))
     }
 
-    fn compact(&mut self, request: CompactionRequest) -> Outcome {
+    fn compact(&mut self, request: CompactionRequest) -> ApplyOutcome {
         if request.revision <= self.store.compact_revision() {
-            return Outcome::Failed(ApplyError::Compacted);
+            return ApplyOutcome::Failed(ApplyError::Compacted);
         }
         if request.revision > self.store.revision() {
-            return Outcome::Failed(ApplyError::FutureRevision);
+            return ApplyOutcome::Failed(ApplyError::FutureRevision);
         }
         let previous = self.store.compact_revision();
         self.store.compact(request.revision);
-        Outcome::Compaction { previous, revision: self.store.revision() }
+        ApplyOutcome::Compaction { previous, revision: self.store.revision() }
     }
 
-    fn publish(&mut self, attributes: &MemberAttributes) -> Outcome {
+    fn publish(&mut self, attributes: &MemberAttributes) -> ApplyOutcome {
         let members: &mut Vec<Member> = Arc::make_mut(&mut self.members);
         let MemberAttributes { member_id, name, client_urls } = attributes;
         publish(members, *member_id, name, client_urls);
-        Outcome::Nothing
+        ApplyOutcome::Nothing
     }
 }
 
@@ -500,7 +500,7 @@ pub fn range_query(request: &RangeRequest, revision: Revision) -> RangeQuery {
         revision,
         limit: request.limit,
         count_only: request.count_only,
-        reads: if request.keys_only { Reads::Keys } else { Reads::Nothing },
+        reads: if request.keys_only { RecordAccess::Keys } else { RecordAccess::Nothing },
         sort_order: match request.sort_order {
             1 => SortOrder::Ascend,
             2 => SortOrder::Descend,
@@ -528,7 +528,7 @@ struct RevokeRun {
 }
 
 impl RevokeRun {
-    fn step(&mut self, applier: &mut Applier, work: &mut Work) -> Step<Outcome> {
+    fn step(&mut self, applier: &mut Applier, work: &mut WorkBudget) -> SliceStep<ApplyOutcome> {
         loop {
             let after = self.after.as_ref();
             let next = self.lease.keys.iter_from(|key| after.is_some_and(|after| key <= after));
@@ -539,7 +539,7 @@ impl RevokeRun {
             applier.store.prefetch(next.iter().map(|key| &key[..]));
             for key in next {
                 if work.is_spent() {
-                    return Step::More;
+                    return SliceStep::More;
                 }
                 assert!(applier.delete(&key).is_some(), "a key attached to a lease was not there to delete");
                 self.after = Some(key);
@@ -549,6 +549,6 @@ impl RevokeRun {
         if self.lease.keys.len() > DROPPED_LEASE_KEYS_MAX {
             applier.revoked = Some(Arc::clone(&self.lease));
         }
-        Step::Done(Outcome::LeaseRevoke { revision: applier.store.end_txn(), id: self.lease.id })
+        SliceStep::Done(ApplyOutcome::LeaseRevoke { revision: applier.store.end_txn(), id: self.lease.id })
     }
 }

@@ -3,9 +3,9 @@
 
 use super::{Applier, key_range, txn};
 use crate::api::requests::{
-    AuthOperation, DeleteRangeRequest, Operation, Permission, PutView, RangeRequest, RequestOp, TxnRequest,
+    AuthOperation, DeleteRangeRequest, LogOperation, Permission, PutView, RangeRequest, RequestOp, TxnRequest,
 };
-use crate::auth::Auth;
+use crate::auth::AuthState;
 use etchd_store::mvcc::{KeyRange, RecordRef, tombstone_bytes};
 
 /// The approximate memory of a lease with its deadline.
@@ -73,7 +73,7 @@ fn permission_bytes(permission: &Permission) -> u64 {
 }
 
 /// The approximate peak memory of all users and roles. Takes time linear in their number.
-pub fn auth_bytes(auth: &Auth) -> u64 {
+pub fn auth_bytes(auth: &AuthState) -> u64 {
     let of_users = auth.users().map(|user| {
         let roles = user.roles.iter().map(|role| auth_item(role.len()));
         auth_item(user.name.len() + user.password.0.len()) + roles.sum::<u64>()
@@ -98,13 +98,13 @@ fn need_of_auth(operation: &AuthOperation) -> MemoryEstimate {
 
 impl Applier {
     /// The estimate for an operation. A lease revocation counts as 0 here, because it can't be rejected.
-    pub fn need(&self, operation: &Operation, estimate_context: EstimateContext) -> MemoryEstimate {
+    pub fn need(&self, operation: &LogOperation, estimate_context: EstimateContext) -> MemoryEstimate {
         match operation {
-            Operation::Put(put) => self.need_of_put(&PutView::from(put), estimate_context.ahead),
-            Operation::DeleteRange(delete) => self.need_of_deletes(vec![delete], estimate_context),
-            Operation::Txn(txn) => self.need_of_txn(txn, estimate_context),
-            Operation::LeaseGrant(_) => MemoryEstimate { data: LEASE_BYTES, response: 0, adds: true },
-            Operation::Auth(operation) => need_of_auth(operation),
+            LogOperation::Put(put) => self.need_of_put(&PutView::from(put), estimate_context.ahead),
+            LogOperation::DeleteRange(delete) => self.need_of_deletes(vec![delete], estimate_context),
+            LogOperation::Txn(txn) => self.need_of_txn(txn, estimate_context),
+            LogOperation::LeaseGrant(_) => MemoryEstimate { data: LEASE_BYTES, response: 0, adds: true },
+            LogOperation::Auth(operation) => need_of_auth(operation),
             _ => MemoryEstimate::default(),
         }
     }

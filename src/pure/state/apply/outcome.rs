@@ -9,7 +9,7 @@ use etchd_stdx::types::{LeaseId, Revision};
 use etchd_store::mvcc::RecordRef;
 
 /// The result of one entry. Its records keep their segments in memory, so it may be sent to another core.
-pub enum Outcome {
+pub enum ApplyOutcome {
     /// There is no result to report. The entry came from a member, not from a client.
     Nothing,
     /// The entry was rejected, and nothing was changed.
@@ -76,12 +76,12 @@ pub enum Outcome {
     },
 }
 
-impl Outcome {
+impl ApplyOutcome {
     /// The revision after a put, a delete or a transaction, and `None` for any other outcome.
     pub fn revision_of_write(&self) -> Option<Revision> {
         match self {
-            Outcome::Put { revision, .. } | Outcome::DeleteRange { revision, .. } => Some(*revision),
-            Outcome::Txn(response) => Some(response.header.revision),
+            ApplyOutcome::Put { revision, .. } | ApplyOutcome::DeleteRange { revision, .. } => Some(*revision),
+            ApplyOutcome::Txn(response) => Some(response.header.revision),
             _ => None,
         }
     }

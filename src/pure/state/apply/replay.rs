@@ -1,20 +1,20 @@
 //! Applies log entries offline, for example those of a corrupt data directory.
 
-use super::entries::{self, Content, Error};
-use super::{Applier, Outcome};
+use super::entries::{self, EntryContent, EntryError};
+use super::{Applier, ApplyOutcome};
 use crate::api::log_payload;
-use crate::api::requests::{LeaseGrantRequest, Operation, RequestOp};
+use crate::api::requests::{LeaseGrantRequest, LogOperation, RequestOp};
 use crate::auth::{Caller, ROOT};
 use etchd_consensus::raft::{Entry, EntryKind};
 use etchd_stdx::types::LeaseId;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 
 /// Applies an entry as the cluster's members did. If the leases were lost, `lost_ttl` is the TTL in seconds with
 /// which those that the entry needs are granted again.
 ///
 /// # Errors
 /// The entry can't be decoded. Nothing was changed.
-pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Result<(), Error> {
+pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Result<(), EntryError> {
     if entry.kind == EntryKind::Normal
         && !entry.payload.is_empty()
         && let Ok(request) = log_payload::decode(&entry.payload)
@@ -24,7 +24,7 @@ pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Resu
             leases_of(&request.operation, &mut leases);
             leases.retain(|id| state.leases().get(*id).is_none());
             for id in leases {
-                run(state, Caller::default(), Operation::LeaseGrant(LeaseGrantRequest::new(ttl, id)));
+                run(state, Caller::default(), LogOperation::LeaseGrant(LeaseGrantRequest::new(ttl, id)));
             }
         }
         let caller = Caller { name: &request.username, revision: request.auth_revision };
@@ -32,11 +32,11 @@ pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Resu
         return Ok(());
     }
     match entries::decode(entry)? {
-        Content::Nothing => {}
+        EntryContent::Nothing => {}
         // Only the cluster knew its learner limit. So a change that it rejected for that reason adds a surplus
         // learner here.
-        Content::Members(change) => state.change_members(&change, usize::MAX).unwrap_or_default(),
-        Content::Operation(operation) => {
+        EntryContent::Members(change) => state.change_members(&change, usize::MAX).unwrap_or_default(),
+        EntryContent::Operation(operation) => {
             let caller = Caller { name: ROOT, revision: state.auth().revision() };
             run(state, caller, operation);
         }
@@ -44,22 +44,22 @@ pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Resu
     Ok(())
 }
 
-fn run(state: &mut Applier, caller: Caller<'_>, operation: Operation) -> Outcome {
+fn run(state: &mut Applier, caller: Caller<'_>, operation: LogOperation) -> ApplyOutcome {
     if let Some(outcome) = state.begin(caller, operation) {
         return outcome;
     }
     loop {
-        if let Step::Done(outcome) = state.step(&mut Work::new(u32::MAX)) {
+        if let SliceStep::Done(outcome) = state.step(&mut WorkBudget::new(u32::MAX)) {
             return outcome;
         }
     }
 }
 
 /// Adds the leases to which an operation attaches keys.
-fn leases_of(operation: &Operation, leases: &mut Vec<LeaseId>) {
+fn leases_of(operation: &LogOperation, leases: &mut Vec<LeaseId>) {
     match operation {
-        Operation::Put(put) => leases.extend(Some(put.lease).filter(|id| *id != 0)),
-        Operation::Txn(txn) => {
+        LogOperation::Put(put) => leases.extend(Some(put.lease).filter(|id| *id != 0)),
+        LogOperation::Txn(txn) => {
             let mut waiting: Vec<&RequestOp> = txn.success.iter().chain(&txn.failure).collect();
             while let Some(part) = waiting.pop() {
                 match part {

@@ -8,16 +8,16 @@
 //! A read-only transaction runs the same code on a view, on the shard that received it.
 
 use super::outcome::ApplyError;
-use super::{Applier, DeleteRun, Deleted, key_range, range_query};
+use super::{Applier, DeleteRun, DeleteResult, key_range, range_query};
 use crate::api::requests::{
     Compare, CompareOperand, DeleteRangeRequest, PutRequest, PutView, RangeRequest, RequestOp, TxnRequest,
 };
 use crate::api::responses::{
-    DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse, Values,
+    DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse, ValueInclusion,
 };
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{KvView, LOOK_AHEAD, RangeQuery, RangeWalk, Reads, RecordRef, Version};
+use etchd_stdx::work::{SliceStep, WorkBudget};
+use etchd_store::mvcc::{KvView, LOOK_AHEAD, RangeQuery, RangeWalk, RecordAccess, RecordRef, KeyVersion};
 
 /// The target of a compare of values.
 const VALUE: i32 = 3;
@@ -25,9 +25,9 @@ const VALUE: i32 = 3;
 /// The state on which a transaction runs.
 pub trait TxnState {
     /// The newest version of a live key, including writes of the transaction.
-    fn live(&self, key: &[u8]) -> Option<Version>;
+    fn live(&self, key: &[u8]) -> Option<KeyVersion>;
     /// The record of such a version.
-    fn record(&self, version: &Version) -> RecordRef;
+    fn record(&self, version: &KeyVersion) -> RecordRef;
     /// Prefetches the index entries of keys that will be put next. Changes nothing.
     fn prefetch<'a>(&self, _keys: impl Iterator<Item = &'a [u8]>) {}
     /// A view of the current state, including writes of the transaction.
@@ -45,7 +45,7 @@ pub trait TxnState {
     /// Begins a delete.
     fn begin_delete(&mut self, request: &DeleteRangeRequest) -> DeleteRun;
     /// Continues a delete for a slice.
-    fn step_delete(&mut self, run: &mut DeleteRun, work: &mut Work) -> Step<Deleted>;
+    fn step_delete(&mut self, run: &mut DeleteRun, work: &mut WorkBudget) -> SliceStep<DeleteResult>;
     /// The revision in the header of a nested response at this point.
     fn working_revision(&self) -> Revision;
     /// Ends the transaction, and returns the revision after it.
@@ -69,11 +69,11 @@ pub(super) fn keys_of_values(txn: &TxnRequest, each: &mut impl FnMut(&[u8])) {
 }
 
 impl TxnState for Applier {
-    fn live(&self, key: &[u8]) -> Option<Version> {
+    fn live(&self, key: &[u8]) -> Option<KeyVersion> {
         self.store.live(key)
     }
 
-    fn record(&self, version: &Version) -> RecordRef {
+    fn record(&self, version: &KeyVersion) -> RecordRef {
         self.store.record(version.addr)
     }
 
@@ -110,7 +110,7 @@ impl TxnState for Applier {
         DeleteRun::new(request)
     }
 
-    fn step_delete(&mut self, run: &mut DeleteRun, work: &mut Work) -> Step<Deleted> {
+    fn step_delete(&mut self, run: &mut DeleteRun, work: &mut WorkBudget) -> SliceStep<DeleteResult> {
         run.step(self, work)
     }
 
@@ -138,11 +138,11 @@ pub struct ReadState<'a> {
 const READ_ONLY: &str = "a read-only transaction only ranges";
 
 impl TxnState for ReadState<'_> {
-    fn live(&self, key: &[u8]) -> Option<Version> {
+    fn live(&self, key: &[u8]) -> Option<KeyVersion> {
         self.view.get(key, self.revision)
     }
 
-    fn record(&self, version: &Version) -> RecordRef {
+    fn record(&self, version: &KeyVersion) -> RecordRef {
         self.view.record(version.addr)
     }
 
@@ -166,7 +166,7 @@ impl TxnState for ReadState<'_> {
         unreachable!("{READ_ONLY}")
     }
 
-    fn step_delete(&mut self, _: &mut DeleteRun, _: &mut Work) -> Step<Deleted> {
+    fn step_delete(&mut self, _: &mut DeleteRun, _: &mut WorkBudget) -> SliceStep<DeleteResult> {
         unreachable!("{READ_ONLY}")
     }
 
@@ -190,14 +190,14 @@ enum PathStep {
 }
 
 /// The work stack of the first pass.
-enum Todo {
+enum TxnTask {
     Txn(TxnRequest),
     Step(PathStep),
 }
 
-enum Pass {
+enum TxnPass {
     Compare {
-        todo: Vec<Todo>,
+        todo: Vec<TxnTask>,
         current: Option<CompareRun>,
     },
     Check {
@@ -225,14 +225,14 @@ struct CompareRun {
 
 /// An operation that may take more than one slice.
 enum OpRun {
-    Range { walk: Box<RangeWalk>, values: Values, revision: Revision },
+    Range { walk: Box<RangeWalk>, values: ValueInclusion, revision: Revision },
     Delete(DeleteRun),
 }
 
 /// A transaction that is being applied.
 pub struct TxnRun {
     path: Vec<PathStep>,
-    pass: Pass,
+    pass: TxnPass,
     /// False if no client gets the response. Ranges are then checked, but not executed.
     pub(super) has_response: bool,
 }
@@ -240,19 +240,19 @@ pub struct TxnRun {
 impl TxnRun {
     /// Begins a transaction that was validated.
     pub fn new(txn: TxnRequest) -> TxnRun {
-        let todo = vec![Todo::Txn(txn)];
-        TxnRun { path: Vec::new(), pass: Pass::Compare { todo, current: None }, has_response: true }
+        let todo = vec![TxnTask::Txn(txn)];
+        TxnRun { path: Vec::new(), pass: TxnPass::Compare { todo, current: None }, has_response: true }
     }
 
     /// The approximate memory held by the record references in the response so far.
     pub fn kept_bytes(&self) -> usize {
         match &self.pass {
-            Pass::Compare { current, .. } => {
+            TxnPass::Compare { current, .. } => {
                 let walk = current.as_ref().and_then(|run| run.walk.as_ref());
                 walk.map_or(0, |walk| walk.kept_bytes())
             }
-            Pass::Check { .. } => 0,
-            Pass::Execute { op, open, .. } => {
+            TxnPass::Check { .. } => 0,
+            TxnPass::Execute { op, open, .. } => {
                 let walk = match op {
                     Some(OpRun::Range { walk, .. }) => walk.kept_bytes(),
                     Some(OpRun::Delete(_)) | None => 0,
@@ -271,21 +271,21 @@ impl TxnRun {
     pub fn step(
         &mut self,
         state: &mut impl TxnState,
-        work: &mut Work,
-    ) -> Step<Result<TxnResponse, ApplyError>> {
+        work: &mut WorkBudget,
+    ) -> SliceStep<Result<TxnResponse, ApplyError>> {
         loop {
             if work.is_spent() {
-                return Step::More;
+                return SliceStep::More;
             }
             work.charge(1);
             let path = &mut self.path;
             let step = match &mut self.pass {
-                Pass::Compare { todo, current } => compare_some(todo, current, path, state, work),
-                Pass::Check { next } => match check_one(path, next, state) {
+                TxnPass::Compare { todo, current } => compare_some(todo, current, path, state, work),
+                TxnPass::Check { next } => match check_one(path, next, state) {
                     Ok(step) => step,
-                    Err(error) => return Step::Done(Err(error)),
+                    Err(error) => return SliceStep::Done(Err(error)),
                 },
-                Pass::Execute { next, ahead, op, open } => {
+                TxnPass::Execute { next, ahead, op, open } => {
                     if *next == *ahead {
                         *ahead += LOOK_AHEAD;
                         prefetch(&path[*next..path.len().min(*ahead)], state);
@@ -294,17 +294,17 @@ impl TxnRun {
                 }
             };
             match step {
-                Step::More => {}
-                Step::Done(()) => match &mut self.pass {
-                    Pass::Compare { .. } => self.pass = Pass::Check { next: 0 },
-                    Pass::Check { .. } => {
-                        self.pass = Pass::Execute { next: 0, ahead: 0, op: None, open: Vec::new() };
+                SliceStep::More => {}
+                SliceStep::Done(()) => match &mut self.pass {
+                    TxnPass::Compare { .. } => self.pass = TxnPass::Check { next: 0 },
+                    TxnPass::Check { .. } => {
+                        self.pass = TxnPass::Execute { next: 0, ahead: 0, op: None, open: Vec::new() };
                     }
-                    Pass::Execute { open, .. } => {
+                    TxnPass::Execute { open, .. } => {
                         let mut outcome = open.pop().expect("the outermost transaction stays open");
                         assert!(open.is_empty(), "a nested transaction was not ended");
                         outcome.header.revision = state.end();
-                        return Step::Done(Ok(outcome));
+                        return SliceStep::Done(Ok(outcome));
                     }
                 },
             }
@@ -314,30 +314,30 @@ impl TxnRun {
 
 /// Evaluates one compare, or takes the next element of `todo`. Done when nothing is left.
 fn compare_some(
-    todo: &mut Vec<Todo>,
+    todo: &mut Vec<TxnTask>,
     current: &mut Option<CompareRun>,
     path: &mut Vec<PathStep>,
     state: &mut impl TxnState,
-    work: &mut Work,
-) -> Step<()> {
+    work: &mut WorkBudget,
+) -> SliceStep<()> {
     let Some(run) = current else {
         match todo.pop() {
-            None => return Step::Done(()),
-            Some(Todo::Step(step)) => path.push(step),
-            Some(Todo::Txn(txn)) => {
+            None => return SliceStep::Done(()),
+            Some(TxnTask::Step(step)) => path.push(step),
+            Some(TxnTask::Txn(txn)) => {
                 *current = Some(CompareRun { txn, next: 0, walk: None, has_fetched: false, has_found: false })
             }
         }
-        return Step::More;
+        return SliceStep::More;
     };
-    let Step::Done(succeeded) = run.step(state, work) else { return Step::More };
+    let SliceStep::Done(succeeded) = run.step(state, work) else { return SliceStep::More };
     run.next += 1;
     if succeeded && run.next < run.txn.compare.len() {
-        return Step::More;
+        return SliceStep::More;
     }
     let txn = current.take().expect("it was just stepped").txn;
     path.push(PathStep::Begin { succeeded });
-    todo.push(Todo::Step(PathStep::End));
+    todo.push(TxnTask::Step(PathStep::End));
     let branch = if succeeded { txn.success } else { txn.failure };
     // The operations before the first nested transaction, usually all of them, depend on no further compare.
     let flat = branch.iter().take_while(|op| !matches!(op, RequestOp::Txn(_))).count();
@@ -345,35 +345,35 @@ fn compare_some(
     path.reserve(flat + 1);
     path.extend(branch.by_ref().take(flat).map(PathStep::Op));
     todo.extend(branch.rev().map(|op| match op {
-        RequestOp::Txn(nested) => Todo::Txn(nested),
+        RequestOp::Txn(nested) => TxnTask::Txn(nested),
         other @ (RequestOp::None | RequestOp::Range(_) | RequestOp::Put(_) | RequestOp::DeleteRange(_)) => {
-            Todo::Step(PathStep::Op(other))
+            TxnTask::Step(PathStep::Op(other))
         }
     }));
-    Step::More
+    SliceStep::More
 }
 
 impl CompareRun {
     /// Evaluates the compare at `next`. A transaction without compares succeeds.
-    fn step(&mut self, state: &mut impl TxnState, work: &mut Work) -> Step<bool> {
-        let Some(compare) = self.txn.compare.get(self.next) else { return Step::Done(true) };
+    fn step(&mut self, state: &mut impl TxnState, work: &mut WorkBudget) -> SliceStep<bool> {
+        let Some(compare) = self.txn.compare.get(self.next) else { return SliceStep::Done(true) };
         if compare.range_end.is_empty() {
             let Some(version) = state.live(&compare.key) else {
-                return Step::Done(holds_for_missing(compare));
+                return SliceStep::Done(holds_for_missing(compare));
             };
             if compare.target != VALUE {
-                return Step::Done(holds_for_numbers(compare, version));
+                return SliceStep::Done(holds_for_numbers(compare, version));
             }
             let record = state.record(&version);
             if !self.has_fetched {
                 record.require(work);
             }
             self.has_fetched = work.must_fetch();
-            return if self.has_fetched { Step::More } else { Step::Done(holds(compare, &record)) };
+            return if self.has_fetched { SliceStep::More } else { SliceStep::Done(holds(compare, &record)) };
         }
         let walk = self.walk.get_or_insert_with(|| {
             let keys = key_range(&compare.key, &compare.range_end);
-            let reads = if compare.target == VALUE { Reads::Values } else { Reads::Keys };
+            let reads = if compare.target == VALUE { RecordAccess::Values } else { RecordAccess::Keys };
             Box::new(RangeWalk::new(RangeQuery {
                 reads,
                 ..RangeQuery::plain(keys, state.working_revision())
@@ -381,17 +381,17 @@ impl CompareRun {
         });
         // Keys are compared as they are found, so that no list of all of them is in memory.
         let (records, is_complete) = match walk.step(&state.view(), work) {
-            Step::More => (walk.take_found(), false),
-            Step::Done(found) => (found.records, true),
+            SliceStep::More => (walk.take_found(), false),
+            SliceStep::Done(found) => (found.records, true),
         };
         work.charge(u32::try_from(records.len() / 4).unwrap_or(u32::MAX));
         self.has_found |= !records.is_empty();
         let all_hold = records.iter().all(|record| holds(compare, record));
         if all_hold && !is_complete {
-            return Step::More;
+            return SliceStep::More;
         }
         self.walk = None;
-        Step::Done(if std::mem::take(&mut self.has_found) { all_hold } else { holds_for_missing(compare) })
+        SliceStep::Done(if std::mem::take(&mut self.has_found) { all_hold } else { holds_for_missing(compare) })
     }
 }
 
@@ -409,7 +409,7 @@ pub(super) fn foresee(compare: &Compare, state: &impl TxnState) -> Option<bool> 
     Some(holds_for_numbers(compare, found))
 }
 
-fn holds_for_numbers(compare: &Compare, found: Version) -> bool {
+fn holds_for_numbers(compare: &Compare, found: KeyVersion) -> bool {
     decide(compare.result, number_of(compare, found.version, found.create, found.main, found.lease))
 }
 
@@ -462,8 +462,8 @@ fn decide(result: i32, ordering: std::cmp::Ordering) -> bool {
 }
 
 /// Checks one operation of the path against the state before the transaction.
-fn check_one(path: &[PathStep], next: &mut usize, state: &impl TxnState) -> Result<Step<()>, ApplyError> {
-    let Some(step) = path.get(*next) else { return Ok(Step::Done(())) };
+fn check_one(path: &[PathStep], next: &mut usize, state: &impl TxnState) -> Result<SliceStep<()>, ApplyError> {
+    let Some(step) = path.get(*next) else { return Ok(SliceStep::Done(())) };
     *next += 1;
     match step {
         PathStep::Begin { .. } | PathStep::End => {}
@@ -472,7 +472,7 @@ fn check_one(path: &[PathStep], next: &mut usize, state: &impl TxnState) -> Resu
         PathStep::Op(RequestOp::DeleteRange(_)) => {}
         PathStep::Op(RequestOp::None | RequestOp::Txn(_)) => unreachable!("refused before it was proposed"),
     }
-    Ok(Step::More)
+    Ok(SliceStep::More)
 }
 
 /// Unlike in a plain range request, a negative revision counts as compacted here (as in `checkRange` of
@@ -507,16 +507,16 @@ fn execute_one(
     open: &mut Vec<TxnResponse>,
     has_response: bool,
     state: &mut impl TxnState,
-    work: &mut Work,
-) -> Step<()> {
+    work: &mut WorkBudget,
+) -> SliceStep<()> {
     if let Some(run) = op {
-        if let Step::Done(outcome) = run.step(state, work) {
+        if let SliceStep::Done(outcome) = run.step(state, work) {
             *op = None;
             respond(open, outcome);
         }
-        return Step::More;
+        return SliceStep::More;
     }
-    let Some(step) = path.get(*next) else { return Step::Done(()) };
+    let Some(step) = path.get(*next) else { return SliceStep::Done(()) };
     *next += 1;
     match step {
         PathStep::Begin { succeeded } => {
@@ -540,7 +540,7 @@ fn execute_one(
         }
         PathStep::Op(RequestOp::None | RequestOp::Txn(_)) => unreachable!("refused before it was proposed"),
     }
-    Step::More
+    SliceStep::More
 }
 
 fn respond(open: &mut [TxnResponse], outcome: ResponseOp) {
@@ -557,14 +557,14 @@ impl OpRun {
         let working = state.working_revision();
         let revision = if range.revision <= 0 { working } else { range.revision };
         let walk = Box::new(RangeWalk::new(range_query(range, revision)));
-        OpRun::Range { walk, revision: working, values: Values::of(range.keys_only) }
+        OpRun::Range { walk, revision: working, values: ValueInclusion::of(range.keys_only) }
     }
 
-    fn step(&mut self, state: &mut impl TxnState, work: &mut Work) -> Step<ResponseOp> {
+    fn step(&mut self, state: &mut impl TxnState, work: &mut WorkBudget) -> SliceStep<ResponseOp> {
         match self {
             OpRun::Range { walk, values, revision } => match walk.step(&state.view(), work) {
-                Step::More => Step::More,
-                Step::Done(found) => Step::Done(ResponseOp::Range(RangeResponse {
+                SliceStep::More => SliceStep::More,
+                SliceStep::Done(found) => SliceStep::Done(ResponseOp::Range(RangeResponse {
                     header: Some(ResponseHeader::nested(*revision)),
                     records: found.records,
                     values: *values,
@@ -573,8 +573,8 @@ impl OpRun {
                 })),
             },
             OpRun::Delete(run) => match state.step_delete(run, work) {
-                Step::More => Step::More,
-                Step::Done(deleted) => Step::Done(ResponseOp::DeleteRange(DeleteRangeResponse {
+                SliceStep::More => SliceStep::More,
+                SliceStep::Done(deleted) => SliceStep::Done(ResponseOp::DeleteRange(DeleteRangeResponse {
                     header: ResponseHeader::nested(state.working_revision()),
                     deleted: deleted.count,
                     prev_kvs: deleted.previous,

@@ -6,19 +6,19 @@ use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
-use super::{Auth, AuthError, Caller, PasswordHash, ROOT, Role, User, order, rules};
+use super::{AuthState, AuthError, Caller, PasswordHash, ROOT, Role, User, order, rules};
 use crate::api::requests::{AuthOperation, Permission, RangeEnd, Secret};
 use crate::api::responses::AuthOutcome;
 
-type Changed = Result<AuthOutcome, AuthError>;
+type ChangeResult = Result<AuthOutcome, AuthError>;
 
-impl Auth {
+impl AuthState {
     /// Applies an operation of the log, with etcd's checks in etcd's order. An operation that fails changes
     /// nothing.
     ///
     /// # Errors
     /// The error that etcd returns in this case.
-    pub fn apply(&mut self, caller: Caller<'_>, operation: AuthOperation) -> Changed {
+    pub fn apply(&mut self, caller: Caller<'_>, operation: AuthOperation) -> ChangeResult {
         self.admit(caller, &operation)?;
         match operation {
             AuthOperation::Enable => self.enable(),
@@ -92,12 +92,12 @@ impl Auth {
         }
     }
 
-    fn changed(&mut self, response: AuthOutcome) -> Changed {
+    fn changed(&mut self, response: AuthOutcome) -> ChangeResult {
         self.revision += 1;
         Ok(response)
     }
 
-    fn enable(&mut self) -> Changed {
+    fn enable(&mut self) -> ChangeResult {
         if !self.enabled {
             let root = self.user(ROOT).ok_or(AuthError::RootUserNotExist)?;
             if !root.has_role(ROOT) {
@@ -116,7 +116,7 @@ impl Auth {
         AuthOutcome::Disabled
     }
 
-    fn add_user(&mut self, name: &str, no_password: bool, hash: &Secret) -> Changed {
+    fn add_user(&mut self, name: &str, no_password: bool, hash: &Secret) -> ChangeResult {
         if name.is_empty() {
             return Err(AuthError::UserEmpty);
         }
@@ -128,7 +128,7 @@ impl Auth {
         self.changed(AuthOutcome::Done)
     }
 
-    fn delete_user(&mut self, name: &str) -> Changed {
+    fn delete_user(&mut self, name: &str) -> ChangeResult {
         if self.enabled && name == ROOT {
             return Err(AuthError::InvalidAuthMgmt);
         }
@@ -137,7 +137,7 @@ impl Auth {
         self.changed(AuthOutcome::TokensVoid(name))
     }
 
-    fn change_password(&mut self, name: &str, hash: &Secret) -> Changed {
+    fn change_password(&mut self, name: &str, hash: &Secret) -> ChangeResult {
         let mut user = self.user(name).ok_or(AuthError::UserNotFound)?.clone();
         user.password = if user.no_password { PasswordHash::default() } else { decode_hash(hash)? };
         let name = Arc::clone(&user.name);
@@ -145,7 +145,7 @@ impl Auth {
         self.changed(AuthOutcome::TokensVoid(name))
     }
 
-    fn grant_role(&mut self, user: &str, role: &str) -> Changed {
+    fn grant_role(&mut self, user: &str, role: &str) -> ChangeResult {
         let mut user = self.user(user).ok_or(AuthError::UserNotFound)?.clone();
         // The role root need not exist.
         let name = match self.role(role) {
@@ -159,7 +159,7 @@ impl Auth {
         self.changed(AuthOutcome::Done)
     }
 
-    fn revoke_role(&mut self, user: &str, role: &str) -> Changed {
+    fn revoke_role(&mut self, user: &str, role: &str) -> ChangeResult {
         if self.enabled && user == ROOT && role == ROOT {
             return Err(AuthError::InvalidAuthMgmt);
         }
@@ -172,7 +172,7 @@ impl Auth {
         self.changed(AuthOutcome::Done)
     }
 
-    fn add_role(&mut self, name: &str) -> Changed {
+    fn add_role(&mut self, name: &str) -> ChangeResult {
         if name.is_empty() {
             return Err(AuthError::RoleEmpty);
         }
@@ -183,7 +183,7 @@ impl Auth {
         self.changed(AuthOutcome::Done)
     }
 
-    fn get_role(&self, name: &str) -> Changed {
+    fn get_role(&self, name: &str) -> ChangeResult {
         let role = self.role(name).ok_or(AuthError::RoleNotFound)?;
         Ok(AuthOutcome::Permissions(match name {
             ROOT => vec![Permission {
@@ -195,7 +195,7 @@ impl Auth {
         }))
     }
 
-    fn delete_role(&mut self, name: &str) -> Changed {
+    fn delete_role(&mut self, name: &str) -> ChangeResult {
         if self.enabled && name == ROOT {
             return Err(AuthError::InvalidAuthMgmt);
         }
@@ -208,7 +208,7 @@ impl Auth {
         self.changed(AuthOutcome::Done)
     }
 
-    fn grant_permission(&mut self, role: &str, permission: Permission) -> Changed {
+    fn grant_permission(&mut self, role: &str, permission: Permission) -> ChangeResult {
         let is_empty = match RangeEnd::of(&permission.range_end) {
             RangeEnd::OneKey | RangeEnd::Never => false,
             RangeEnd::Before(end) => end <= &permission.key[..],
@@ -233,7 +233,7 @@ impl Auth {
         self.change_role(role)
     }
 
-    fn revoke_permission(&mut self, role: &str, key: &[u8], range_end: &[u8]) -> Changed {
+    fn revoke_permission(&mut self, role: &str, key: &[u8], range_end: &[u8]) -> ChangeResult {
         let mut role = self.role(role).ok_or(AuthError::RoleNotFound)?.clone();
         let before = role.permissions.len();
         role.permissions.retain(|other| other.key != key || other.range_end != range_end);
@@ -243,7 +243,7 @@ impl Auth {
         self.change_role(role)
     }
 
-    fn change_role(&mut self, role: Role) -> Changed {
+    fn change_role(&mut self, role: Role) -> ChangeResult {
         let name = Arc::clone(&role.name);
         self.put_role(role);
         for user in self.holders(&name) {

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::Role;
 use crate::api::requests::{Permission, RangeEnd};
-use crate::lease::Attached;
-use etchd_stdx::cow::Map;
+use crate::lease::AttachedKey;
+use etchd_stdx::cow::CowMap;
 
 /// The kind of access to keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,20 +18,20 @@ pub enum AccessKind {
 
 /// The end of an interval: before a key, or never.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
+enum GrantEnd {
     Before(Bytes),
     Never,
 }
 
 /// Half-open intervals in ascending order, neither overlapping nor adjacent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Intervals(Vec<(Bytes, End)>);
+struct GrantIntervals(Vec<(Bytes, GrantEnd)>);
 
 /// The intervals that may be read, and those that may be written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Grants {
-    read: Intervals,
-    write: Intervals,
+    read: GrantIntervals,
+    write: GrantIntervals,
 }
 
 impl Grants {
@@ -47,7 +47,7 @@ impl Grants {
                 write.push(interval);
             }
         }
-        Grants { read: Intervals::merge(read), write: Intervals::merge(write) }
+        Grants { read: GrantIntervals::merge(read), write: GrantIntervals::merge(write) }
     }
 
     /// True if all keys that a request names may be read or written.
@@ -63,7 +63,7 @@ impl Grants {
 impl Grants {
     /// True if each of these keys may be read or written. The work grows with the number of intervals, not of
     /// keys.
-    pub(crate) fn allow_all(&self, access: AccessKind, keys: &Map<Bytes, Attached>) -> bool {
+    pub(crate) fn allow_all(&self, access: AccessKind, keys: &CowMap<Bytes, AttachedKey>) -> bool {
         let intervals = match access {
             AccessKind::Read => &self.read,
             AccessKind::Write => &self.write,
@@ -72,8 +72,8 @@ impl Grants {
         while let Some((key, _)) = next {
             match intervals.end_around(key) {
                 None => return false,
-                Some(End::Never) => return true,
-                Some(End::Before(end)) => next = keys.iter_from(|key| key < end).next(),
+                Some(GrantEnd::Never) => return true,
+                Some(GrantEnd::Before(end)) => next = keys.iter_from(|key| key < end).next(),
             }
         }
         true
@@ -81,27 +81,27 @@ impl Grants {
 }
 
 /// The keys of a permission; `None` if it has none. Members of old releases accepted such permissions.
-fn interval(permission: &Permission) -> Option<(Bytes, End)> {
+fn interval(permission: &Permission) -> Option<(Bytes, GrantEnd)> {
     let key = permission.key.clone();
     if key.is_empty() {
         return None;
     }
     let end = match RangeEnd::of(&permission.range_end) {
-        RangeEnd::OneKey => End::Before([&key[..], &[0]].concat().into()),
-        RangeEnd::Never => End::Never,
+        RangeEnd::OneKey => GrantEnd::Before([&key[..], &[0]].concat().into()),
+        RangeEnd::Never => GrantEnd::Never,
         RangeEnd::Before(end) if end <= &key[..] => return None,
-        RangeEnd::Before(_) => End::Before(permission.range_end.clone()),
+        RangeEnd::Before(_) => GrantEnd::Before(permission.range_end.clone()),
     };
     Some((key, end))
 }
 
-impl Intervals {
-    fn merge(mut all: Vec<(Bytes, End)>) -> Intervals {
+impl GrantIntervals {
+    fn merge(mut all: Vec<(Bytes, GrantEnd)>) -> GrantIntervals {
         all.sort_unstable();
-        let mut merged: Vec<(Bytes, End)> = Vec::with_capacity(all.len());
+        let mut merged: Vec<(Bytes, GrantEnd)> = Vec::with_capacity(all.len());
         for (begin, end) in all {
             match merged.last_mut() {
-                Some((_, last)) if *last >= End::Before(begin.clone()) => {
+                Some((_, last)) if *last >= GrantEnd::Before(begin.clone()) => {
                     if end > *last {
                         *last = end;
                     }
@@ -110,7 +110,7 @@ impl Intervals {
             }
         }
         merged.shrink_to_fit();
-        Intervals(merged)
+        GrantIntervals(merged)
     }
 
     /// True if all keys of the interval are covered. For an interval without keys (`range_end` is not after
@@ -119,19 +119,19 @@ impl Intervals {
     fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
         match (self.end_around(key), RangeEnd::of(range_end)) {
             (None, _) => false,
-            (Some(End::Never), _) | (Some(End::Before(_)), RangeEnd::OneKey) => true,
-            (Some(End::Before(_)), RangeEnd::Never) => false,
-            (Some(End::Before(end)), RangeEnd::Before(wanted)) => wanted <= &end[..],
+            (Some(GrantEnd::Never), _) | (Some(GrantEnd::Before(_)), RangeEnd::OneKey) => true,
+            (Some(GrantEnd::Before(_)), RangeEnd::Never) => false,
+            (Some(GrantEnd::Before(end)), RangeEnd::Before(wanted)) => wanted <= &end[..],
         }
     }
 
     /// The end of the interval that contains `key`.
     #[inline]
-    fn end_around(&self, key: &[u8]) -> Option<&End> {
+    fn end_around(&self, key: &[u8]) -> Option<&GrantEnd> {
         let after = self.0.partition_point(|(begin, _)| &begin[..] <= key);
         let (_, end) = &self.0[after.checked_sub(1)?];
         match end {
-            End::Before(end) if &end[..] <= key => None,
+            GrantEnd::Before(end) if &end[..] <= key => None,
             end => Some(end),
         }
     }

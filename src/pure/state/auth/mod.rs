@@ -19,13 +19,13 @@ use std::sync::{Arc, OnceLock};
 pub use change::encode_hash;
 pub use error::AuthError;
 pub use grants::AccessKind;
-pub use stored::Named;
+pub use stored::NamedMessage;
 
 pub use crate::api::requests::PasswordHash;
 
-use crate::api::log_payload::Header;
+use crate::api::log_payload::EntryHeader;
 use crate::api::requests::Permission;
-use etchd_stdx::cow::Map;
+use etchd_stdx::cow::CowMap;
 use grants::Grants;
 
 /// The name of the user that can't be deleted while authentication is on, and of the role that may do
@@ -41,8 +41,8 @@ pub struct Caller<'a> {
     pub revision: u64,
 }
 
-impl<'a> From<&Header<'a>> for Caller<'a> {
-    fn from(header: &Header<'a>) -> Caller<'a> {
+impl<'a> From<&EntryHeader<'a>> for Caller<'a> {
+    fn from(header: &EntryHeader<'a>) -> Caller<'a> {
         Caller { name: header.username, revision: header.auth_revision }
     }
 }
@@ -71,7 +71,7 @@ pub struct Role {
 
 /// A user, and the permissions that follow from the roles.
 #[derive(Clone, Debug)]
-struct Account {
+struct UserAccount {
     user: User,
     roles: Vec<Arc<Role>>,
     /// The merged permissions of all roles. They are computed lazily, because a change to a role affects all of
@@ -79,7 +79,7 @@ struct Account {
     grants: OnceLock<Grants>,
 }
 
-impl Account {
+impl UserAccount {
     #[inline]
     fn allows(&self, access: AccessKind, key: &[u8], range_end: &[u8]) -> bool {
         self.user.has_role(ROOT) || self.grants().allow(access, key, range_end)
@@ -94,7 +94,7 @@ impl Account {
 /// A snapshot of a user's permissions. Two are equal only if neither the user nor any of its roles changed in
 /// between.
 #[derive(Clone, Debug)]
-pub struct Permissions(Arc<Account>);
+pub struct Permissions(Arc<UserAccount>);
 
 impl PartialEq for Permissions {
     fn eq(&self, other: &Permissions) -> bool {
@@ -104,34 +104,34 @@ impl PartialEq for Permissions {
 
 /// A snapshot of the auth state. A clone costs O(1).
 #[derive(Clone, Debug)]
-pub struct Auth {
+pub struct AuthState {
     enabled: bool,
     revision: u64,
-    users: Map<Arc<str>, Arc<Account>>,
-    roles: Map<Arc<str>, Arc<Role>>,
+    users: CowMap<Arc<str>, Arc<UserAccount>>,
+    roles: CowMap<Arc<str>, Arc<Role>>,
     /// Injected bug M20: operations in nested transactions need no permission.
     #[cfg(any(test, feature = "testing"))]
     pub skips_nested: bool,
 }
 
-impl Default for Auth {
+impl Default for AuthState {
     /// The state of a new cluster: authentication is off, there are no users, and the revision is 1.
-    fn default() -> Auth {
-        Auth {
+    fn default() -> AuthState {
+        AuthState {
             enabled: false,
             revision: 1,
-            users: Map::default(),
-            roles: Map::default(),
+            users: CowMap::default(),
+            roles: CowMap::default(),
             #[cfg(any(test, feature = "testing"))]
             skips_nested: false,
         }
     }
 }
 
-impl Auth {
+impl AuthState {
     /// Restores a state from its users and roles, in any order.
-    pub fn restore(enabled: bool, revision: u64, users: Vec<User>, roles: Vec<Role>) -> Auth {
-        let mut auth = Auth { enabled, revision: revision.max(1), ..Auth::default() };
+    pub fn restore(enabled: bool, revision: u64, users: Vec<User>, roles: Vec<Role>) -> AuthState {
+        let mut auth = AuthState { enabled, revision: revision.max(1), ..AuthState::default() };
         roles.into_iter().for_each(|role| auth.put_role(role));
         for user in users {
             auth.put_user(user);
@@ -184,12 +184,12 @@ impl Auth {
 
     /// True if a user may read an interval now, regardless of whether the user's tokens are still valid.
     pub fn may_read(&self, name: &str, key: &[u8], range_end: &[u8]) -> bool {
-        let allows = |account: &Account| account.allows(AccessKind::Read, key, range_end);
+        let allows = |account: &UserAccount| account.allows(AccessKind::Read, key, range_end);
         !self.enabled || self.account(name).is_some_and(allows)
     }
 
     #[inline]
-    fn account(&self, name: &str) -> Option<&Account> {
+    fn account(&self, name: &str) -> Option<&UserAccount> {
         self.users.find(|key| (**key).cmp(name)).map(|(_, account)| &**account)
     }
 
@@ -201,7 +201,7 @@ impl Auth {
     /// Adds or replaces a user, and derives the permissions from the roles.
     fn put_user(&mut self, user: User) {
         let roles = user.roles.iter().filter_map(|name| self.roles.get(name)).cloned().collect();
-        let account = Account { user, roles, grants: OnceLock::new() };
+        let account = UserAccount { user, roles, grants: OnceLock::new() };
         self.users.insert(Arc::clone(&account.user.name), Arc::new(account));
     }
 }

@@ -18,16 +18,16 @@ const EXCHANGES_MAX: u32 = 12;
 pub(super) fn sort<T>(items: &mut [T], is_less: impl Fn(&T, &T) -> bool) {
     let length = items.len();
     if length > 1 {
-        Sorter { items, is_less }.sort(0, length, usize::BITS - length.leading_zeros());
+        PdqSorter { items, is_less }.sort(0, length, usize::BITS - length.leading_zeros());
     }
 }
 
-struct Sorter<'a, T, F> {
+struct PdqSorter<'a, T, F> {
     items: &'a mut [T],
     is_less: F,
 }
 
-impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
+impl<T, F: Fn(&T, &T) -> bool> PdqSorter<'_, T, F> {
     fn less(&self, one: usize, other: usize) -> bool {
         (self.is_less)(&self.items[one], &self.items[other])
     }

@@ -3,22 +3,22 @@
 //!
 //! While authentication is off, they allow everything. The errors are etcd's, in etcd's order.
 
-use super::{AccessKind, Account, Auth, AuthError, Caller, ROOT};
+use super::{AccessKind, UserAccount, AuthState, AuthError, Caller, ROOT};
 use crate::api::requests::{DeleteRangeRequest, PutView, RequestOp, TxnRequest};
 use crate::lease::LeaseTable;
 use etchd_stdx::types::LeaseId;
 
-type Allowed = Result<(), AuthError>;
+type AccessResult = Result<(), AuthError>;
 
 /// True for a user who has the role root.
-fn is_root(auth: &Auth, name: &str) -> bool {
+fn is_root(auth: &AuthState, name: &str) -> bool {
     auth.user(name).is_some_and(|user| user.has_role(ROOT))
 }
 
 /// The account of a caller who accesses keys. A missing user, an old token and an unknown user are rejected,
 /// whatever the keys are.
 #[inline]
-fn account<'a>(auth: &'a Auth, caller: Caller<'_>) -> Result<&'a Account, AuthError> {
+fn account<'a>(auth: &'a AuthState, caller: Caller<'_>) -> Result<&'a UserAccount, AuthError> {
     if caller.revision == 0 {
         return Err(AuthError::UserEmpty);
     }
@@ -29,7 +29,7 @@ fn account<'a>(auth: &'a Auth, caller: Caller<'_>) -> Result<&'a Account, AuthEr
 }
 
 #[inline]
-fn check_keys(auth: &Auth, caller: Caller<'_>, access: AccessKind, key: &[u8], range_end: &[u8]) -> Allowed {
+fn check_keys(auth: &AuthState, caller: Caller<'_>, access: AccessKind, key: &[u8], range_end: &[u8]) -> AccessResult {
     if !auth.is_enabled() {
         return Ok(());
     }
@@ -44,7 +44,7 @@ fn check_keys(auth: &Auth, caller: Caller<'_>, access: AccessKind, key: &[u8], r
 /// # Errors
 /// UserEmpty, AuthOldRevision, PermissionDenied.
 #[inline]
-pub fn check_range(auth: &Auth, caller: Caller<'_>, key: &[u8], range_end: &[u8]) -> Allowed {
+pub fn check_range(auth: &AuthState, caller: Caller<'_>, key: &[u8], range_end: &[u8]) -> AccessResult {
     check_keys(auth, caller, AccessKind::Read, key, range_end)
 }
 
@@ -53,7 +53,7 @@ pub fn check_range(auth: &Auth, caller: Caller<'_>, key: &[u8], range_end: &[u8]
 ///
 /// # Errors
 /// AuthOldRevision.
-pub fn check_current(auth: &Auth, caller: Caller<'_>) -> Allowed {
+pub fn check_current(auth: &AuthState, caller: Caller<'_>) -> AccessResult {
     match !auth.is_enabled() || caller.revision == 0 || caller.revision == auth.revision() {
         true => Ok(()),
         false => Err(AuthError::AuthOldRevision),
@@ -66,7 +66,7 @@ pub fn check_current(auth: &Auth, caller: Caller<'_>) -> Allowed {
 /// # Errors
 /// UserEmpty, AuthOldRevision, PermissionDenied.
 #[inline]
-pub fn check_put(auth: &Auth, leases: &LeaseTable, caller: Caller<'_>, put: &PutView<'_>) -> Allowed {
+pub fn check_put(auth: &AuthState, leases: &LeaseTable, caller: Caller<'_>, put: &PutView<'_>) -> AccessResult {
     if !auth.is_enabled() {
         return Ok(());
     }
@@ -81,7 +81,7 @@ pub fn check_put(auth: &Auth, leases: &LeaseTable, caller: Caller<'_>, put: &Put
 ///
 /// # Errors
 /// UserEmpty, AuthOldRevision, PermissionDenied.
-pub fn check_delete_range(auth: &Auth, caller: Caller<'_>, delete: &DeleteRangeRequest) -> Allowed {
+pub fn check_delete_range(auth: &AuthState, caller: Caller<'_>, delete: &DeleteRangeRequest) -> AccessResult {
     check_keys(auth, caller, AccessKind::Write, &delete.key, &delete.range_end)?;
     match delete.prev_kv {
         true => check_keys(auth, caller, AccessKind::Read, &delete.key, &delete.range_end),
@@ -95,7 +95,7 @@ pub fn check_delete_range(auth: &Auth, caller: Caller<'_>, delete: &DeleteRangeR
 ///
 /// # Errors
 /// UserEmpty, AuthOldRevision, PermissionDenied.
-pub fn check_txn(auth: &Auth, leases: &LeaseTable, caller: Caller<'_>, txn: &TxnRequest) -> Allowed {
+pub fn check_txn(auth: &AuthState, leases: &LeaseTable, caller: Caller<'_>, txn: &TxnRequest) -> AccessResult {
     if !auth.is_enabled() {
         return Ok(());
     }
@@ -123,7 +123,7 @@ pub fn check_txn(auth: &Auth, leases: &LeaseTable, caller: Caller<'_>, txn: &Txn
 ///
 /// # Errors
 /// UserEmpty, AuthOldRevision, PermissionDenied.
-pub fn check_watch(auth: &Auth, caller: Caller<'_>, key: &[u8], range_end: &[u8]) -> Allowed {
+pub fn check_watch(auth: &AuthState, caller: Caller<'_>, key: &[u8], range_end: &[u8]) -> AccessResult {
     let key = if key.is_empty() { &[0] } else { key };
     check_range(auth, caller, key, range_end)
 }
@@ -134,12 +134,12 @@ pub fn check_watch(auth: &Auth, caller: Caller<'_>, key: &[u8], range_end: &[u8]
 /// # Errors
 /// UserEmpty, AuthOldRevision, PermissionDenied.
 pub fn check_lease_keys(
-    auth: &Auth,
+    auth: &AuthState,
     leases: &LeaseTable,
     caller: Caller<'_>,
     lease: LeaseId,
     access: AccessKind,
-) -> Allowed {
+) -> AccessResult {
     if !auth.is_enabled() || is_root(auth, caller.name) {
         return Ok(());
     }
@@ -154,7 +154,7 @@ pub fn check_lease_keys(
 ///
 /// # Errors
 /// UserEmpty, UserNotFound, PermissionDenied.
-pub fn check_admin(auth: &Auth, caller: Caller<'_>) -> Allowed {
+pub fn check_admin(auth: &AuthState, caller: Caller<'_>) -> AccessResult {
     if !auth.is_enabled() {
         return Ok(());
     }
@@ -173,8 +173,8 @@ pub fn check_admin(auth: &Auth, caller: Caller<'_>) -> Allowed {
 ///
 /// # Errors
 /// As for [`check_admin`].
-pub fn check_monitor(auth: &Auth, caller: Caller<'_>, monitoring_role: Option<&str>) -> Allowed {
-    let may_monitor = |account: &Account| {
+pub fn check_monitor(auth: &AuthState, caller: Caller<'_>, monitoring_role: Option<&str>) -> AccessResult {
+    let may_monitor = |account: &UserAccount| {
         monitoring_role.is_some_and(|role| account.user.has_role(role))
             || account.allows(AccessKind::Read, &[0], &[0])
     };
@@ -187,7 +187,7 @@ pub fn check_monitor(auth: &Auth, caller: Caller<'_>, monitoring_role: Option<&s
 ///
 /// # Errors
 /// As for [`check_admin`].
-pub fn check_user_get(auth: &Auth, caller: Caller<'_>, user: &str) -> Allowed {
+pub fn check_user_get(auth: &AuthState, caller: Caller<'_>, user: &str) -> AccessResult {
     check_admin(auth, caller).or_else(|error| if user == caller.name { Ok(()) } else { Err(error) })
 }
 
@@ -195,7 +195,7 @@ pub fn check_user_get(auth: &Auth, caller: Caller<'_>, user: &str) -> Allowed {
 ///
 /// # Errors
 /// As for [`check_admin`].
-pub fn check_role_get(auth: &Auth, caller: Caller<'_>, role: &str) -> Allowed {
+pub fn check_role_get(auth: &AuthState, caller: Caller<'_>, role: &str) -> AccessResult {
     let has_it = || auth.user(caller.name).is_some_and(|user| user.has_role(role));
     check_admin(auth, caller).or_else(|error| if has_it() { Ok(()) } else { Err(error) })
 }
@@ -205,6 +205,6 @@ pub fn check_role_get(auth: &Auth, caller: Caller<'_>, role: &str) -> Allowed {
 ///
 /// # Errors
 /// UserEmpty.
-pub fn check_user(auth: &Auth, caller: Caller<'_>) -> Allowed {
+pub fn check_user(auth: &AuthState, caller: Caller<'_>) -> AccessResult {
     if auth.is_enabled() && caller == Caller::default() { Err(AuthError::UserEmpty) } else { Ok(()) }
 }

@@ -6,11 +6,11 @@ use crate::api::codec::{decode, encode};
 use crate::api::requests::{StoredRole, StoredUser, UserAddOptions};
 
 /// A name, and the message that is stored for it.
-pub type Named = (Vec<u8>, Vec<u8>);
+pub type NamedMessage = (Vec<u8>, Vec<u8>);
 
 impl User {
     /// The name of the user, and its message authpb.User.
-    pub fn encode(&self) -> Named {
+    pub fn encode(&self) -> NamedMessage {
         let message = StoredUser {
             name: self.name.as_bytes().to_vec().into(),
             password: self.password.clone(),
@@ -36,7 +36,7 @@ impl User {
 
 impl Role {
     /// The name of the role, and its message authpb.Role.
-    pub fn encode(&self) -> Named {
+    pub fn encode(&self) -> NamedMessage {
         let name = self.name.as_bytes().to_vec();
         let message = StoredRole { name: name.clone().into(), key_permission: self.permissions.clone() };
         (name, encode(&message))

@@ -18,7 +18,7 @@ fn permission(perm_type: i32, key: &[u8], range_end: &[u8]) -> Permission {
 }
 
 /// A state with authentication on, in which the user u has one role for each of these lists of permissions.
-fn auth(roles: Vec<Vec<Permission>>) -> Auth {
+fn auth(roles: Vec<Vec<Permission>>) -> AuthState {
     let role = |(number, permissions): (usize, Vec<Permission>)| Role {
         name: format!("r{number}").into(),
         permissions,
@@ -31,7 +31,7 @@ fn auth(roles: Vec<Vec<Permission>>) -> Auth {
         no_password: false,
     };
     let names = roles.iter().map(|role| Arc::clone(&role.name)).collect();
-    Auth::restore(true, 1, vec![user("u", names), user("root", vec!["root".into()])], roles)
+    AuthState::restore(true, 1, vec![user("u", names), user("root", vec!["root".into()])], roles)
 }
 
 /// The brute-force model: all permissions, and all keys that could distinguish two intervals.
@@ -211,7 +211,7 @@ fn rules_are_those_of_brute_force() {
 }
 
 /// The user may read a, write b, and do both with c.
-fn limited() -> Auth {
+fn limited() -> AuthState {
     auth(vec![vec![
         permission(Permission::READ, b"a", b""),
         permission(Permission::WRITE, b"b", b""),
@@ -365,7 +365,7 @@ fn a_password_is_neither_logged_nor_shown() {
         }),
         AuthOperation::Authenticate(InternalAuthenticateRequest { password: secret(), ..Default::default() }),
     ] {
-        let (username, operation) = ("root".to_owned(), Operation::Auth(operation));
+        let (username, operation) = ("root".to_owned(), LogOperation::Auth(operation));
         let request = InternalRequest { id: 7, username, auth_revision: 1, operation };
         assert!(!format!("{request:?}").contains("canary"));
         let payload = log_payload::encode(&request);

@@ -7,14 +7,14 @@ use flatbuffers::{FlatBufferBuilder, VerifierOptions, WIPOffset};
 
 use super::generated::etchd::disk;
 use crate::api::responses::AlarmMember;
-use crate::auth::{Auth, Named, Role, User};
+use crate::auth::{AuthState, NamedMessage, Role, User};
 use crate::lease::LeaseTable;
 use etchd_consensus::cluster::{Member, RemovedMembers};
-use etchd_consensus::wal::{Identity, Lsn, RecoveryStart};
+use etchd_consensus::wal::{WalIdentity, Lsn, RecoveryStart};
 use etchd_stdx::flipped;
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::FileName;
-use etchd_store::mvcc::Marks;
+use etchd_store::mvcc::StoreMetadata;
 use etchd_store::revfile::DeadRecords;
 
 /// The format version that every release reads.
@@ -42,11 +42,11 @@ const HEADER_BYTES: usize = 16;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Manifest {
     /// The cluster and the member to which the data belongs.
-    pub identity: Identity,
+    pub identity: WalIdentity,
     /// The term and the index of the last entry whose effect is in the state.
     pub applied: (Term, LogIndex),
     /// The state of the key space besides its records.
-    pub marks: Marks,
+    pub marks: StoreMetadata,
     /// The segments of records, in the order of their revisions.
     pub segments: Vec<SegmentEntry>,
     /// The position from which the WAL is needed.
@@ -66,7 +66,7 @@ pub struct SegmentEntry {
 
 /// The replicated state without the keys.
 #[derive(Clone, Debug, Default)]
-pub struct Replicated {
+pub struct ReplicatedState {
     /// The leases. They are stored without their keys, which are derived from the records.
     pub leases: LeaseTable,
     /// The members, in the order of their ids.
@@ -78,7 +78,7 @@ pub struct Replicated {
     /// The active alarms.
     pub alarms: Vec<AlarmMember>,
     /// The users, the roles, and whether authentication is on.
-    pub auth: Auth,
+    pub auth: AuthState,
     /// The retained data about removed members.
     pub removed_members: Arc<RemovedMembers>,
 }
@@ -151,9 +151,9 @@ impl Manifest {
         let log = root.log().ok_or(corrupt)?;
         let segments = root.segments().ok_or(corrupt)?;
         Ok(Manifest {
-            identity: Identity { cluster_id: root.cluster_id(), member_id: root.member_id() },
+            identity: WalIdentity { cluster_id: root.cluster_id(), member_id: root.member_id() },
             applied: pair(root.applied().ok_or(corrupt)?),
-            marks: Marks {
+            marks: StoreMetadata {
                 revision: root.revision(),
                 compact_revision: root.compact_revision(),
                 cleaned_revision: root.cleaned_revision(),
@@ -180,7 +180,7 @@ impl Manifest {
     }
 }
 
-impl Replicated {
+impl ReplicatedState {
     /// Encodes the state as a file.
     pub fn encode(&self) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::with_capacity(1 << 12);
@@ -206,7 +206,7 @@ impl Replicated {
         let downgrade_target = self.downgrade_target.as_ref().map(|version| builder.create_string(version));
         let alarms = self.alarms.iter().map(|alarm| disk::Alarm::new(alarm.member_id, alarm.alarm));
         let alarms = Some(builder.create_vector(&alarms.collect::<Vec<_>>()));
-        let mut named = |all: Vec<Named>| {
+        let mut named = |all: Vec<NamedMessage>| {
             let all: Vec<WIPOffset<disk::Named<'_>>> = all
                 .iter()
                 .map(|(name, message)| {
@@ -243,7 +243,7 @@ impl Replicated {
     ///
     /// # Errors
     /// See [`FormatError`].
-    pub fn decode(file: &[u8]) -> Result<Replicated, FormatError> {
+    pub fn decode(file: &[u8]) -> Result<ReplicatedState, FormatError> {
         let (root, _) = root::<disk::State<'_>>(STATE_MAGIC, AUTH_VERSION, file)?;
         let mut leases = LeaseTable::default();
         for lease in root.leases().into_iter().flatten() {
@@ -264,9 +264,9 @@ impl Replicated {
         });
         let users = named(root.users(), User::decode)?;
         let roles = named(root.roles(), Role::decode)?;
-        let auth = Auth::restore(root.auth_enabled(), root.auth_revision(), users, roles);
+        let auth = AuthState::restore(root.auth_enabled(), root.auth_revision(), users, roles);
         let removed_members = RemovedMembers { ids: root.removed_members().into_iter().flatten().collect() };
-        Ok(Replicated {
+        Ok(ReplicatedState {
             leases,
             members: Arc::new(members.collect()),
             cluster_version: root.cluster_version().map(Arc::from),

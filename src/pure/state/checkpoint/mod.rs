@@ -27,7 +27,7 @@ mod salvage;
 mod tests;
 mod writer;
 
-pub use format::{FormatError, Manifest, Replicated, SegmentEntry, repair};
-pub use restore::{CorruptFile, CorruptionKind, Restore, Restored, Scan, check_file, check_segment};
+pub use format::{FormatError, Manifest, ReplicatedState, SegmentEntry, repair};
+pub use restore::{CorruptFile, CorruptionKind, CheckpointReader, RestoredState, SegmentRead, check_file, check_segment};
 pub use salvage::{LEASE_TTL_UNKNOWN, in_order, rebuild};
-pub use writer::{Checkpointer, Done, Snapshot};
+pub use writer::{Checkpointer, CheckpointJobResult, StateSnapshot};

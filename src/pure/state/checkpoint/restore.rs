@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use super::format::{FormatError, Manifest, Replicated, SegmentEntry};
+use super::format::{FormatError, Manifest, ReplicatedState, SegmentEntry};
 use super::writer::Checkpointer;
-use etchd_consensus::wal::{Identity, RecoveryStart};
+use etchd_consensus::wal::{WalIdentity, RecoveryStart};
 use etchd_stdx::append::{AppendBuf, PageSource};
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
-use etchd_store::mvcc::{CheckedImage, Loader, ScannedSegment, SegmentCorruption, SegmentScan, Store};
+use etchd_store::mvcc::{CheckedImage, StoreLoader, ScannedSegment, SegmentCorruption, SegmentScan, Store};
 use etchd_store::revfile::HeaderError;
 
 /// Why a checkpoint can't be used. The member must not start without it, because the WAL before it no longer
@@ -76,30 +76,30 @@ impl fmt::Display for CorruptionKind {
 }
 
 /// The state with which a member starts.
-pub struct Restored {
+pub struct RestoredState {
     /// The key space.
     pub store: Store,
     /// The replicated state without the keys.
-    pub replicated: Replicated,
+    pub replicated: ReplicatedState,
     /// The term and the index of the last entry whose effect is in the state; (0, 0) for a new member.
     pub applied: (Term, LogIndex),
     /// The position from which the WAL must be replayed.
     pub log: RecoveryStart,
     /// The cluster and the member to which the data belongs; `None` for the empty checkpoint.
-    pub identity: Option<Identity>,
+    pub identity: Option<WalIdentity>,
     /// Writes the next checkpoint.
     pub checkpointer: Checkpointer,
 }
 
-impl Restored {
+impl RestoredState {
     /// The empty checkpoint, which stands for a directory without one.
-    pub fn empty(hash_seed: u64, pages: PageSource, names: &[FileName]) -> Restored {
+    pub fn empty(hash_seed: u64, pages: PageSource, names: &[FileName]) -> RestoredState {
         let (records, checkpoints) = last_numbers(names);
         let mut store = Store::in_pages(hash_seed, pages);
         store.skip_files(records);
-        Restored {
+        RestoredState {
             store,
-            replicated: Replicated::default(),
+            replicated: ReplicatedState::default(),
             applied: Default::default(),
             log: RecoveryStart::WHOLE,
             identity: None,
@@ -127,13 +127,13 @@ fn check_size(expected: u64, image: &AppendBuf) -> Result<(), CorruptionKind> {
 }
 
 /// A segment of a checkpoint that is being read.
-pub struct Scan<'a> {
+pub struct SegmentRead<'a> {
     /// The expected size of the file.
     bytes: u64,
     records: SegmentScan<'a>,
 }
 
-impl Scan<'_> {
+impl SegmentRead<'_> {
     /// Scans the part of the file that has been read so far. See [`SegmentScan::advance`].
     pub fn advance(&mut self, front: &[u8]) {
         self.records.advance(front);
@@ -160,7 +160,7 @@ pub fn check_file(name: FileName, bytes: Option<u64>, content: Arc<AppendBuf>) -
             let bytes = bytes.unwrap_or(content.len() as u64);
             check_segment(name, bytes, content).map(drop)
         }
-        FileName::State(_) => Replicated::decode(content.bytes()).map(drop).map_err(CorruptionKind::Format),
+        FileName::State(_) => ReplicatedState::decode(content.bytes()).map(drop).map_err(CorruptionKind::Format),
         FileName::Manifest(_) | FileName::Unfinished(_) => {
             Manifest::decode(content.bytes()).map(drop).map_err(CorruptionKind::Format)
         }
@@ -189,18 +189,18 @@ fn last_numbers(names: &[FileName]) -> (u64, u64) {
 /// }
 /// restore.finish(&names, workers)
 /// ```
-pub struct Restore {
+pub struct CheckpointReader {
     number: u64,
     manifest: Manifest,
-    replicated: Replicated,
-    loader: Loader,
+    replicated: ReplicatedState,
+    loader: StoreLoader,
     /// The number of segments that were added.
     added: usize,
     /// How many bytes of segments to read at a time, if they are mapped and not loaded.
     step_bytes: Option<u64>,
 }
 
-impl Restore {
+impl CheckpointReader {
     /// The newest manifest among the files of a directory, which is the valid one.
     pub fn newest(names: &[FileName]) -> Option<FileName> {
         names.iter().copied().filter(|name| matches!(name, FileName::Manifest(_))).max()
@@ -215,15 +215,15 @@ impl Restore {
         bytes: &[u8],
         hash_seed: u64,
         pages: PageSource,
-    ) -> Result<Restore, CorruptFile> {
+    ) -> Result<CheckpointReader, CorruptFile> {
         let FileName::Manifest(number) = name else { panic!("{name} is no manifest") };
         let manifest = Manifest::decode(bytes)
             .map_err(|error| CorruptFile { file: name, kind: CorruptionKind::Format(error) })?;
-        let loader = Loader::new(hash_seed, pages, manifest.marks);
-        Ok(Restore {
+        let loader = StoreLoader::new(hash_seed, pages, manifest.marks);
+        Ok(CheckpointReader {
             number,
             manifest,
-            replicated: Replicated::default(),
+            replicated: ReplicatedState::default(),
             loader,
             added: 0,
             step_bytes: None,
@@ -242,7 +242,7 @@ impl Restore {
     pub fn add_state(&mut self, bytes: &[u8]) -> Result<(), CorruptFile> {
         let corruption =
             |error| CorruptFile { file: FileName::State(self.number), kind: CorruptionKind::Format(error) };
-        self.replicated = Replicated::decode(bytes).map_err(corruption)?;
+        self.replicated = ReplicatedState::decode(bytes).map_err(corruption)?;
         Ok(())
     }
 
@@ -279,7 +279,7 @@ impl Restore {
         next.map(|(nth, segment)| (nth, FileName::Records(segment.file), segment.bytes)).collect()
     }
 
-    /// Processes the segments added so far. See [`Loader::gather`].
+    /// Processes the segments added so far. See [`StoreLoader::gather`].
     pub fn gather(&mut self, workers: Workers) {
         self.loader.gather(workers);
     }
@@ -295,12 +295,12 @@ impl Restore {
     }
 
     /// Starts scanning the manifest's `nth` segment.
-    pub fn scan(&self, nth: usize) -> Scan<'_> {
+    pub fn scan(&self, nth: usize) -> SegmentRead<'_> {
         let SegmentEntry { file, bytes, dead } = &self.manifest.segments[nth];
-        Scan { bytes: *bytes, records: self.loader.scan(nth, *file, dead.clone()) }
+        SegmentRead { bytes: *bytes, records: self.loader.scan(nth, *file, dead.clone()) }
     }
 
-    /// Adds the next segment, as [`Scan::finish`] returned it.
+    /// Adds the next segment, as [`SegmentRead::finish`] returned it.
     ///
     /// # Errors
     /// The segment is corrupt.
@@ -316,16 +316,16 @@ impl Restore {
     }
 
     /// Returns the state once everything has been added. `names` are all files in the directory.
-    pub fn finish(self, names: &[FileName], workers: Workers) -> Restored {
+    pub fn finish(self, names: &[FileName], workers: Workers) -> RestoredState {
         assert_eq!(self.added, self.manifest.segments.len(), "all segments were added");
-        let Restore { number, manifest, mut replicated, loader, .. } = self;
+        let CheckpointReader { number, manifest, mut replicated, loader, .. } = self;
         let leases = &mut replicated.leases;
         let mut store = loader.finish(workers, |lease, key| leases.attach(lease, key));
         let (records, checkpoints) = last_numbers(names);
         store.skip_files(records);
         let durable = manifest.files(number);
         let unnamed = names.iter().copied().filter(|name| !durable.contains(name)).collect();
-        Restored {
+        RestoredState {
             store,
             replicated,
             applied: manifest.applied,

@@ -1,26 +1,26 @@
 //! Rebuilds a state from the readable remains of a corrupt checkpoint.
 
-use super::Replicated;
+use super::ReplicatedState;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::limits::request::LEASE_TTL_SECONDS_MAX;
 use etchd_stdx::workers::Workers;
-use etchd_store::mvcc::{CheckedImage, Loader, Marks, Store};
+use etchd_store::mvcc::{CheckedImage, StoreLoader, StoreMetadata, Store};
 use etchd_store::revfile::DeadRecords;
 
 /// The TTL in seconds of a lease that is known only from its keys. It is the maximum, so that no key expires.
 pub const LEASE_TTL_UNKNOWN: i64 = LEASE_TTL_SECONDS_MAX;
 
 /// The readable records of a segment, and the marks of the dead ones among them.
-type Segment = (CheckedImage, DeadRecords);
+type ReadableSegment = (CheckedImage, DeadRecords);
 
 /// Selects a consistent set of segments from a directory without a manifest, and returns it in revision order.
 /// Each input segment is paired with its file number. Where two overlap, the newer file supersedes the older.
-pub fn in_order(mut segments: Vec<(u64, Segment)>) -> Vec<Segment> {
+pub fn in_order(mut segments: Vec<(u64, ReadableSegment)>) -> Vec<ReadableSegment> {
     segments.sort_unstable_by_key(|(file, _)| std::cmp::Reverse(*file));
-    let mut chosen: Vec<Segment> = Vec::new();
+    let mut chosen: Vec<ReadableSegment> = Vec::new();
     for (_, segment) in segments {
         let [first, last] = segment.0.span();
-        let is_apart = |other: &Segment| {
+        let is_apart = |other: &ReadableSegment| {
             let [other_first, other_last] = other.0.span();
             last < other_first || other_last < first
         };
@@ -37,13 +37,13 @@ pub fn in_order(mut segments: Vec<(u64, Segment)>) -> Vec<Segment> {
 /// # Panics
 /// Panics if the segments are not in order, or newer than `marks`.
 pub fn rebuild(
-    marks: Marks,
-    segments: Vec<Segment>,
-    state: Option<Replicated>,
+    marks: StoreMetadata,
+    segments: Vec<ReadableSegment>,
+    state: Option<ReplicatedState>,
     hash_seed: u64,
     pages: PageSource,
-) -> (Store, Replicated) {
-    let mut loader = Loader::new(hash_seed, pages, marks);
+) -> (Store, ReplicatedState) {
+    let mut loader = StoreLoader::new(hash_seed, pages, marks);
     for (image, dead) in segments {
         loader.add_checked(image, dead).expect("the segments are in order");
     }

@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use super::*;
 use crate::api::requests::Permission;
-use crate::auth::{Auth, PasswordHash, Role, User};
+use crate::auth::{AuthState, PasswordHash, Role, User};
 use etchd_consensus::cluster::{Member, RemovedMembers};
-use etchd_consensus::wal::{Identity, RecoveryStart};
-use etchd_stdx::append::{Appender, PageSource};
+use etchd_consensus::wal::{WalIdentity, RecoveryStart};
+use etchd_stdx::append::{BufAppender, PageSource};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::{LogIndex, Revision, Term};
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_stdx::workers::Workers;
 use etchd_store::files::{FileJob, FileName, NoSpace};
 use etchd_store::mvcc::{
     HashWalk, KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, SegmentCorruption, Store,
 };
 
-const IDENTITY: Identity = Identity { cluster_id: 3, member_id: 4 };
+const IDENTITY: WalIdentity = WalIdentity { cluster_id: 3, member_id: 4 };
 
 /// A disk that completes each job at once.
 #[derive(Clone, Default)]
@@ -66,7 +66,7 @@ impl Disk {
         let mut durable = 0;
         while let Some(job) = checkpointer.poll_job(false) {
             self.carry_out(job);
-            durable += u32::from(checkpointer.handle_done(Ok(())) != Done::Step);
+            durable += u32::from(checkpointer.handle_done(Ok(())) != CheckpointJobResult::Step);
         }
         assert_eq!(durable, 1, "one checkpoint was under way");
     }
@@ -76,8 +76,8 @@ impl Disk {
     }
 
     /// Runs all remaining jobs on a disk of `capacity` bytes, and returns the checkpoint's result.
-    fn finish_within(&mut self, checkpointer: &mut Checkpointer, capacity: usize) -> Done {
-        let mut ended = Done::Step;
+    fn finish_within(&mut self, checkpointer: &mut Checkpointer, capacity: usize) -> CheckpointJobResult {
+        let mut ended = CheckpointJobResult::Step;
         while let Some(job) = checkpointer.poll_job(false) {
             let mut after = self.clone();
             after.carry_out(job);
@@ -86,20 +86,20 @@ impl Disk {
                 *self = after;
             }
             let done = checkpointer.handle_done(if has_space { Ok(()) } else { Err(NoSpace) });
-            ended = if done == Done::Step { ended } else { done };
+            ended = if done == CheckpointJobResult::Step { ended } else { done };
         }
         ended
     }
 
-    fn restore(&self) -> Result<Restored, CorruptFile> {
+    fn restore(&self) -> Result<RestoredState, CorruptFile> {
         let names = self.names();
-        let Some(newest) = Restore::newest(&names) else {
-            return Ok(Restored::empty(1, PageSource::HEAP, &names));
+        let Some(newest) = CheckpointReader::newest(&names) else {
+            return Ok(RestoredState::empty(1, PageSource::HEAP, &names));
         };
-        let mut restore = Restore::new(newest, &self.0[&newest], 1, PageSource::HEAP)?;
+        let mut restore = CheckpointReader::new(newest, &self.0[&newest], 1, PageSource::HEAP)?;
         restore.add_state(&self.0[&FileName::State(newest.number())])?;
         for (nth, name, _) in restore.next_segments() {
-            let mut appender = Appender::new(self.0[&name].len(), PageSource::HEAP);
+            let mut appender = BufAppender::new(self.0[&name].len(), PageSource::HEAP);
             appender.append(&[&self.0[&name]]);
             restore.add_segment(restore.scan(nth).finish(Arc::clone(appender.buffer())))?;
         }
@@ -107,9 +107,9 @@ impl Disk {
     }
 }
 
-fn snapshot(store: &mut Store, replicated: Replicated, index: u64) -> Snapshot {
+fn snapshot(store: &mut Store, replicated: ReplicatedState, index: u64) -> StateSnapshot {
     let applied = (Term(2), LogIndex(index));
-    Snapshot { identity: IDENTITY, applied, kv: store.cut(), replicated, log: RecoveryStart::WHOLE }
+    StateSnapshot { identity: IDENTITY, applied, kv: store.cut(), replicated, log: RecoveryStart::WHOLE }
 }
 
 /// Everything that readers can see from the compact revision on.
@@ -122,11 +122,11 @@ fn seen(view: &KvView) -> Vec<String> {
     }
     for revision in [first, first.midpoint(view.revision()), view.revision()] {
         let query = RangeQuery::plain(KeyRange::From(bytes::Bytes::from_static(b"\0")), revision);
-        let Step::Done(found) = RangeWalk::new(query).step(view, &mut Work::new(u32::MAX)) else {
+        let SliceStep::Done(found) = RangeWalk::new(query).step(view, &mut WorkBudget::new(u32::MAX)) else {
             panic!("there is work enough")
         };
         seen.push(format!("{} at {revision}: {:?}", found.count, found.records));
-        let Step::Done(hash) = HashWalk::new(view, revision).step(view, &mut Work::new(u32::MAX)) else {
+        let SliceStep::Done(hash) = HashWalk::new(view, revision).step(view, &mut WorkBudget::new(u32::MAX)) else {
             panic!("there is work enough")
         };
         seen.push(format!("hash {hash}"));
@@ -161,14 +161,14 @@ fn what_is_restored_looks_and_goes_on_the_same() {
             if span > 5 && prng.chance(1, 2) {
                 store.compact(store.revision() - prng.below(5) as Revision);
             }
-            let slice = Work::new(prng.below(150) as u32);
+            let slice = WorkBudget::new(prng.below(150) as u32);
             let up_to = store.compact_revision();
             _ = store.clean(up_to, prng.chance(1, 4), &mut { slice });
             drop(store.take_retired());
             if prng.chance(1, 3) {
                 continue;
             }
-            checkpointer.begin(snapshot(&mut store, Replicated::default(), round));
+            checkpointer.begin(snapshot(&mut store, ReplicatedState::default(), round));
             let expected = seen(&store.view());
             // Changes after the cut must not affect the checkpoint.
             let mut later = Prng::new(round);
@@ -193,10 +193,10 @@ fn what_is_restored_looks_and_goes_on_the_same() {
         store.end_txn();
         store.compact(store.revision());
         let up_to = store.revision();
-        while store.clean(up_to, true, &mut Work::new(100)) != Step::Done(()) {}
+        while store.clean(up_to, true, &mut WorkBudget::new(100)) != SliceStep::Done(()) {}
         let bytes = store.bytes();
         assert_eq!(bytes.total, bytes.retained);
-        checkpointer.begin(snapshot(&mut store, Replicated::default(), 1_000));
+        checkpointer.begin(snapshot(&mut store, ReplicatedState::default(), 1_000));
         disk.finish(&mut checkpointer);
         let records = disk.0.iter().filter(|(name, _)| matches!(name, FileName::Records(_)));
         let on_disk: usize = records.map(|(_, content)| content.len() - 4_096).sum();
@@ -212,11 +212,11 @@ fn cleaning_frees_the_space_wherever_a_restart_interrupts_it() {
     (0..200).for_each(|_| _ = (store.put(b"key", &[b'v'; 1_000], 0), store.end_txn()));
     let up_to = store.revision();
     store.compact(up_to);
-    while store.clean(up_to, false, &mut Work::new(10)) == Step::More {
-        checkpointer.begin(snapshot(&mut store, Replicated::default(), 1));
+    while store.clean(up_to, false, &mut WorkBudget::new(10)) == SliceStep::More {
+        checkpointer.begin(snapshot(&mut store, ReplicatedState::default(), 1));
         disk.finish(&mut checkpointer);
         let mut again = disk.restore().expect("is whole").store;
-        while again.clean(up_to, false, &mut Work::new(1_000)) == Step::More {}
+        while again.clean(up_to, false, &mut WorkBudget::new(1_000)) == SliceStep::More {}
         assert!(again.bytes().total < 15_000, "{:?}", again.bytes());
     }
 }
@@ -228,7 +228,7 @@ fn a_store_that_has_filled_its_disk_shrinks_in_steps() {
     store.set_segment_bytes(50_000);
     let keys = || (0..2_000).map(|number| (number % 10, format!("{number}").into_bytes()));
     keys().for_each(|(_, key)| _ = (store.put(&key, &[b'v'; 1_000], 0), store.end_txn()));
-    checkpointer.begin(snapshot(&mut store, Replicated::default(), 1));
+    checkpointer.begin(snapshot(&mut store, ReplicatedState::default(), 1));
     disk.finish(&mut checkpointer);
     let capacity = disk.bytes() + 150_000;
     let mut checkpoints = 0;
@@ -237,13 +237,13 @@ fn a_store_that_has_filled_its_disk_shrinks_in_steps() {
         keys().filter(|(tenth, _)| tenths.contains(tenth)).for_each(|(_, key)| _ = store.delete(&key));
         let revision = store.end_txn();
         store.compact(revision);
-        while store.clean(revision, true, &mut Work::new(1_000)) != Step::Done(()) {}
+        while store.clean(revision, true, &mut WorkBudget::new(1_000)) != SliceStep::Done(()) {}
         for _ in 0..most {
             checkpoints += 1;
-            checkpointer.begin(snapshot(&mut store, Replicated::default(), 1 + checkpoints));
+            checkpointer.begin(snapshot(&mut store, ReplicatedState::default(), 1 + checkpoints));
             match disk.finish_within(&mut checkpointer, capacity) {
-                Done::Durable(_) => store.keep_originals(|file| checkpointer.has_file(file)),
-                Done::TooLarge => continue,
+                CheckpointJobResult::Durable(_) => store.keep_originals(|file| checkpointer.has_file(file)),
+                CheckpointJobResult::TooLarge => continue,
                 other => panic!("{other:?} at checkpoint {checkpoints}"),
             }
             assert!(
@@ -282,7 +282,7 @@ fn originals_stand_in_for_segments_without_space() {
             if store.revision() > store.compact_revision() {
                 store.compact(store.revision());
             }
-            let mut slice = Work::new(prng.below(1_500) as u32);
+            let mut slice = WorkBudget::new(prng.below(1_500) as u32);
             _ = store.clean(store.compact_revision(), prng.chance(1, 2), &mut slice);
             drop(store.take_retired());
             if let Some(name @ FileName::Records(file)) =
@@ -291,9 +291,9 @@ fn originals_stand_in_for_segments_without_space() {
                 disk.0.get_mut(&name).expect("is listed").fill(0);
                 store.replace_file(file);
             }
-            checkpointer.begin(snapshot(&mut store, Replicated::default(), round));
+            checkpointer.begin(snapshot(&mut store, ReplicatedState::default(), round));
             let capacity = disk.bytes() + prng.below(30_000) as usize;
-            if let Done::Durable(_) = disk.finish_within(&mut checkpointer, capacity) {
+            if let CheckpointJobResult::Durable(_) = disk.finish_within(&mut checkpointer, capacity) {
                 store.keep_originals(|file| checkpointer.has_file(file));
                 let mut again = disk.restore().expect("no damaged file is named").store;
                 assert!(seen(&again.view()) == seen(&store.view()), "seed {seed}, round {round}");
@@ -305,7 +305,7 @@ fn originals_stand_in_for_segments_without_space() {
     assert!(stood_in > 20, "{stood_in}");
 }
 
-fn auth(is_enabled: bool) -> Auth {
+fn auth(is_enabled: bool) -> AuthState {
     let permission = Permission { perm_type: 2, key: "a".into(), range_end: "c".into() };
     let role = Role { name: "r".into(), permissions: vec![permission, Permission::default()] };
     let user = |name: &str, roles: &[&str]| User {
@@ -314,10 +314,10 @@ fn auth(is_enabled: bool) -> Auth {
         roles: roles.iter().map(|role| (*role).into()).collect(),
         no_password: name == "v",
     };
-    Auth::restore(is_enabled, 5, vec![user("root", &["r", "root"]), user("v", &[])], vec![role])
+    AuthState::restore(is_enabled, 5, vec![user("root", &["r", "root"]), user("v", &[])], vec![role])
 }
 
-fn parts(auth: &Auth) -> (bool, u64, Vec<&User>, Vec<&Role>) {
+fn parts(auth: &AuthState) -> (bool, u64, Vec<&User>, Vec<&Role>) {
     (auth.is_enabled(), auth.revision(), auth.users().collect(), auth.roles().collect())
 }
 
@@ -325,9 +325,9 @@ fn parts(auth: &Auth) -> (bool, u64, Vec<&User>, Vec<&Role>) {
 #[test]
 fn a_state_that_requires_users_has_its_own_version() {
     for (is_enabled, version) in [(false, 1), (true, 2)] {
-        let file = Replicated { auth: auth(is_enabled), ..Replicated::default() }.encode();
+        let file = ReplicatedState { auth: auth(is_enabled), ..ReplicatedState::default() }.encode();
         assert_eq!(file[8], version);
-        assert_eq!(parts(&Replicated::decode(&file).expect("known").auth), parts(&auth(is_enabled)));
+        assert_eq!(parts(&ReplicatedState::decode(&file).expect("known").auth), parts(&auth(is_enabled)));
     }
 }
 
@@ -338,7 +338,7 @@ fn a_manifest_with_many_marks_has_them_as_lists() {
         (4_096..8 << 20).step_by(step).for_each(|offset| dead.mark(offset));
         SegmentEntry { file, bytes: 8 << 20, dead: Some(Arc::new(dead)) }
     };
-    let Snapshot { identity, applied, kv, log, .. } = snapshot(&mut Store::new(1), Replicated::default(), 1);
+    let StateSnapshot { identity, applied, kv, log, .. } = snapshot(&mut Store::new(1), ReplicatedState::default(), 1);
     for (count, version, bytes) in [(100, 1, 4_000_000..4_500_000), (200, 3, 80_000..100_000)] {
         let segments = (0..count).map(|file| segment(file, if file == 0 { 48 } else { 100_000 })).collect();
         let manifest = Manifest { identity, applied, marks: kv.marks, segments, log };
@@ -363,13 +363,13 @@ fn leases_and_members_come_back() {
         client_urls: vec![],
         is_learner: false,
     };
-    let mut replicated = Replicated {
+    let mut replicated = ReplicatedState {
         members: Arc::new(vec![member]),
         cluster_version: Some(Arc::from("3.7.0")),
         downgrade_target: Some(Arc::from("3.6.0")),
         auth: auth(true),
         removed_members: Arc::new(RemovedMembers { ids: vec![9, u64::MAX] }),
-        ..Replicated::default()
+        ..ReplicatedState::default()
     };
     for (id, ttl) in [(7, 60), (-8, 5)] {
         replicated.leases.grant(id, ttl);
@@ -416,7 +416,7 @@ fn an_unfinished_checkpoint_changes_nothing() {
     let mut prng = Prng::new(5);
     let (mut disk, mut checkpointer) = (Disk::default(), Checkpointer::default());
     (0..20).for_each(|_| change(&mut store, &mut prng));
-    checkpointer.begin(snapshot(&mut store, Replicated::default(), 1));
+    checkpointer.begin(snapshot(&mut store, ReplicatedState::default(), 1));
     disk.finish(&mut checkpointer);
     let before = seen(&store.view());
     for steps in 0.. {
@@ -427,13 +427,13 @@ fn an_unfinished_checkpoint_changes_nothing() {
         // This needs several batches of files.
         store.set_segment_bytes(200);
         (0..600).for_each(|_| change(&mut store, &mut prng));
-        checkpointer.begin(snapshot(&mut store, Replicated::default(), 2));
-        let mut done = Done::Step;
+        checkpointer.begin(snapshot(&mut store, ReplicatedState::default(), 2));
+        let mut done = CheckpointJobResult::Step;
         for _ in 0..steps {
             disk.carry_out(checkpointer.poll_job(false).expect("is not over"));
             done = checkpointer.handle_done(Ok(()));
         }
-        if done != Done::Step {
+        if done != CheckpointJobResult::Step {
             assert!(steps > 5);
             assert_eq!(seen(&disk.restore().expect("whole").store.view()), seen(&store.view()));
             break;
@@ -444,14 +444,14 @@ fn an_unfinished_checkpoint_changes_nothing() {
         assert!(checkpointer.poll_job(false).is_some());
         let is_renamed = disk.0.contains_key(&FileName::Manifest(2));
         if !is_renamed {
-            assert_eq!(checkpointer.handle_done(Err(NoSpace)), Done::NoSpace);
+            assert_eq!(checkpointer.handle_done(Err(NoSpace)), CheckpointJobResult::NoSpace);
             tidying.push(checkpointer);
         }
         for mut checkpointer in tidying {
             let mut disk = disk.clone();
             while let Some(job) = checkpointer.poll_job(false) {
                 disk.carry_out(job);
-                assert_eq!(checkpointer.handle_done(Ok(())), Done::Step);
+                assert_eq!(checkpointer.handle_done(Ok(())), CheckpointJobResult::Step);
             }
             let found = seen(&disk.restore().expect("whole").store.view());
             assert!(found == before || is_renamed, "after {steps} steps");
@@ -468,7 +468,7 @@ fn corruption_is_named() {
     let mut prng = Prng::new(5);
     let (mut disk, mut checkpointer) = (Disk::default(), Checkpointer::default());
     (0..20).for_each(|_| change(&mut store, &mut prng));
-    checkpointer.begin(snapshot(&mut store, Replicated::default(), 1));
+    checkpointer.begin(snapshot(&mut store, ReplicatedState::default(), 1));
     disk.finish(&mut checkpointer);
     for name in disk.names() {
         let bytes = disk.0[&name].len();
@@ -502,17 +502,17 @@ fn a_second_attempt_writes_its_files_again() {
     let mut store = Store::new(1);
     change(&mut store, &mut Prng::new(3));
     let (mut disk, mut checkpointer) = (Disk::default(), Checkpointer::default());
-    checkpointer.begin(snapshot(&mut store, Replicated::default(), 1));
+    checkpointer.begin(snapshot(&mut store, ReplicatedState::default(), 1));
     disk.carry_out(checkpointer.poll_job(false).expect("records"));
-    assert_eq!(checkpointer.handle_done(Ok(())), Done::Step);
+    assert_eq!(checkpointer.handle_done(Ok(())), CheckpointJobResult::Step);
     assert!(checkpointer.poll_job(false).is_some());
-    assert_eq!(checkpointer.handle_done(Err(NoSpace)), Done::NoSpace);
+    assert_eq!(checkpointer.handle_done(Err(NoSpace)), CheckpointJobResult::NoSpace);
     while let Some(job) = checkpointer.poll_job(false) {
         disk.carry_out(job);
-        assert_eq!(checkpointer.handle_done(Ok(())), Done::Step);
+        assert_eq!(checkpointer.handle_done(Ok(())), CheckpointJobResult::Step);
     }
     assert!(disk.0.is_empty());
-    checkpointer.begin(snapshot(&mut store, Replicated::default(), 2));
+    checkpointer.begin(snapshot(&mut store, ReplicatedState::default(), 2));
     disk.finish(&mut checkpointer);
     assert_eq!(seen(&disk.restore().expect("whole").store.view()), seen(&store.view()));
 }

@@ -3,23 +3,23 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::format::{Manifest, Replicated, SegmentEntry};
-use etchd_consensus::wal::{Identity, RecoveryStart};
+use super::format::{Manifest, ReplicatedState, SegmentEntry};
+use etchd_consensus::wal::{WalIdentity, RecoveryStart};
 use etchd_stdx::types::{LogIndex, Term};
-use etchd_store::files::{Content, FileJob, FileName, NoSpace, next_batch};
-use etchd_store::mvcc::{Cut, Original, SealedSegment};
+use etchd_store::files::{FileContent, FileJob, FileName, NoSpace, next_batch};
+use etchd_store::mvcc::{StoreSnapshot, OriginalSegment, SealedSegment};
 use etchd_store::revfile::{self, HEADER_BYTES};
 
 /// The whole replicated state at a moment between two entries.
-pub struct Snapshot {
+pub struct StateSnapshot {
     /// The cluster and the member to which the data belongs.
-    pub identity: Identity,
+    pub identity: WalIdentity,
     /// The term and the index of the last applied entry.
     pub applied: (Term, LogIndex),
     /// The key space.
-    pub kv: Cut,
+    pub kv: StoreSnapshot,
     /// The replicated state without the keys.
-    pub replicated: Replicated,
+    pub replicated: ReplicatedState,
     /// The position from which the WAL is still needed.
     pub log: RecoveryStart,
 }
@@ -27,7 +27,7 @@ pub struct Snapshot {
 /// The result of a finished job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
-pub enum Done {
+pub enum CheckpointJobResult {
     /// The caller has nothing to do.
     Step,
     /// The checkpoint is durable. The WAL before this position is no longer needed.
@@ -57,7 +57,7 @@ pub struct Checkpointer {
     number: u64,
     /// The durable manifest and all files that it names.
     durable: BTreeSet<FileName>,
-    running: Option<Running>,
+    running: Option<RunningCheckpoint>,
     /// Files that no durable manifest names, queued for removal.
     unnamed: VecDeque<FileName>,
     /// True while a job is in flight.
@@ -68,9 +68,9 @@ pub struct Checkpointer {
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningCheckpoint {
     /// The files that are not yet in a job, and the jobs that follow them.
-    queued: VecDeque<(FileName, Content)>,
+    queued: VecDeque<(FileName, FileContent)>,
     steps: VecDeque<FileJob>,
     files: BTreeSet<FileName>,
     written: Vec<FileName>,
@@ -83,7 +83,7 @@ struct Running {
     log: RecoveryStart,
 }
 
-impl Running {
+impl RunningCheckpoint {
     fn has_completed(&self, name: FileName) -> bool {
         self.written[..self.complete].contains(&name)
     }
@@ -142,11 +142,11 @@ impl Checkpointer {
     }
 
     /// Begins a checkpoint. [`Checkpointer::is_tidy`] has to be true.
-    pub fn begin(&mut self, snapshot: Snapshot) {
+    pub fn begin(&mut self, snapshot: StateSnapshot) {
         assert!(self.is_tidy(), "one checkpoint is under way at a time, and files do not pile up");
         self.number += 1;
         let (state, unfinished) = (FileName::State(self.number), FileName::Unfinished(self.number));
-        let Snapshot { identity, applied, kv, replicated, log } = snapshot;
+        let StateSnapshot { identity, applied, kv, replicated, log } = snapshot;
         let mut files = BTreeSet::from([state, FileName::Manifest(self.number)]);
         let (mut queued, mut written, mut segments) = (VecDeque::new(), Vec::new(), Vec::new());
         let mut write = |name, content| {
@@ -159,7 +159,7 @@ impl Checkpointer {
         for segment in &kv.segments {
             if are_put_off.contains(&segment.file) {
                 let originals = segment.originals.iter().cloned();
-                segments.extend(originals.map(|Original { file, bytes, dead }| SegmentEntry {
+                segments.extend(originals.map(|OriginalSegment { file, bytes, dead }| SegmentEntry {
                     file,
                     bytes,
                     dead,
@@ -173,7 +173,7 @@ impl Checkpointer {
             }
         }
         files.extend(segments.iter().map(|segment| FileName::Records(segment.file)));
-        write(state, Content::Encoded(Box::new(move || replicated.encode())));
+        write(state, FileContent::Encoded(Box::new(move || replicated.encode())));
         // These are written last, so that a failure shows how many of them fit.
         step.iter().for_each(|segment| write(FileName::Records(segment.file), content(segment)));
         let step = step
@@ -182,10 +182,10 @@ impl Checkpointer {
             .collect();
         let put_off = put_off.first().map(|segment| segment.image.len() as u64);
         let manifest = Manifest { identity, applied, marks: kv.marks, segments, log };
-        write(unfinished, Content::Encoded(Box::new(move || manifest.encode())));
+        write(unfinished, FileContent::Encoded(Box::new(move || manifest.encode())));
         let rename = FileJob::Rename { source: unfinished, target: FileName::Manifest(self.number) };
         let steps = VecDeque::from([FileJob::SyncNames, rename, FileJob::SyncNames]);
-        self.running = Some(Running { queued, steps, files, written, complete: 0, step, put_off, log });
+        self.running = Some(RunningCheckpoint { queued, steps, files, written, complete: 0, step, put_off, log });
     }
 
     /// True from [`Checkpointer::begin`] until the checkpoint is durable or has failed.
@@ -201,7 +201,7 @@ impl Checkpointer {
         // On a full disk, a failure has to show exactly how many files fit.
         let files_max = if self.is_stepping() { 1 } else { usize::MAX };
         let job = match &mut self.running {
-            Some(Running { queued, .. }) if !queued.is_empty() => {
+            Some(RunningCheckpoint { queued, .. }) if !queued.is_empty() => {
                 let files = next_batch(std::iter::from_fn(|| queued.pop_front()).take(files_max));
                 Some(FileJob::Write { files, is_urgent })
             }
@@ -213,14 +213,14 @@ impl Checkpointer {
     }
 
     /// Handles the result of the job in flight.
-    pub fn handle_done(&mut self, result: Result<(), NoSpace>) -> Done {
+    pub fn handle_done(&mut self, result: Result<(), NoSpace>) -> CheckpointJobResult {
         assert!(std::mem::take(&mut self.is_waiting), "a job was given out");
         let Some(running) = self.running.take_if(|running| result.is_err() || running.steps.is_empty())
         else {
             if let Some(running) = &mut self.running {
                 running.complete = running.written.len() - running.queued.len();
             }
-            return Done::Step;
+            return CheckpointJobResult::Step;
         };
         if result.is_err() {
             // The manifest might be valid already, and its files must not be removed then.
@@ -233,25 +233,25 @@ impl Checkpointer {
                 let fitting = running.step.iter().filter(|(name, _)| running.has_completed(*name));
                 self.step_bytes = Some(fitting.map(|(_, bytes)| bytes).sum::<u64>() / 2);
             }
-            return if is_least { Done::NoSpace } else { Done::TooLarge };
+            return if is_least { CheckpointJobResult::NoSpace } else { CheckpointJobResult::TooLarge };
         }
         let stepped: u64 = running.step.iter().map(|(_, bytes)| bytes).sum();
         self.step_bytes = running.put_off.map(|smallest| smallest.max(2 * stepped));
         let before = std::mem::replace(&mut self.durable, running.files);
         self.unnamed.extend(before.difference(&self.durable));
-        Done::Durable(running.log)
+        CheckpointJobResult::Durable(running.log)
     }
 }
 
 /// The content of a segment's file.
-fn content(segment: &SealedSegment) -> Content {
+fn content(segment: &SealedSegment) -> FileContent {
     let (file, image) = (segment.file, Arc::clone(&segment.image));
     if revfile::check_header(&image.bytes()[..HEADER_BYTES], file).is_err() {
         // The segment's first file was corrupt and is being replaced. The header in memory still has that file's
         // number, which startup would reject.
         let encode =
             move || [&revfile::header(file)[..HEADER_BYTES], &image.bytes()[HEADER_BYTES..]].concat();
-        return Content::Encoded(Box::new(encode));
+        return FileContent::Encoded(Box::new(encode));
     }
-    if segment.is_short_lived { Content::Uncached(image) } else { Content::Image(image) }
+    if segment.is_short_lived { FileContent::Uncached(image) } else { FileContent::Image(image) }
 }

@@ -24,7 +24,7 @@ use rustls::pki_types::CertificateDer;
 use serde_json::{Map, Value};
 use webpki::EndEntityCert;
 
-use super::pem::{Mistake, Wanted};
+use super::pem::{PemMismatch, ExpectedPem};
 use crate::api::status::{Code, Status};
 
 /// Base64 without padding. As in Go, the unused bits of the last character may have any value.
@@ -42,7 +42,7 @@ pub const VERIFY_ONLY: Status =
 
 /// The settings of `--auth-token=jwt,...`, with the contents of the files that it names.
 #[derive(Clone, Debug)]
-pub struct Options<'a> {
+pub struct JwtOptions<'a> {
     /// The value of `sign-method`.
     pub method: &'a str,
     /// The contents of the file `pub-key`, empty if there is none.
@@ -56,7 +56,7 @@ pub struct Options<'a> {
 
 /// Why tokens cannot be issued or verified with these options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unusable {
+pub enum JwtSetupError {
     /// The signing method is unknown.
     Method,
     /// The method needs a key, but none was given.
@@ -64,26 +64,26 @@ pub enum Unusable {
     /// The two keys are not a pair.
     Mismatch,
     /// A file for a key contains no readable key.
-    Unreadable(Mistake),
+    Unreadable(PemMismatch),
     /// The private key does not match the method.
     Private(KeyKind),
     /// The public key does not match the method.
     Public(KeyKind),
 }
 
-impl fmt::Display for Unusable {
+impl fmt::Display for JwtSetupError {
     /// Writes the same texts as etcd.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut wrong = |side, kind: &KeyKind| {
             write!(f, "key is not a valid {} {side} key (wanted: {})", kind.name, kind.detail)
         };
         match self {
-            Unusable::Private(kind) => wrong("private", kind),
-            Unusable::Public(kind) => wrong("public", kind),
-            Unusable::Method => f.write_str("auth: invalid auth signature method"),
-            Unusable::MissingKey => f.write_str("auth: missing key data"),
-            Unusable::Mismatch => f.write_str("auth: public and private keys don't match"),
-            Unusable::Unreadable(mistake) => {
+            JwtSetupError::Private(kind) => wrong("private", kind),
+            JwtSetupError::Public(kind) => wrong("public", kind),
+            JwtSetupError::Method => f.write_str("auth: invalid auth signature method"),
+            JwtSetupError::MissingKey => f.write_str("auth: missing key data"),
+            JwtSetupError::Mismatch => f.write_str("auth: public and private keys don't match"),
+            JwtSetupError::Unreadable(mistake) => {
                 write!(f, "invalid key: Key must be a PEM encoded PKCS1 or PKCS8 key: {mistake}")
             }
         }
@@ -106,25 +106,25 @@ pub struct Jwt {
     method: &'static str,
     ttl_seconds: i64,
     /// `None` if only the public key is known.
-    signer: Option<Signer>,
-    verifier: Verifier,
+    signer: Option<JwtSigner>,
+    verifier: JwtVerifier,
 }
 
-enum Signer {
+enum JwtSigner {
     Hmac(hmac::Key),
     Rsa(RsaKeyPair, &'static RsaSignatureEncoding),
     Ecdsa(EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
 }
 
-enum Verifier {
+enum JwtVerifier {
     Hmac(hmac::Key),
     /// The public key, once for each signature variant that is accepted.
     Public(Vec<ParsedPublicKey>),
 }
 
 #[derive(Clone, Copy)]
-enum Method {
+enum SigningMethod {
     Hmac(hmac::Algorithm),
     Rsa(&'static RsaSignatureEncoding, &'static [&'static dyn VerificationAlgorithm]),
     Ecdsa(&'static EcdsaSigningAlgorithm, KeyKind),
@@ -150,29 +150,29 @@ const fn long_salt(usual: RsaParameters) -> RsaParameters {
     usual.with_pss_salt_length(RsaPssSaltLength::Max)
 }
 
-const METHODS: [(&str, Method); 13] = [
-    ("HS256", Method::Hmac(hmac::HMAC_SHA256)),
-    ("HS384", Method::Hmac(hmac::HMAC_SHA384)),
-    ("HS512", Method::Hmac(hmac::HMAC_SHA512)),
-    ("RS256", Method::Rsa(&RSA_PKCS1_SHA256, &[&RSA_PKCS1_2048_8192_SHA256])),
-    ("RS384", Method::Rsa(&RSA_PKCS1_SHA384, &[&RSA_PKCS1_2048_8192_SHA384])),
-    ("RS512", Method::Rsa(&RSA_PKCS1_SHA512, &[&RSA_PKCS1_2048_8192_SHA512])),
+const METHODS: [(&str, SigningMethod); 13] = [
+    ("HS256", SigningMethod::Hmac(hmac::HMAC_SHA256)),
+    ("HS384", SigningMethod::Hmac(hmac::HMAC_SHA384)),
+    ("HS512", SigningMethod::Hmac(hmac::HMAC_SHA512)),
+    ("RS256", SigningMethod::Rsa(&RSA_PKCS1_SHA256, &[&RSA_PKCS1_2048_8192_SHA256])),
+    ("RS384", SigningMethod::Rsa(&RSA_PKCS1_SHA384, &[&RSA_PKCS1_2048_8192_SHA384])),
+    ("RS512", SigningMethod::Rsa(&RSA_PKCS1_SHA512, &[&RSA_PKCS1_2048_8192_SHA512])),
     (
         "PS256",
-        Method::Rsa(&RSA_PSS_SHA256, &[&RSA_PSS_2048_8192_SHA256, &long_salt(RSA_PSS_2048_8192_SHA256)]),
+        SigningMethod::Rsa(&RSA_PSS_SHA256, &[&RSA_PSS_2048_8192_SHA256, &long_salt(RSA_PSS_2048_8192_SHA256)]),
     ),
     (
         "PS384",
-        Method::Rsa(&RSA_PSS_SHA384, &[&RSA_PSS_2048_8192_SHA384, &long_salt(RSA_PSS_2048_8192_SHA384)]),
+        SigningMethod::Rsa(&RSA_PSS_SHA384, &[&RSA_PSS_2048_8192_SHA384, &long_salt(RSA_PSS_2048_8192_SHA384)]),
     ),
     (
         "PS512",
-        Method::Rsa(&RSA_PSS_SHA512, &[&RSA_PSS_2048_8192_SHA512, &long_salt(RSA_PSS_2048_8192_SHA512)]),
+        SigningMethod::Rsa(&RSA_PSS_SHA512, &[&RSA_PSS_2048_8192_SHA512, &long_salt(RSA_PSS_2048_8192_SHA512)]),
     ),
-    ("ES256", Method::Ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING, P256)),
-    ("ES384", Method::Ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING, P384)),
-    ("ES512", Method::Ecdsa(&ECDSA_P521_SHA512_FIXED_SIGNING, P521)),
-    ("EdDSA", Method::Ed25519),
+    ("ES256", SigningMethod::Ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING, P256)),
+    ("ES384", SigningMethod::Ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING, P384)),
+    ("ES512", SigningMethod::Ecdsa(&ECDSA_P521_SHA512_FIXED_SIGNING, P521)),
+    ("EdDSA", SigningMethod::Ed25519),
 ];
 
 impl Jwt {
@@ -180,36 +180,36 @@ impl Jwt {
     ///
     /// # Errors
     /// Returns the reason why the server cannot start with these options.
-    pub fn new(options: &Options<'_>) -> Result<Jwt, Unusable> {
+    pub fn new(options: &JwtOptions<'_>) -> Result<Jwt, JwtSetupError> {
         let (method, kind) =
-            METHODS.iter().find(|(name, _)| *name == options.method).ok_or(Unusable::Method)?;
+            METHODS.iter().find(|(name, _)| *name == options.method).ok_or(JwtSetupError::Method)?;
         let (signer, verifier) = match *kind {
-            Method::Hmac(algorithm) => {
+            SigningMethod::Hmac(algorithm) => {
                 if options.private_key.is_empty() {
-                    return Err(Unusable::MissingKey);
+                    return Err(JwtSetupError::MissingKey);
                 }
                 let key = hmac::Key::new(algorithm, options.private_key);
-                (Some(Signer::Hmac(key.clone())), Verifier::Hmac(key))
+                (Some(JwtSigner::Hmac(key.clone())), JwtVerifier::Hmac(key))
             }
-            Method::Rsa(encoding, ways) => read_keys(options, RSA, ways, |der| {
+            SigningMethod::Rsa(encoding, ways) => read_keys(options, RSA, ways, |der| {
                 let key = RsaKeyPair::from_der(der).or_else(|_| RsaKeyPair::from_pkcs8(der))?;
-                Ok((key.public_key().as_ref().to_vec(), Signer::Rsa(key, encoding)))
+                Ok((key.public_key().as_ref().to_vec(), JwtSigner::Rsa(key, encoding)))
             })?,
-            Method::Ecdsa(algorithm, curve) => {
+            SigningMethod::Ecdsa(algorithm, curve) => {
                 read_keys(options, curve, &[algorithm.verification_algorithm()], |der| {
                     let key = EcdsaKeyPair::from_private_key_der(algorithm, der)?;
-                    Ok((key.public_key().as_ref().to_vec(), Signer::Ecdsa(key)))
+                    Ok((key.public_key().as_ref().to_vec(), JwtSigner::Ecdsa(key)))
                 })?
             }
-            Method::Ed25519 => read_keys(options, ED25519, &[&signature::ED25519], |der| {
+            SigningMethod::Ed25519 => read_keys(options, ED25519, &[&signature::ED25519], |der| {
                 let key = Ed25519KeyPair::from_pkcs8(der)?;
-                Ok((key.public_key().as_ref().to_vec(), Signer::Ed25519(key)))
+                Ok((key.public_key().as_ref().to_vec(), JwtSigner::Ed25519(key)))
             })?,
         };
         // The keys are a pair if the public one verifies a signature of the private one.
         let is_pair = signer.as_ref().is_none_or(|signer| verifier.verify(b"", &signer.sign(b"")));
         if !is_pair {
-            return Err(Unusable::Mismatch);
+            return Err(JwtSetupError::Mismatch);
         }
         Ok(Jwt { method, ttl_seconds: options.ttl_seconds, signer, verifier })
     }
@@ -265,28 +265,28 @@ impl fmt::Debug for Jwt {
     }
 }
 
-impl Signer {
+impl JwtSigner {
     fn sign(&self, text: &[u8]) -> Vec<u8> {
         // Aws-lc gets its random numbers directly from the kernel, and ignores this argument.
         let random = SystemRandom::new();
         let signature = match self {
-            Signer::Hmac(key) => Ok(hmac::sign(key, text).as_ref().to_vec()),
-            Signer::Rsa(key, encoding) => {
+            JwtSigner::Hmac(key) => Ok(hmac::sign(key, text).as_ref().to_vec()),
+            JwtSigner::Rsa(key, encoding) => {
                 let mut signature = vec![0; key.public_modulus_len()];
                 key.sign(*encoding, &random, text, &mut signature).map(|()| signature)
             }
-            Signer::Ecdsa(key) => key.sign(&random, text).map(|signature| signature.as_ref().to_vec()),
-            Signer::Ed25519(key) => key.try_sign(text).map(|signature| signature.as_ref().to_vec()),
+            JwtSigner::Ecdsa(key) => key.sign(&random, text).map(|signature| signature.as_ref().to_vec()),
+            JwtSigner::Ed25519(key) => key.try_sign(text).map(|signature| signature.as_ref().to_vec()),
         };
         signature.expect("a key that was accepted signs")
     }
 }
 
-impl Verifier {
+impl JwtVerifier {
     fn verify(&self, text: &[u8], signature: &[u8]) -> bool {
         match self {
-            Verifier::Hmac(key) => hmac::verify(key, text, signature).is_ok(),
-            Verifier::Public(ways) => ways.iter().any(|key| key.verify_sig(text, signature).is_ok()),
+            JwtVerifier::Hmac(key) => hmac::verify(key, text, signature).is_ok(),
+            JwtVerifier::Public(ways) => ways.iter().any(|key| key.verify_sig(text, signature).is_ok()),
         }
     }
 }
@@ -294,40 +294,40 @@ impl Verifier {
 /// Reads the keys of an asymmetric method. The public key alone is sufficient. `read_private` parses a private
 /// key, and returns its public key together with the signer.
 fn read_keys(
-    options: &Options<'_>,
+    options: &JwtOptions<'_>,
     kind: KeyKind,
     ways: &[&'static dyn VerificationAlgorithm],
-    read_private: impl FnOnce(&[u8]) -> Result<(Vec<u8>, Signer), KeyRejected>,
-) -> Result<(Option<Signer>, Verifier), Unusable> {
+    read_private: impl FnOnce(&[u8]) -> Result<(Vec<u8>, JwtSigner), KeyRejected>,
+) -> Result<(Option<JwtSigner>, JwtVerifier), JwtSetupError> {
     let (mut public, mut signer) = (Vec::new(), None);
     if !options.private_key.is_empty() {
-        let key = parse_pem(options.private_key, Wanted::PrivateKey)?;
-        let (own, read) = read_private(key.contents()).map_err(|_| Unusable::Private(kind))?;
+        let key = parse_pem(options.private_key, ExpectedPem::PrivateKey)?;
+        let (own, read) = read_private(key.contents()).map_err(|_| JwtSetupError::Private(kind))?;
         public = own;
         signer = Some(read);
     }
     if !options.public_key.is_empty() {
-        public = parse_pem(options.public_key, Wanted::PublicKey)?.into_contents();
+        public = parse_pem(options.public_key, ExpectedPem::PublicKey)?.into_contents();
         if let Ok(certificate) = EndEntityCert::try_from(&CertificateDer::from_slice(&public)) {
             public = certificate.subject_public_key_info().to_vec();
         }
     }
     if public.is_empty() {
-        return Err(Unusable::MissingKey);
+        return Err(JwtSetupError::MissingKey);
     }
     let keys = ways.iter().map(|way| ParsedPublicKey::new(*way, &public)).collect::<Result<Vec<_>, _>>();
-    let keys = keys.map_err(|_| Unusable::Public(kind))?;
-    Ok((signer, Verifier::Public(keys)))
+    let keys = keys.map_err(|_| JwtSetupError::Public(kind))?;
+    Ok((signer, JwtVerifier::Public(keys)))
 }
 
-fn parse_pem(contents: &[u8], wanted: Wanted) -> Result<pem::Pem, Unusable> {
+fn parse_pem(contents: &[u8], wanted: ExpectedPem) -> Result<pem::Pem, JwtSetupError> {
     // Unlike the parser for TLS, this one accepts indented lines.
-    if let Some(mistake) = Mistake::find(contents, wanted)
-        && mistake != Mistake::Indented
+    if let Some(mistake) = PemMismatch::find(contents, wanted)
+        && mistake != PemMismatch::Indented
     {
-        return Err(Unusable::Unreadable(mistake));
+        return Err(JwtSetupError::Unreadable(mistake));
     }
-    pem::parse(contents).map_err(|_| Unusable::Unreadable(Mistake::Corrupt))
+    pem::parse(contents).map_err(|_| JwtSetupError::Unreadable(PemMismatch::Corrupt))
 }
 
 /// Decodes a part of a token that is a JSON object.

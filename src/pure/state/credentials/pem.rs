@@ -7,7 +7,7 @@ use std::fmt;
 
 /// The expected content of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum ExpectedPem {
     /// One or more certificates.
     Certificate,
     /// A private key without a passphrase.
@@ -19,7 +19,7 @@ pub enum Wanted {
 /// What a file contains instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the texts below say what they are")]
-pub enum Mistake {
+pub enum PemMismatch {
     Empty,
     Utf16,
     ByteOrderMark,
@@ -41,52 +41,52 @@ pub enum Mistake {
     NoPem,
 }
 
-impl fmt::Display for Mistake {
+impl fmt::Display for PemMismatch {
     /// Writes the cause, and what to do about it if that is not obvious.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Mistake::Empty => "the file is empty",
-            Mistake::Utf16 => "the file is UTF-16 text: save it as ASCII",
-            Mistake::ByteOrderMark => "the file begins with a byte order mark: save it as ASCII, without one",
-            Mistake::Indented => "the lines of the file are indented: remove the leading whitespace",
-            Mistake::CertificateInDer => {
+            PemMismatch::Empty => "the file is empty",
+            PemMismatch::Utf16 => "the file is UTF-16 text: save it as ASCII",
+            PemMismatch::ByteOrderMark => "the file begins with a byte order mark: save it as ASCII, without one",
+            PemMismatch::Indented => "the lines of the file are indented: remove the leading whitespace",
+            PemMismatch::CertificateInDer => {
                 "the file is a certificate in DER format, not PEM: convert it with openssl x509 -inform der -in FILE -out NEW"
             }
-            Mistake::KeyInDer => {
+            PemMismatch::KeyInDer => {
                 "the file is a key in DER format, not PEM: convert it with openssl pkey -inform der -in FILE -out NEW"
             }
-            Mistake::Pkcs12 => {
+            PemMismatch::Pkcs12 => {
                 "the file is a PKCS#12 bundle: extract the certificate and key with openssl pkcs12 -nodes -in FILE -out NEW"
             }
-            Mistake::Pkcs7 => {
+            PemMismatch::Pkcs7 => {
                 "the file is a PKCS#7 bundle: extract the certificates with openssl pkcs7 -print_certs -in FILE -out NEW"
             }
-            Mistake::JavaKeyStore => "the file is a Java keystore: export the certificate and key as PEM",
-            Mistake::OpenSsh => "the file is an SSH key: generate a TLS key, or convert it with ssh-keygen -p -m PEM -f FILE",
-            Mistake::Passphrase => {
+            PemMismatch::JavaKeyStore => "the file is a Java keystore: export the certificate and key as PEM",
+            PemMismatch::OpenSsh => "the file is an SSH key: generate a TLS key, or convert it with ssh-keygen -p -m PEM -f FILE",
+            PemMismatch::Passphrase => {
                 "the private key is encrypted with a passphrase, which the server cannot prompt for: decrypt it with \
                  openssl pkey -in FILE -out NEW"
             }
-            Mistake::PrivateKey => "the file is a private key",
-            Mistake::PublicKey => "the file is a public key",
-            Mistake::Certificate => "the file is a certificate",
-            Mistake::Request => {
+            PemMismatch::PrivateKey => "the file is a private key",
+            PemMismatch::PublicKey => "the file is a public key",
+            PemMismatch::Certificate => "the file is a certificate",
+            PemMismatch::Request => {
                 "the file is a certificate signing request (CSR): use the certificate that the CA issued for it"
             }
-            Mistake::Trusted => {
+            PemMismatch::Trusted => {
                 "the file is in OpenSSL's trusted certificate format: convert it with openssl x509 -in FILE -out NEW"
             }
-            Mistake::OtherPem => "the file contains a different type of PEM block",
-            Mistake::Corrupt => "the file is corrupt or truncated",
-            Mistake::NoPem => "the file has no line that begins with -----BEGIN",
+            PemMismatch::OtherPem => "the file contains a different type of PEM block",
+            PemMismatch::Corrupt => "the file is corrupt or truncated",
+            PemMismatch::NoPem => "the file has no line that begins with -----BEGIN",
         })
     }
 }
 
-impl Mistake {
+impl PemMismatch {
     /// Diagnoses a file. Returns `None` if the labels are the expected ones, so that any parse error is due to a
     /// corrupt block.
-    pub fn find(contents: &[u8], wanted: Wanted) -> Option<Mistake> {
+    pub fn find(contents: &[u8], wanted: ExpectedPem) -> Option<PemMismatch> {
         let labels = labels(contents);
         if labels.is_empty() {
             return Some(of_other_form(contents));
@@ -94,29 +94,29 @@ impl Mistake {
         let has = |label: &str| labels.iter().any(|known| known == label);
         let is_private = |label: &String| label.ends_with("PRIVATE KEY");
         let is_found = match wanted {
-            Wanted::Certificate => has("CERTIFICATE"),
-            Wanted::PrivateKey => labels.iter().any(is_private),
-            Wanted::PublicKey => {
+            ExpectedPem::Certificate => has("CERTIFICATE"),
+            ExpectedPem::PrivateKey => labels.iter().any(is_private),
+            ExpectedPem::PublicKey => {
                 labels.iter().any(|label| label.ends_with("PUBLIC KEY")) || has("CERTIFICATE")
             }
         };
         if is_found {
             let is_encrypted = has("ENCRYPTED PRIVATE KEY") || contains(contents, b"Proc-Type: 4,ENCRYPTED");
             return match wanted {
-                Wanted::PrivateKey if has("OPENSSH PRIVATE KEY") => Some(Mistake::OpenSsh),
-                Wanted::PrivateKey if is_encrypted => Some(Mistake::Passphrase),
-                _ if is_indented(contents) => Some(Mistake::Indented),
-                _ => contents.starts_with(BYTE_ORDER_MARK).then_some(Mistake::ByteOrderMark),
+                ExpectedPem::PrivateKey if has("OPENSSH PRIVATE KEY") => Some(PemMismatch::OpenSsh),
+                ExpectedPem::PrivateKey if is_encrypted => Some(PemMismatch::Passphrase),
+                _ if is_indented(contents) => Some(PemMismatch::Indented),
+                _ => contents.starts_with(BYTE_ORDER_MARK).then_some(PemMismatch::ByteOrderMark),
             };
         }
         Some(match &labels[0][..] {
-            label if label.ends_with("PRIVATE KEY") => Mistake::PrivateKey,
-            label if label.ends_with("PUBLIC KEY") => Mistake::PublicKey,
-            label if label.ends_with("CERTIFICATE REQUEST") => Mistake::Request,
-            "CERTIFICATE" => Mistake::Certificate,
-            "TRUSTED CERTIFICATE" => Mistake::Trusted,
-            "PKCS7" | "CMS" => Mistake::Pkcs7,
-            _ => Mistake::OtherPem,
+            label if label.ends_with("PRIVATE KEY") => PemMismatch::PrivateKey,
+            label if label.ends_with("PUBLIC KEY") => PemMismatch::PublicKey,
+            label if label.ends_with("CERTIFICATE REQUEST") => PemMismatch::Request,
+            "CERTIFICATE" => PemMismatch::Certificate,
+            "TRUSTED CERTIFICATE" => PemMismatch::Trusted,
+            "PKCS7" | "CMS" => PemMismatch::Pkcs7,
+            _ => PemMismatch::OtherPem,
         })
     }
 }
@@ -143,7 +143,7 @@ fn contains(contents: &[u8], part: &[u8]) -> bool {
 }
 
 /// Recognizes a file without PEM blocks by its first bytes.
-fn of_other_form(contents: &[u8]) -> Mistake {
+fn of_other_form(contents: &[u8]) -> PemMismatch {
     // DER begins with a SEQUENCE. Its length is one byte, or a count byte followed by that many bytes.
     let der = contents.strip_prefix(b"\x30").and_then(|rest| {
         let length_bytes = match rest.first()? {
@@ -154,17 +154,17 @@ fn of_other_form(contents: &[u8]) -> Mistake {
         rest.get(length_bytes..)
     });
     match (contents, der) {
-        ([], _) => Mistake::Empty,
-        ([0xff, 0xfe, ..] | [0xfe, 0xff, ..], _) => Mistake::Utf16,
-        ([0xfe, 0xed, 0xfe, 0xed, ..], _) => Mistake::JavaKeyStore,
-        (_, Some([0x02, 0x01, 0x03, ..])) => Mistake::Pkcs12,
+        ([], _) => PemMismatch::Empty,
+        ([0xff, 0xfe, ..] | [0xfe, 0xff, ..], _) => PemMismatch::Utf16,
+        ([0xfe, 0xed, 0xfe, 0xed, ..], _) => PemMismatch::JavaKeyStore,
+        (_, Some([0x02, 0x01, 0x03, ..])) => PemMismatch::Pkcs12,
         // A private key begins with a version. A public or encrypted key begins with the identifier of its
         // algorithm.
-        (_, Some([0x02, 0x01, ..] | [0x30, 0..0x80, 0x06, ..])) => Mistake::KeyInDer,
-        (_, Some([0x30, ..])) => Mistake::CertificateInDer,
-        (_, Some([0x06, ..])) => Mistake::Pkcs7,
-        _ if contents.starts_with(b"ssh-") || contents.starts_with(b"ecdsa-sha2-") => Mistake::OpenSsh,
-        _ => Mistake::NoPem,
+        (_, Some([0x02, 0x01, ..] | [0x30, 0..0x80, 0x06, ..])) => PemMismatch::KeyInDer,
+        (_, Some([0x30, ..])) => PemMismatch::CertificateInDer,
+        (_, Some([0x06, ..])) => PemMismatch::Pkcs7,
+        _ if contents.starts_with(b"ssh-") || contents.starts_with(b"ecdsa-sha2-") => PemMismatch::OpenSsh,
+        _ => PemMismatch::NoPem,
     }
 }
 
@@ -178,54 +178,54 @@ mod tests {
 
     #[test]
     fn labels_identify_a_file() {
-        use Wanted::{Certificate, PrivateKey, PublicKey};
+        use ExpectedPem::{Certificate, PrivateKey, PublicKey};
         for (label, wanted, expected) in [
             ("CERTIFICATE", Certificate, None),
             ("CERTIFICATE", PublicKey, None),
-            ("CERTIFICATE", PrivateKey, Some(Mistake::Certificate)),
+            ("CERTIFICATE", PrivateKey, Some(PemMismatch::Certificate)),
             ("PRIVATE KEY", PrivateKey, None),
             ("RSA PRIVATE KEY", PrivateKey, None),
-            ("EC PRIVATE KEY", Certificate, Some(Mistake::PrivateKey)),
-            ("ENCRYPTED PRIVATE KEY", PrivateKey, Some(Mistake::Passphrase)),
-            ("ENCRYPTED PRIVATE KEY", PublicKey, Some(Mistake::PrivateKey)),
-            ("OPENSSH PRIVATE KEY", PrivateKey, Some(Mistake::OpenSsh)),
-            ("PUBLIC KEY", PrivateKey, Some(Mistake::PublicKey)),
-            ("CERTIFICATE REQUEST", Certificate, Some(Mistake::Request)),
-            ("NEW CERTIFICATE REQUEST", PrivateKey, Some(Mistake::Request)),
-            ("TRUSTED CERTIFICATE", Certificate, Some(Mistake::Trusted)),
-            ("PKCS7", Certificate, Some(Mistake::Pkcs7)),
-            ("DH PARAMETERS", PrivateKey, Some(Mistake::OtherPem)),
+            ("EC PRIVATE KEY", Certificate, Some(PemMismatch::PrivateKey)),
+            ("ENCRYPTED PRIVATE KEY", PrivateKey, Some(PemMismatch::Passphrase)),
+            ("ENCRYPTED PRIVATE KEY", PublicKey, Some(PemMismatch::PrivateKey)),
+            ("OPENSSH PRIVATE KEY", PrivateKey, Some(PemMismatch::OpenSsh)),
+            ("PUBLIC KEY", PrivateKey, Some(PemMismatch::PublicKey)),
+            ("CERTIFICATE REQUEST", Certificate, Some(PemMismatch::Request)),
+            ("NEW CERTIFICATE REQUEST", PrivateKey, Some(PemMismatch::Request)),
+            ("TRUSTED CERTIFICATE", Certificate, Some(PemMismatch::Trusted)),
+            ("PKCS7", Certificate, Some(PemMismatch::Pkcs7)),
+            ("DH PARAMETERS", PrivateKey, Some(PemMismatch::OtherPem)),
         ] {
-            assert_eq!(Mistake::find(&block(label), wanted), expected, "{label} as {wanted:?}");
+            assert_eq!(PemMismatch::find(&block(label), wanted), expected, "{label} as {wanted:?}");
         }
         let old =
             b"-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\nAAAA\n";
-        assert_eq!(Mistake::find(old, PrivateKey), Some(Mistake::Passphrase));
+        assert_eq!(PemMismatch::find(old, PrivateKey), Some(PemMismatch::Passphrase));
         let marked = [BYTE_ORDER_MARK, &block("PRIVATE KEY")].concat();
-        assert_eq!(Mistake::find(&marked, PrivateKey), Some(Mistake::ByteOrderMark));
+        assert_eq!(PemMismatch::find(&marked, PrivateKey), Some(PemMismatch::ByteOrderMark));
         // For some curves, openssl writes their parameters before the key.
         let both = [block("EC PARAMETERS"), block("EC PRIVATE KEY")].concat();
-        assert_eq!(Mistake::find(&both, PrivateKey), None);
+        assert_eq!(PemMismatch::find(&both, PrivateKey), None);
         assert_eq!(labels(&both), ["EC PARAMETERS", "EC PRIVATE KEY"]);
     }
 
     #[test]
     fn first_bytes_identify_a_file() {
         for (contents, expected) in [
-            (&b""[..], Mistake::Empty),
-            (b"\xff\xfe-\0-\0", Mistake::Utf16),
-            (b"\xfe\xed\xfe\xed\0\0\0\x02", Mistake::JavaKeyStore),
-            (b"\x30\x82\x09\x5f\x02\x01\x03\x30", Mistake::Pkcs12),
-            (b"\x30\x82\x04\xbd\x02\x01\x00\x30", Mistake::KeyInDer),
-            (b"\x30\x77\x02\x01\x01\x04\x20", Mistake::KeyInDer),
-            (b"\x30\x59\x30\x13\x06\x07", Mistake::KeyInDer),
-            (b"\x30\x82\x03\x0b\x30\x82\x06\xf3", Mistake::CertificateInDer),
-            (b"\x30\x80\x06\x09", Mistake::Pkcs7),
-            (b"ssh-rsa AAAA", Mistake::OpenSsh),
-            (b"\x30", Mistake::NoPem),
-            (b"hello", Mistake::NoPem),
+            (&b""[..], PemMismatch::Empty),
+            (b"\xff\xfe-\0-\0", PemMismatch::Utf16),
+            (b"\xfe\xed\xfe\xed\0\0\0\x02", PemMismatch::JavaKeyStore),
+            (b"\x30\x82\x09\x5f\x02\x01\x03\x30", PemMismatch::Pkcs12),
+            (b"\x30\x82\x04\xbd\x02\x01\x00\x30", PemMismatch::KeyInDer),
+            (b"\x30\x77\x02\x01\x01\x04\x20", PemMismatch::KeyInDer),
+            (b"\x30\x59\x30\x13\x06\x07", PemMismatch::KeyInDer),
+            (b"\x30\x82\x03\x0b\x30\x82\x06\xf3", PemMismatch::CertificateInDer),
+            (b"\x30\x80\x06\x09", PemMismatch::Pkcs7),
+            (b"ssh-rsa AAAA", PemMismatch::OpenSsh),
+            (b"\x30", PemMismatch::NoPem),
+            (b"hello", PemMismatch::NoPem),
         ] {
-            assert_eq!(Mistake::find(contents, Wanted::PrivateKey), Some(expected), "{contents:?}");
+            assert_eq!(PemMismatch::find(contents, ExpectedPem::PrivateKey), Some(expected), "{contents:?}");
         }
     }
 }

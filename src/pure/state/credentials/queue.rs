@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::jobs::{CredentialJob, CredentialResult, TOO_MANY_JOBS};
 use crate::api::status::Status;
 use etchd_stdx::limits::credentials::{JOBS_AT_ONCE, JOBS_WAITING_MAX};
-use etchd_stdx::turns::{Queue, RoundRobinQueue};
+use etchd_stdx::turns::{Dequeue, RoundRobinQueue};
 
 /// The jobs that are queued or in flight. The owner identifies each job by a token of its choice.
 #[derive(Debug, Default)]
@@ -115,7 +115,7 @@ impl JobQueue {
             kept += usize::from(is_kept);
             is_kept
         };
-        Queue::retain(&mut self.short, &mut count);
+        Dequeue::retain(&mut self.short, &mut count);
         self.long.retain(&mut count);
         self.waiting = kept;
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 
-use etchd_stdx::cow::Map;
+use etchd_stdx::cow::CowMap;
 use etchd_stdx::time::Monotonic;
 
 /// Uses of a token are reported with at most this delay. Tokens last longer by the same time.
@@ -19,7 +19,7 @@ pub const USE_REPORTED_AFTER: Duration = Duration::from_secs(1);
 /// A snapshot of the tokens, for a view. Cloning takes O(1).
 #[derive(Clone, Default)]
 pub struct TokenTable {
-    users: Map<Arc<str>, Arc<str>>,
+    users: CowMap<Arc<str>, Arc<str>>,
     ended: u64,
 }
 
@@ -106,7 +106,7 @@ impl SimpleTokens {
     /// Invalidates all tokens, because authentication was disabled.
     pub fn end_all(&mut self) {
         let ended = self.table.ended + self.ends.len() as u64;
-        self.table = TokenTable { users: Map::default(), ended };
+        self.table = TokenTable { users: CowMap::default(), ended };
         self.ends.clear();
         self.by_end.clear();
         self.by_user.clear();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::LeaseTable;
-use super::pauses::Pauses;
+use super::pauses::KeepalivePauses;
 use crate::api::requests::LeaseCheckpoint;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LeaseId;
@@ -35,7 +35,7 @@ const CLOCK_ERROR_PPM: u64 = 500;
 
 /// The result of a keepalive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Renewal {
+pub enum RenewalResult {
     /// The lease was renewed. The value is the granted TTL in seconds.
     Renewed(i64),
     /// The leader has no such lease.
@@ -45,7 +45,7 @@ pub enum Renewal {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Deadline {
+struct LeaseDeadline {
     /// The expiry time, ignoring pauses.
     due: Monotonic,
     ttl: i64,
@@ -57,9 +57,9 @@ struct Deadline {
     revoke_units: usize,
 }
 
-impl Deadline {
+impl LeaseDeadline {
     /// The expiry time, extended by the pauses so far.
-    fn end(&self, pauses: &Pauses) -> Monotonic {
+    fn end(&self, pauses: &KeepalivePauses) -> Monotonic {
         if self.revoke_units > 0 {
             self.due
         } else {
@@ -72,26 +72,26 @@ impl Deadline {
 ///
 /// Always true: each lease of `by_id` is either in `by_time` or in `revoking`, exactly once.
 #[derive(Debug, Default)]
-pub struct Deadlines {
-    by_id: BTreeMap<LeaseId, Deadline>,
+pub struct LeaseDeadlines {
+    by_id: BTreeMap<LeaseId, LeaseDeadline>,
     by_time: BTreeSet<(Monotonic, LeaseId)>,
     /// The leases whose revoke is in flight, ordered by retry time.
     revoking: BTreeSet<(Monotonic, LeaseId)>,
     /// The sum of their units of work.
     revoke_units: usize,
-    pauses: Pauses,
+    pauses: KeepalivePauses,
     /// When to record remaining TTLs next, and the lease id to resume from. `None` if they are not recorded.
     checkpoints: Option<(Monotonic, LeaseId)>,
     /// The interval at which remaining TTLs are recorded. Leases with a TTL up to this long are not recorded.
     checkpoint_interval: Duration,
 }
 
-impl Deadlines {
+impl LeaseDeadlines {
     /// The deadlines for a new leader. Every lease gets its full or recorded remaining TTL plus `extend`. The
     /// deadlines are spread as in etcd's `lessor.Promote`, so that a large number of clients has as much time to
     /// find the new leader as with etcd.
-    pub fn promote(table: &LeaseTable, now: Monotonic, extend: Duration) -> Deadlines {
-        let mut deadlines = Deadlines::default();
+    pub fn promote(table: &LeaseTable, now: Monotonic, extend: Duration) -> LeaseDeadlines {
+        let mut deadlines = LeaseDeadlines::default();
         for lease in table.iter() {
             let seconds = if lease.remaining_ttl > 0 { lease.remaining_ttl } else { lease.ttl };
             deadlines.set(lease.id, lease.ttl, now + time_of(seconds) + extend);
@@ -103,8 +103,8 @@ impl Deadlines {
     /// Records remaining TTLs from now on, at the interval `every`. The next leader then does not give the
     /// leases their full TTL again.
     #[must_use]
-    pub fn with_checkpoints(self, now: Monotonic, every: Duration) -> Deadlines {
-        Deadlines { checkpoints: Some((now + every, LeaseId::MIN)), checkpoint_interval: every, ..self }
+    pub fn with_checkpoints(self, now: Monotonic, every: Duration) -> LeaseDeadlines {
+        LeaseDeadlines { checkpoints: Some((now + every, LeaseId::MIN)), checkpoint_interval: every, ..self }
     }
 
     /// The remaining TTLs to record now.
@@ -153,7 +153,7 @@ impl Deadlines {
     fn set(&mut self, id: LeaseId, ttl: i64, at: Monotonic) {
         self.forget(id);
         self.by_id
-            .insert(id, Deadline { due: at, ttl, paused: self.pauses.clock(), look_at: at, revoke_units: 0 });
+            .insert(id, LeaseDeadline { due: at, ttl, paused: self.pauses.clock(), look_at: at, revoke_units: 0 });
         self.by_time.insert((at, id));
     }
 
@@ -176,15 +176,15 @@ impl Deadlines {
     }
 
     /// Renews a lease to its full TTL from `now` on.
-    pub fn renew(&mut self, id: LeaseId, now: Monotonic) -> Renewal {
+    pub fn renew(&mut self, id: LeaseId, now: Monotonic) -> RenewalResult {
         match self.by_id.get(&id).copied() {
-            None => Renewal::Unknown,
+            None => RenewalResult::Unknown,
             Some(deadline) if deadline.end(&self.pauses) <= now || deadline.revoke_units > 0 => {
-                Renewal::Expiring
+                RenewalResult::Expiring
             }
             Some(deadline) => {
                 self.set(id, deadline.ttl, now + time_of(deadline.ttl));
-                Renewal::Renewed(deadline.ttl)
+                RenewalResult::Renewed(deadline.ttl)
             }
         }
     }
@@ -238,13 +238,13 @@ impl Deadlines {
         due
     }
 
-    /// When [`Deadlines::poll_due`] must check the next lease, and which one.
+    /// When [`LeaseDeadlines::poll_due`] must check the next lease, and which one.
     fn next_look(&self) -> Option<(Monotonic, LeaseId)> {
         let expiring = if self.may_revoke_more() { self.by_time.first() } else { None };
         expiring.into_iter().chain(self.revoking.first()).min().copied()
     }
 
-    /// When [`Deadlines::poll_due`] or [`Deadlines::poll_checkpoints`] has to be called next, unless
+    /// When [`LeaseDeadlines::poll_due`] or [`LeaseDeadlines::poll_checkpoints`] has to be called next, unless
     /// something else happens before.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         let (due, _) = self.next_look()?;
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn pauses_add_one_ttl_at_most_and_only_those_since_the_last_renewal() {
-        let mut deadlines = Deadlines::default();
+        let mut deadlines = LeaseDeadlines::default();
         deadlines.pause(Duration::from_secs(1), false);
         deadlines.granted(1, 2, at(0));
         deadlines.granted(2, 10, at(0));
@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     fn a_pause_that_outgrows_the_ttl_takes_its_time_back() {
-        let mut deadlines = Deadlines::default();
+        let mut deadlines = LeaseDeadlines::default();
         deadlines.granted(1, 8, at(0));
         let mut pause_until = |second: u64| {
             deadlines.pause(Duration::from_secs(1), true);
@@ -303,24 +303,24 @@ mod tests {
 
     #[test]
     fn a_lease_is_never_due_early_and_is_retried() {
-        let mut deadlines = Deadlines::default();
+        let mut deadlines = LeaseDeadlines::default();
         deadlines.granted(1, 2, at(0));
         assert!(deadlines.poll_due(at(2_000), |_| 0).is_empty(), "the clock may run fast");
         assert_eq!(deadlines.poll_due(at(2_001), |_| 0), [1]);
-        assert_eq!(deadlines.renew(1, at(2_002)), Renewal::Expiring);
+        assert_eq!(deadlines.renew(1, at(2_002)), RenewalResult::Expiring);
         assert!(deadlines.poll_due(at(3_000), |_| 0).is_empty(), "in flight");
         assert_eq!(deadlines.poll_due(at(5_001), |_| 0), [1], "again after 3 s");
         deadlines.revoked(1);
-        assert_eq!(deadlines.renew(1, at(5_002)), Renewal::Unknown);
+        assert_eq!(deadlines.renew(1, at(5_002)), RenewalResult::Unknown);
         assert_eq!(deadlines.next_timeout(), None);
     }
 
     #[test]
     fn a_renewal_starts_the_full_time_again() {
-        let mut deadlines = Deadlines::default();
+        let mut deadlines = LeaseDeadlines::default();
         deadlines.granted(1, 10, at(0));
         assert_eq!(deadlines.remaining_seconds(1, at(500)), Some(9));
-        assert_eq!(deadlines.renew(1, at(9_000)), Renewal::Renewed(10));
+        assert_eq!(deadlines.renew(1, at(9_000)), RenewalResult::Renewed(10));
         assert_eq!(deadlines.remaining_seconds(1, at(9_000)), Some(10));
         assert_eq!(deadlines.remaining_seconds(1, at(30_000)), Some(0));
         assert_eq!(deadlines.remaining_seconds(2, at(0)), None);
@@ -328,7 +328,7 @@ mod tests {
 
     #[test]
     fn what_long_leases_have_left_is_noted_now_and_then() {
-        let mut deadlines = Deadlines::default().with_checkpoints(at(0), CHECKPOINT_INTERVAL);
+        let mut deadlines = LeaseDeadlines::default().with_checkpoints(at(0), CHECKPOINT_INTERVAL);
         deadlines.granted(1, 250, at(0));
         deadlines.granted(2, 310, at(0));
         deadlines.granted(3, 900, at(0));
@@ -344,7 +344,7 @@ mod tests {
 
     #[test]
     fn many_leases_are_noted_bit_by_bit() {
-        let mut deadlines = Deadlines::default().with_checkpoints(at(0), CHECKPOINT_INTERVAL);
+        let mut deadlines = LeaseDeadlines::default().with_checkpoints(at(0), CHECKPOINT_INTERVAL);
         (1..=2_500).for_each(|id| deadlines.granted(id, 900, at(0)));
         let noted = [300, 301, 302].map(|second| deadlines.poll_checkpoints(at(second * 1_000)).len());
         assert_eq!((noted, deadlines.next_timeout()), ([1_000, 1_000, 500], Some(at(602_000))));
@@ -352,14 +352,14 @@ mod tests {
 
     #[test]
     fn a_pause_moves_what_is_not_on_its_way_out() {
-        let mut deadlines = Deadlines::default();
+        let mut deadlines = LeaseDeadlines::default();
         deadlines.granted(1, 2, at(0));
         deadlines.granted(2, 3, at(0));
         assert_eq!(deadlines.poll_due(at(2_500), |_| 0), [1]);
         (0..2).for_each(|_| deadlines.pause(Duration::from_secs(2), false));
-        assert_eq!(deadlines.renew(1, at(2_600)), Renewal::Expiring);
+        assert_eq!(deadlines.renew(1, at(2_600)), RenewalResult::Expiring);
         assert_eq!(deadlines.remaining_seconds(2, at(3_500)), Some(2), "one more TTL at most");
-        assert_eq!(deadlines.renew(2, at(5_900)), Renewal::Renewed(3));
+        assert_eq!(deadlines.renew(2, at(5_900)), RenewalResult::Renewed(3));
         assert!(deadlines.poll_due(at(5_000), |_| 0).is_empty(), "in flight");
         assert_eq!(deadlines.poll_due(at(5_600), |_| 0), [1], "again after 3 s");
         deadlines.revoked(1);
@@ -371,7 +371,7 @@ mod tests {
     #[test]
     fn revokes_are_bounded_by_their_work_and_not_by_a_rate() {
         for (keys, at_once) in [(0, REVOKE_UNITS_MAX), (7, REVOKE_UNITS_MAX / 8), (5_000, REVOKES_MIN)] {
-            let mut deadlines = Deadlines::default();
+            let mut deadlines = LeaseDeadlines::default();
             (1..=3 * at_once).for_each(|id| deadlines.granted(id as LeaseId, 2, at(0)));
             for _ in 0..3 {
                 assert_eq!(deadlines.next_timeout(), Some(at(0) + time_of(2)));
@@ -393,7 +393,7 @@ mod tests {
             table.grant(id, 2);
         }
         table.checkpoint(5, 1);
-        let deadlines = Deadlines::promote(&table, at(0), Duration::from_secs(1));
+        let deadlines = LeaseDeadlines::promote(&table, at(0), Duration::from_secs(1));
         assert_eq!(deadlines.soonest_first().next(), Some(5));
         let mut per_second = BTreeMap::new();
         for (when, _) in &deadlines.by_time {

@@ -10,5 +10,5 @@ mod deadlines;
 mod pauses;
 mod table;
 
-pub use deadlines::{CHECKPOINT_INTERVAL, Deadlines, Renewal};
-pub use table::{Attached, Lease, LeaseTable, digest_of};
+pub use deadlines::{CHECKPOINT_INTERVAL, LeaseDeadlines, RenewalResult};
+pub use table::{AttachedKey, Lease, LeaseTable, digest_of};

@@ -9,13 +9,13 @@ const LONG_NANOSECONDS: u64 = 1_000_000_000;
 /// All pauses of a term, on a clock that runs only during pauses and counts nanoseconds. A lease remembers
 /// that clock's reading at its last renewal, so that a pause costs O(1) however many leases there are.
 #[derive(Debug, Default)]
-pub(super) struct Pauses {
+pub(super) struct KeepalivePauses {
     latest: Range<u64>,
     /// The long pauses before it, each of which is longer than all later ones.
     long: Vec<Range<u64>>,
 }
 
-impl Pauses {
+impl KeepalivePauses {
     /// The sum of all pauses in nanoseconds.
     pub(super) fn clock(&self) -> u64 {
         self.latest.end
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn a_pause_longer_than_the_ttl_earns_nothing() {
-        let mut pauses = Pauses::default();
+        let mut pauses = KeepalivePauses::default();
         let mut renewals = Vec::new();
         for (seconds, is_continued) in [(2, false), (5, false), (3, true), (4, false), (1, false)] {
             renewals.push(pauses.clock());

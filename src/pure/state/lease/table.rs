@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use etchd_stdx::cow::{Map, Weigh};
+use etchd_stdx::cow::{CowMap, Weighted};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LeaseId;
 use etchd_store::mvcc::tombstone_bytes;
@@ -24,7 +24,7 @@ pub struct Lease {
     /// TTL.
     pub remaining_ttl: i64,
     /// The attached keys, in key order.
-    pub keys: Map<Bytes, Attached>,
+    pub keys: CowMap<Bytes, AttachedKey>,
     /// The bytes of memory that the tombstones of those keys will take.
     pub tombstones_bytes: u64,
 }
@@ -38,14 +38,14 @@ impl Lease {
 
 /// The value for an attached key. The key itself is the key of the map.
 #[derive(Clone, Debug)]
-pub struct Attached;
+pub struct AttachedKey;
 
-impl Weigh for Attached {}
+impl Weighted for AttachedKey {}
 
 /// All leases by id. A clone costs O(1) and never changes.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseTable {
-    leases: Map<LeaseId, Arc<Lease>>,
+    leases: CowMap<LeaseId, Arc<Lease>>,
     reserved_bytes: u64,
     digest: u64,
 }
@@ -104,7 +104,7 @@ impl LeaseTable {
     /// Adds a lease. The caller has checked that the id is free.
     pub fn grant(&mut self, id: LeaseId, ttl: i64) {
         assert!(id != 0, "id 0 means no lease");
-        let lease = Lease { id, ttl, remaining_ttl: 0, keys: Map::default(), tombstones_bytes: 0 };
+        let lease = Lease { id, ttl, remaining_ttl: 0, keys: CowMap::default(), tombstones_bytes: 0 };
         let earlier = self.leases.insert(id, Arc::new(lease));
         assert!(earlier.is_none(), "lease {id} was granted twice");
         self.digest = self.digest.wrapping_add(digest_of([id]));
@@ -125,7 +125,7 @@ impl LeaseTable {
     /// Attaches a key to an existing lease.
     pub fn attach(&mut self, id: LeaseId, key: &[u8]) {
         self.change(id, |lease| {
-            if lease.keys.insert(Bytes::copy_from_slice(key), Attached).is_none() {
+            if lease.keys.insert(Bytes::copy_from_slice(key), AttachedKey).is_none() {
                 lease.tombstones_bytes += tombstone_bytes(key);
             }
         });

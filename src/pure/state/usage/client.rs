@@ -27,7 +27,7 @@ impl ClientLimits {
 
 /// A resource that a client holds until it releases it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Held {
+pub enum HeldResource {
     /// Open watches.
     Watches,
     /// Bytes of memory.
@@ -64,7 +64,7 @@ impl ClientTotals {
     }
 
     /// How much the client holds.
-    pub fn held(&self, what: Held) -> u64 {
+    pub fn held(&self, what: HeldResource) -> u64 {
         self.held[what as usize].load(Ordering::Relaxed)
     }
 
@@ -92,7 +92,7 @@ impl ClientTotals {
     /// # Errors
     /// Returns a status that names the limit.
     pub fn admit_request(&self, limits: &ClientLimits, now: Monotonic) -> Result<(), Status> {
-        if let Some(most) = limits.bytes.filter(|most| self.held(Held::Bytes) > *most) {
+        if let Some(most) = limits.bytes.filter(|most| self.held(HeldResource::Bytes) > *most) {
             return Err(rejection("the member is buffering too many bytes for this client", "bytes", most));
         }
         let Some(rate) = limits.requests_per_second else { return Ok(()) };
@@ -111,7 +111,7 @@ impl ClientTotals {
     /// # Errors
     /// Returns a status that names the limit.
     pub fn admit_watch(&self, limits: &ClientLimits, now: Monotonic) -> Result<(), Status> {
-        match limits.watches.filter(|most| self.held(Held::Watches) >= *most) {
+        match limits.watches.filter(|most| self.held(HeldResource::Watches) >= *most) {
             Some(most) => Err(rejection("this client has too many watches", "watches", most)),
             None => self.admit_request(limits, now),
         }
@@ -124,16 +124,16 @@ fn rejection(reason: &str, limit: &str, value: u64) -> Status {
 
 /// The part of a client's total that one connection or stream holds. Dropping it releases that part.
 #[derive(Debug)]
-pub struct Holding {
+pub struct ResourceHolding {
     client: Arc<ClientTotals>,
-    what: Held,
+    what: HeldResource,
     amount: u64,
 }
 
-impl Holding {
+impl ResourceHolding {
     /// Creates a holding of zero.
-    pub fn new(client: Arc<ClientTotals>, what: Held) -> Holding {
-        Holding { client, what, amount: 0 }
+    pub fn new(client: Arc<ClientTotals>, what: HeldResource) -> ResourceHolding {
+        ResourceHolding { client, what, amount: 0 }
     }
 
     /// The client that holds it.
@@ -151,7 +151,7 @@ impl Holding {
     }
 }
 
-impl Drop for Holding {
+impl Drop for ResourceHolding {
     fn drop(&mut self) {
         self.set(0);
     }
@@ -185,14 +185,14 @@ mod tests {
         let (client, now) = (client(), Monotonic(0));
         let limits = ClientLimits { watches: Some(3), bytes: Some(100), ..ClientLimits::NONE };
         let [mut first, mut second, mut bytes] =
-            [Held::Watches, Held::Watches, Held::Bytes].map(|what| Holding::new(Arc::clone(&client), what));
+            [HeldResource::Watches, HeldResource::Watches, HeldResource::Bytes].map(|what| ResourceHolding::new(Arc::clone(&client), what));
         first.set(2);
         bytes.set(100);
         assert_eq!(client.admit_watch(&limits, now), Ok(()));
         second.set(1);
         assert!(client.admit_watch(&limits, now).is_err() && client.admit_request(&limits, now).is_ok());
         drop(first);
-        assert_eq!((client.held(Held::Watches), client.admit_watch(&limits, now)), (1, Ok(())));
+        assert_eq!((client.held(HeldResource::Watches), client.admit_watch(&limits, now)), (1, Ok(())));
         bytes.set(101);
         assert!(client.admit_request(&limits, now).is_err());
     }

@@ -45,7 +45,7 @@ impl ExpiringFlag {
 
 /// What the shards of a member have seen recently.
 #[derive(Debug, Default)]
-pub struct Crowding {
+pub struct CrowdingState {
     /// Some client uses more than its share of a core.
     pub greedy: ExpiringFlag,
     /// Some client that is greedy on no core sends requests.
@@ -54,7 +54,7 @@ pub struct Crowding {
     pub waiting: ExpiringFlag,
 }
 
-impl Crowding {
+impl CrowdingState {
     /// True if there are both greedy and modest clients.
     #[inline]
     pub fn has_both(&self, now: Monotonic) -> bool {
@@ -64,7 +64,7 @@ impl Crowding {
 
 /// The kernel scheduler's counters for a thread since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ProcessorWaits {
+pub struct RunQueueWaits {
     /// The time for which the thread was runnable but had no CPU.
     pub nanoseconds: u64,
     /// How often it was scheduled.
@@ -74,7 +74,7 @@ pub struct ProcessorWaits {
 /// Detects excessive run queue waits of one thread, with a leaky bucket.
 #[derive(Default)]
 pub struct WaitChecker {
-    last: (Monotonic, ProcessorWaits),
+    last: (Monotonic, RunQueueWaits),
     /// The wait time beyond the normal allowance, in nanoseconds.
     excess: u64,
 }
@@ -86,7 +86,7 @@ impl WaitChecker {
     }
 
     /// Takes the current totals, and returns true if the thread has recently waited too long.
-    pub fn waits_too_long(&mut self, waits: ProcessorWaits, now: Monotonic) -> bool {
+    pub fn waits_too_long(&mut self, waits: RunQueueWaits, now: Monotonic) -> bool {
         let (then, before) = std::mem::replace(&mut self.last, (now, waits));
         let passed = now.0.saturating_sub(then.0);
         // Waits of long ago say nothing about the present.
@@ -111,7 +111,7 @@ mod tests {
         let mut check = WaitChecker::default();
         let verdicts = (1..=100).map(|step| {
             let waits =
-                ProcessorWaits { nanoseconds: step * count * nanoseconds / 100, count: step * count / 100 };
+                RunQueueWaits { nanoseconds: step * count * nanoseconds / 100, count: step * count / 100 };
             check.waits_too_long(waits, Monotonic(step * 10_000_000))
         });
         verdicts.collect::<Vec<_>>()[99]
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn waits_of_long_ago_do_not_count() {
-        let waits = ProcessorWaits { nanoseconds: 9_000_000_000, count: 1 };
+        let waits = RunQueueWaits { nanoseconds: 9_000_000_000, count: 1 };
         assert!(!WaitChecker::default().waits_too_long(waits, Monotonic(10_000_000_000)));
     }
 }

@@ -12,15 +12,15 @@ const UNIT_BITS: u32 = 10;
 
 /// The number of durations in each bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Latencies([u64; BUCKETS]);
+pub struct LatencyBuckets([u64; BUCKETS]);
 
-impl Default for Latencies {
-    fn default() -> Latencies {
-        Latencies([0; BUCKETS])
+impl Default for LatencyBuckets {
+    fn default() -> LatencyBuckets {
+        LatencyBuckets([0; BUCKETS])
     }
 }
 
-impl Latencies {
+impl LatencyBuckets {
     /// Counts a duration.
     #[inline]
     pub fn observe(&mut self, nanoseconds: u64) {
@@ -31,7 +31,7 @@ impl Latencies {
     }
 
     /// Adds other durations.
-    pub fn merge(&mut self, other: &Latencies) {
+    pub fn merge(&mut self, other: &LatencyBuckets) {
         add(&mut self.0, &other.0);
     }
 
@@ -54,9 +54,9 @@ mod tests {
 
     #[test]
     fn a_quantile_is_at_most_a_quarter_too_high() {
-        assert_eq!(Latencies::default().at(0.5), None);
+        assert_eq!(LatencyBuckets::default().at(0.5), None);
         for nanoseconds in (12..36).flat_map(|bits| [1 << bits, (1 << bits) / 7 * 9, (2 << bits) - 1]) {
-            let mut latencies = Latencies::default();
+            let mut latencies = LatencyBuckets::default();
             [0, nanoseconds, u64::MAX].into_iter().for_each(|time| latencies.observe(time));
             let median = latencies.at(0.5).expect("there are three").as_nanos() as u64;
             assert!(

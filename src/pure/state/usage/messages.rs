@@ -3,7 +3,7 @@
 
 use prost::Message;
 
-use super::{Latencies, Usage};
+use super::{LatencyBuckets, UsageCounts};
 
 #[derive(Clone, PartialEq, Message)]
 pub struct TopRequest {
@@ -30,9 +30,9 @@ pub struct TopResponse {
     #[prost(uint64, tag = "8")]
     pub log_bytes: u64,
     #[prost(message, optional, tag = "9")]
-    pub reads: Option<Latency>,
+    pub reads: Option<LatencySummary>,
     #[prost(message, optional, tag = "10")]
-    pub writes: Option<Latency>,
+    pub writes: Option<LatencySummary>,
     #[prost(message, optional, tag = "11")]
     pub total: Option<UsageRow>,
     #[prost(message, repeated, tag = "12")]
@@ -82,18 +82,18 @@ pub struct ListedMember {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct Latency {
+pub struct LatencySummary {
     #[prost(uint64, tag = "1")]
     pub p50_nanoseconds: u64,
     #[prost(uint64, tag = "2")]
     pub p99_nanoseconds: u64,
 }
 
-impl Latency {
+impl LatencySummary {
     /// Returns `None` if no duration was counted.
-    pub(super) fn of(latencies: &Latencies) -> Option<Latency> {
+    pub(super) fn of(latencies: &LatencyBuckets) -> Option<LatencySummary> {
         let at = |quantile| u64::try_from(latencies.at(quantile)?.as_nanos()).ok();
-        Some(Latency { p50_nanoseconds: at(0.5)?, p99_nanoseconds: at(0.99)? })
+        Some(LatencySummary { p50_nanoseconds: at(0.5)?, p99_nanoseconds: at(0.99)? })
     }
 }
 
@@ -116,7 +116,7 @@ pub struct UsageRow {
 }
 
 impl UsageRow {
-    pub fn new(name: &[u8], [requests, bytes, nanoseconds, watches, events]: Usage) -> UsageRow {
+    pub fn new(name: &[u8], [requests, bytes, nanoseconds, watches, events]: UsageCounts) -> UsageRow {
         UsageRow { name: name.to_vec(), requests, bytes, nanoseconds, watches, events, open_watches: 0 }
     }
 

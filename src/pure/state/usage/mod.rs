@@ -18,16 +18,16 @@ mod size;
 mod sketch;
 mod usage_stats;
 
-pub use client::{ClientLimits, ClientTotals, Held, Holding};
-pub use crowding::{Crowding, LOOK_INTERVAL, ProcessorWaits, WaitChecker};
-pub use latency::Latencies;
+pub use client::{ClientLimits, ClientTotals, HeldResource, ResourceHolding};
+pub use crowding::{CrowdingState, LOOK_INTERVAL, RunQueueWaits, WaitChecker};
+pub use latency::LatencyBuckets;
 pub use size::SizeWalk;
-pub use sketch::Sketch;
-pub use usage_stats::{Competition, LogLoad, Period, UsageStats, Window};
+pub use sketch::TopKSketch;
+pub use usage_stats::{Contention, LogLoad, PeriodCounters, UsageStats, ReportWindow};
 
 /// A metric by which clients and prefixes are ranked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Measure {
+pub enum UsageMetric {
     /// Requests, and messages on streams of requests.
     Requests,
     /// Bytes that were received and sent.
@@ -40,14 +40,14 @@ pub enum Measure {
     Events,
 }
 
-impl Measure {
-    /// All measures, in the order of a [`Usage`].
-    pub const ALL: [Measure; 5] =
-        [Measure::Requests, Measure::Bytes, Measure::Time, Measure::Watches, Measure::Events];
+impl UsageMetric {
+    /// All measures, in the order of a [`UsageCounts`].
+    pub const ALL: [UsageMetric; 5] =
+        [UsageMetric::Requests, UsageMetric::Bytes, UsageMetric::Time, UsageMetric::Watches, UsageMetric::Events];
 }
 
-/// A number for each [`Measure`].
-pub type Usage = [u64; Measure::ALL.len()];
+/// A number for each [`UsageMetric`].
+pub type UsageCounts = [u64; UsageMetric::ALL.len()];
 
 /// Adds `more` to `sum` element-wise, saturating.
 pub fn add(sum: &mut [u64], more: &[u64]) {

@@ -5,10 +5,10 @@
 //! its revision, it misses the keys that were changed in between.
 
 use super::messages::{SizeRequest, SizeResponse, SizeRow};
-use super::{Sketch, add, prefixes};
+use super::{TopKSketch, add, prefixes};
 use etchd_stdx::limits::usage::{LEVELS_MAX, SIZE_ROWS_MAX};
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{KvView, LogCursor, RecordRef};
 
 /// Units of work for an index lookup, whose nodes are mostly not in the CPU cache.
@@ -21,7 +21,7 @@ pub struct SizeWalk {
     cursor: LogCursor,
     /// Bytes, versions, live bytes and keys.
     total: [u64; 4],
-    prefixes: Sketch<4>,
+    prefixes: TopKSketch<4>,
 }
 
 impl SizeWalk {
@@ -36,7 +36,7 @@ impl SizeWalk {
             revision,
             cursor: LogCursor::at(0),
             total: [0; 4],
-            prefixes: Sketch::new(SIZE_ROWS_MAX),
+            prefixes: TopKSketch::new(SIZE_ROWS_MAX),
         }
     }
 
@@ -46,7 +46,7 @@ impl SizeWalk {
     }
 
     /// Walks for a slice. Returns the response when the walk is complete.
-    pub fn step(&mut self, view: &KvView, work: &mut Work) -> Step<SizeResponse> {
+    pub fn step(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<SizeResponse> {
         let mut cursor = std::mem::take(&mut self.cursor);
         let step = view
             .visit_records(&mut cursor, self.revision, work, |record, work| self.count(view, record, work));
@@ -54,7 +54,7 @@ impl SizeWalk {
         step.map(|()| self.response())
     }
 
-    fn count(&mut self, view: &KvView, record: &RecordRef, work: &mut Work) {
+    fn count(&mut self, view: &KvView, record: &RecordRef, work: &mut WorkBudget) {
         work.charge(1);
         let (key, prefix) = (record.key(), &self.request.prefix);
         if !key.starts_with(prefix) {
@@ -133,8 +133,8 @@ mod tests {
             change(&mut store, key, value);
         }
         store.compact(store.revision());
-        let found = SizeWalk::for_largest(store.revision()).step(&store.view(), &mut Work::new(u32::MAX));
-        let Step::Done(found) = found else { panic!("the work suffices") };
+        let found = SizeWalk::for_largest(store.revision()).step(&store.view(), &mut WorkBudget::new(u32::MAX));
+        let SliceStep::Done(found) = found else { panic!("the work suffices") };
         let rows: Vec<_> = found.prefixes.iter().map(|row| (&row.prefix[..], row.versions)).collect();
         assert_eq!(rows, [(&b"b/"[..], 1)]);
     }
@@ -148,13 +148,13 @@ mod tests {
         change(&mut store, "/r/b/1", None);
         let request = SizeRequest { prefix: b"/r/".to_vec(), levels: 1, counts_keys: true };
         let mut walk = SizeWalk::new(request, store.revision());
-        let all = SizeWalk::for_largest(store.revision()).step(&store.view(), &mut Work::new(u32::MAX));
-        let Step::Done(all) = all else { panic!("the work suffices") };
+        let all = SizeWalk::for_largest(store.revision()).step(&store.view(), &mut WorkBudget::new(u32::MAX));
+        let SliceStep::Done(all) = all else { panic!("the work suffices") };
         assert_eq!(all.total.as_ref().map(|total| total.bytes), Some(store.bytes().total));
         assert_eq!(all.largest()[0].prefix, b"/r/a/");
         let found = loop {
             change(&mut store, "/r/a/2", Some(b"later"));
-            if let Step::Done(found) = walk.step(&store.view(), &mut Work::new(1)) {
+            if let SliceStep::Done(found) = walk.step(&store.view(), &mut WorkBudget::new(1)) {
                 break found;
             }
         };

@@ -14,8 +14,8 @@ use super::add;
 
 /// Names with `N` counts each.
 #[derive(Clone, Debug)]
-pub struct Sketch<const N: usize> {
-    rows: HashMap<Arc<[u8]>, Row<N>, FixedState>,
+pub struct TopKSketch<const N: usize> {
+    rows: HashMap<Arc<[u8]>, SketchRow<N>, FixedState>,
     /// The number of names that an eviction keeps for each measure.
     kept: usize,
     /// For each measure, an upper bound on the count of any name without a row.
@@ -23,23 +23,23 @@ pub struct Sketch<const N: usize> {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Row<const N: usize> {
+struct SketchRow<const N: usize> {
     counts: [u64; N],
     /// An upper bound on the name's counts before this row was inserted.
     earlier: [u64; N],
 }
 
-impl<const N: usize> Row<N> {
+impl<const N: usize> SketchRow<N> {
     fn rank(&self, measure: usize) -> u64 {
         self.counts[measure].saturating_add(self.earlier[measure])
     }
 }
 
-impl<const N: usize> Sketch<N> {
+impl<const N: usize> TopKSketch<N> {
     /// An empty sketch that keeps at least the `kept` heaviest names of each measure, and at most
     /// `2 * N * kept` names.
-    pub fn new(kept: usize) -> Sketch<N> {
-        Sketch { rows: HashMap::default(), kept, evicted: [0; N] }
+    pub fn new(kept: usize) -> TopKSketch<N> {
+        TopKSketch { rows: HashMap::default(), kept, evicted: [0; N] }
     }
 
     /// Adds counts to a name.
@@ -50,11 +50,11 @@ impl<const N: usize> Sketch<N> {
         if self.rows.len() >= 2 * N * self.kept {
             self.evict();
         }
-        self.rows.insert(name.into(), Row { counts: *counts, earlier: self.evicted });
+        self.rows.insert(name.into(), SketchRow { counts: *counts, earlier: self.evicted });
     }
 
     /// Adds all names of another sketch, after mapping their counts with `convert`.
-    pub fn merge(&mut self, other: &Sketch<N>, convert: impl Fn([u64; N]) -> [u64; N]) {
+    pub fn merge(&mut self, other: &TopKSketch<N>, convert: impl Fn([u64; N]) -> [u64; N]) {
         other.iter().for_each(|(name, counts)| self.add(name, &convert(counts)));
     }
 
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn few_names_are_counted_exactly() {
-        let mut sketch = Sketch::new(2);
+        let mut sketch = TopKSketch::new(2);
         for (name, counts) in [("a", [1, 9]), ("b", [5, 0]), ("c", [2, 2]), ("a", [1, 1])] {
             sketch.add(name.as_bytes(), &counts);
         }
@@ -110,7 +110,7 @@ mod tests {
     fn a_heavy_name_that_comes_late_and_in_small_parts_is_found() {
         const KEPT: usize = 8;
         for seed in 0..5 {
-            let (mut sketch, mut prng) = (Sketch::new(KEPT), Prng::new(seed));
+            let (mut sketch, mut prng) = (TopKSketch::new(KEPT), Prng::new(seed));
             (0..4 * KEPT).for_each(|early| sketch.add(format!("early{early}").as_bytes(), &[100, 100]));
             let mut truth = 0;
             for _ in 0..20_000 {

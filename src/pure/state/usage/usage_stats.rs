@@ -6,14 +6,14 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::messages::{Latency, TopResponse, UsageRow};
-use super::{ClientTotals, Crowding, Held, Latencies, Measure, Sketch, Usage, add};
+use super::messages::{LatencySummary, TopResponse, UsageRow};
+use super::{ClientTotals, CrowdingState, HeldResource, LatencyBuckets, UsageMetric, TopKSketch, UsageCounts, add};
 use etchd_stdx::limits::usage::{COMPETITION_SECONDS, NAMES_KEPT, UNIT_NANOSECONDS_MAX};
 use etchd_stdx::time::Monotonic;
 
 /// The time that a report covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Window {
+pub enum ReportWindow {
     /// The last two to three seconds.
     Now,
     /// The last 60 to 70 seconds.
@@ -22,10 +22,10 @@ pub enum Window {
     Hour,
 }
 
-impl Window {
+impl ReportWindow {
     /// All windows, shortest first, with their names.
-    pub const ALL: [(Window, &'static str); 3] =
-        [(Window::Now, "now"), (Window::Minute, "minute"), (Window::Hour, "hour")];
+    pub const ALL: [(ReportWindow, &'static str); 3] =
+        [(ReportWindow::Now, "now"), (ReportWindow::Minute, "minute"), (ReportWindow::Hour, "hour")];
 }
 
 /// For each window, the length of its periods in nanoseconds, and how many complete ones it keeps. Each length
@@ -45,17 +45,17 @@ pub struct LogLoad {
 
 /// The counters of one period.
 #[derive(Clone, Debug)]
-pub struct Period {
+pub struct PeriodCounters {
     /// The heaviest clients.
-    pub clients: Sketch<5>,
+    pub clients: TopKSketch<5>,
     /// The heaviest prefixes.
-    pub prefixes: Sketch<5>,
+    pub prefixes: TopKSketch<5>,
     /// The sum over all clients.
-    pub total: Usage,
+    pub total: UsageCounts,
     /// The durations of ranges.
-    pub reads: Latencies,
+    pub reads: LatencyBuckets,
     /// The durations of puts, deletes and transactions.
-    pub writes: Latencies,
+    pub writes: LatencyBuckets,
     /// The number of failed requests.
     pub errors: u64,
     /// The load on the WAL.
@@ -64,14 +64,14 @@ pub struct Period {
     cores: Vec<u64>,
 }
 
-impl Default for Period {
-    fn default() -> Period {
-        Period {
-            clients: Sketch::new(NAMES_KEPT),
-            prefixes: Sketch::new(NAMES_KEPT),
-            total: Usage::default(),
-            reads: Latencies::default(),
-            writes: Latencies::default(),
+impl Default for PeriodCounters {
+    fn default() -> PeriodCounters {
+        PeriodCounters {
+            clients: TopKSketch::new(NAMES_KEPT),
+            prefixes: TopKSketch::new(NAMES_KEPT),
+            total: UsageCounts::default(),
+            reads: LatencyBuckets::default(),
+            writes: LatencyBuckets::default(),
             errors: 0,
             log: LogLoad::default(),
             cores: Vec::new(),
@@ -79,13 +79,13 @@ impl Default for Period {
     }
 }
 
-impl Period {
+impl PeriodCounters {
     /// The period of a core without clients.
-    pub fn of_log(log: LogLoad) -> Period {
-        Period { log, ..Period::default() }
+    pub fn of_log(log: LogLoad) -> PeriodCounters {
+        PeriodCounters { log, ..PeriodCounters::default() }
     }
 
-    fn merge(&mut self, other: &Period, convert: impl Fn(Usage) -> Usage) {
+    fn merge(&mut self, other: &PeriodCounters, convert: impl Fn(UsageCounts) -> UsageCounts) {
         self.clients.merge(&other.clients, &convert);
         self.prefixes.merge(&other.prefixes, &convert);
         add(&mut self.total, &convert(other.total));
@@ -102,15 +102,15 @@ impl Period {
 
 /// The periods of one window.
 #[derive(Default)]
-struct Periods {
+struct WindowPeriods {
     /// The number of the current period, and the sum of the next shorter window's completed periods within it.
-    open: (u64, Period),
-    ended: VecDeque<(u64, Period)>,
+    open: (u64, PeriodCounters),
+    ended: VecDeque<(u64, PeriodCounters)>,
 }
 
 /// Until when more than one client counts as active.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Competition {
+pub struct Contention {
     /// Several clients send requests.
     pub for_cores: Monotonic,
     /// Several clients write.
@@ -133,11 +133,11 @@ impl LastSeen {
 }
 
 #[derive(Default)]
-struct Figures {
-    windows: [Periods; PERIODS.len()],
+struct UsageTotals {
+    windows: [WindowPeriods; PERIODS.len()],
     /// When the statistics began.
     begun: Option<Monotonic>,
-    competition: Competition,
+    competition: Contention,
     last_client: LastSeen,
     last_writer: LastSeen,
     clients: BTreeMap<Arc<[u8]>, Arc<ClientTotals>>,
@@ -145,7 +145,7 @@ struct Figures {
     clients_max: usize,
 }
 
-impl Figures {
+impl UsageTotals {
     fn end_periods(&mut self, now: Monotonic) {
         self.begun.get_or_insert(now);
         for (window, (length, count)) in PERIODS.into_iter().enumerate() {
@@ -155,7 +155,7 @@ impl Figures {
             if number <= periods.open.0 {
                 return;
             }
-            let ended = std::mem::replace(&mut periods.open, (number, Period::default()));
+            let ended = std::mem::replace(&mut periods.open, (number, PeriodCounters::default()));
             if let Some(longer) = longer.first_mut() {
                 longer.open.1.merge(&ended.1, |usage| usage);
             }
@@ -168,9 +168,9 @@ impl Figures {
 /// The usage statistics of a member.
 #[derive(Default)]
 pub struct UsageStats {
-    figures: Mutex<Figures>,
+    figures: Mutex<UsageTotals>,
     /// The flags that decide whether greedy clients pause. They need no lock.
-    pub crowding: Arc<Crowding>,
+    pub crowding: Arc<CrowdingState>,
     /// Each connection that renews leases has a clone of this while its requests wait.
     pub held_keepalives: Arc<()>,
 }
@@ -183,7 +183,7 @@ impl fmt::Debug for UsageStats {
 }
 
 impl UsageStats {
-    fn figures(&self) -> MutexGuard<'_, Figures> {
+    fn figures(&self) -> MutexGuard<'_, UsageTotals> {
         self.figures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -213,22 +213,22 @@ impl UsageStats {
         &self,
         core: usize,
         cpu: Duration,
-        mut period: Period,
+        mut period: PeriodCounters,
         writers: &[Arc<[u8]>],
         now: Monotonic,
-    ) -> Competition {
+    ) -> Contention {
         let cpu = u64::try_from(cpu.as_nanos()).unwrap_or(u64::MAX);
         period.cores = std::iter::repeat_n(0, core).chain([cpu]).collect();
         // A core also works for other members, which must not be charged to a light client.
-        let unit = (cpu / period.total[Measure::Time as usize].max(1)).min(UNIT_NANOSECONDS_MAX);
-        let in_nanoseconds = |mut usage: Usage| {
-            usage[Measure::Time as usize] *= unit;
+        let unit = (cpu / period.total[UsageMetric::Time as usize].max(1)).min(UNIT_NANOSECONDS_MAX);
+        let in_nanoseconds = |mut usage: UsageCounts| {
+            usage[UsageMetric::Time as usize] *= unit;
             usage
         };
         let figures = &mut *self.figures();
         figures.end_periods(now);
         figures.windows[0].open.1.merge(&period, in_nanoseconds);
-        let active = period.clients.iter().filter(|(_, usage)| usage[Measure::Requests as usize] > 0);
+        let active = period.clients.iter().filter(|(_, usage)| usage[UsageMetric::Requests as usize] > 0);
         for (name, _) in active.take(2) {
             figures.last_client.note(name, now, &mut figures.competition.for_cores);
         }
@@ -240,10 +240,10 @@ impl UsageStats {
 
     /// The statistics of a window, with the `rows` heaviest clients and prefixes by each measure, and the `rows`
     /// clients with the most open watches.
-    pub fn report(&self, window: Window, rows: usize, now: Monotonic) -> TopResponse {
+    pub fn report(&self, window: ReportWindow, rows: usize, now: Monotonic) -> TopResponse {
         let figures = &mut *self.figures();
         figures.end_periods(now);
-        let (windows, mut sum) = (&figures.windows[..=window as usize], Period::default());
+        let (windows, mut sum) = (&figures.windows[..=window as usize], PeriodCounters::default());
         let own = &windows[window as usize];
         for (_, period) in own.ended.iter().chain(windows.iter().map(|periods| &periods.open)) {
             sum.merge(period, |usage| usage);
@@ -251,18 +251,18 @@ impl UsageStats {
         let (length, count) = PERIODS[window as usize];
         let begun = Monotonic(own.open.0.saturating_sub(count) * length).max(figures.begun.unwrap_or(now));
         let open_watches =
-            |name: &[u8]| figures.clients.get(name).map_or(0, |client| client.held(Held::Watches));
+            |name: &[u8]| figures.clients.get(name).map_or(0, |client| client.held(HeldResource::Watches));
         let client =
             |(name, usage)| UsageRow { open_watches: open_watches(name), ..UsageRow::new(name, usage) };
         let mut clients = sum.clients.heaviest(rows);
         // A client that only keeps its watches open has done nothing in the window.
         let holders =
-            figures.clients.iter().map(|(name, client)| (Reverse(client.held(Held::Watches)), &name[..]));
+            figures.clients.iter().map(|(name, client)| (Reverse(client.held(HeldResource::Watches)), &name[..]));
         let mut holders: Vec<_> = holders.filter(|(watches, _)| watches.0 > 0).collect();
         holders.sort_unstable();
         for (_, name) in holders.into_iter().take(rows) {
             if clients.iter().all(|(listed, _)| *listed != name) {
-                clients.push((name, Usage::default()));
+                clients.push((name, UsageCounts::default()));
             }
         }
         TopResponse {
@@ -275,8 +275,8 @@ impl UsageStats {
                 .into_iter()
                 .map(|(name, usage)| UsageRow::new(name, usage))
                 .collect(),
-            reads: Latency::of(&sum.reads),
-            writes: Latency::of(&sum.writes),
+            reads: LatencySummary::of(&sum.reads),
+            writes: LatencySummary::of(&sum.writes),
             errors: Some(sum.errors),
             log_nanoseconds: sum.log.nanoseconds,
             log_writes: sum.log.writes,
@@ -290,15 +290,15 @@ impl UsageStats {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::usage::{ClientLimits, Holding};
+    use crate::usage::{ClientLimits, ResourceHolding};
 
     fn at(seconds: u64) -> Monotonic {
         Monotonic(seconds * 1_000_000_000)
     }
 
     /// Adds one request of ten units for each of these clients.
-    fn add(usage_stats: &UsageStats, clients: &[&str], cpu: Duration, now: Monotonic) -> Competition {
-        let mut period = Period::default();
+    fn add(usage_stats: &UsageStats, clients: &[&str], cpu: Duration, now: Monotonic) -> Contention {
+        let mut period = PeriodCounters::default();
         for name in clients {
             period.clients.add(name.as_bytes(), &[1, 0, 10, 0, 0]);
             super::add(&mut period.total, &[1, 0, 10, 0, 0]);
@@ -311,12 +311,12 @@ mod tests {
         let usage_stats = UsageStats::default();
         (1_000..5_000).for_each(|second| _ = add(&usage_stats, &["a"], Duration::ZERO, at(second)));
         let counted = |now| {
-            Window::ALL.map(|(window, _)| {
+            ReportWindow::ALL.map(|(window, _)| {
                 usage_stats.report(window, 1, now).clients.first().map_or(0, |row| row.requests)
             })
         };
         assert_eq!(counted(at(5_000)), [2, 60, 3_800]);
-        assert_eq!(usage_stats.report(Window::Hour, 1, at(5_000)).nanoseconds, at(3_800).0);
+        assert_eq!(usage_stats.report(ReportWindow::Hour, 1, at(5_000)).nanoseconds, at(3_800).0);
         assert_eq!(counted(at(5_035)), [0, 30, 3_800]);
         assert_eq!(counted(at(9_000)), [0, 0, 0]);
     }
@@ -325,12 +325,12 @@ mod tests {
     fn the_clients_with_the_most_open_watches_are_reported_also_if_they_do_nothing() {
         let usage_stats = UsageStats::default();
         let _held = [("a", 2), ("b", 9), ("c", 5), ("d", 0)].map(|(name, watches)| {
-            let mut holding = Holding::new(usage_stats.client(name.as_bytes(), at(1)), Held::Watches);
+            let mut holding = ResourceHolding::new(usage_stats.client(name.as_bytes(), at(1)), HeldResource::Watches);
             holding.set(watches);
             holding
         });
         add(&usage_stats, &["c"], Duration::ZERO, at(1));
-        let clients = usage_stats.report(Window::Now, 2, at(1)).clients;
+        let clients = usage_stats.report(ReportWindow::Now, 2, at(1)).clients;
         let shown: Vec<_> = clients.iter().map(|row| (row.name[0], row.requests, row.open_watches)).collect();
         assert_eq!(shown, [(b'c', 1, 5), (b'b', 0, 9)]);
     }
@@ -340,7 +340,7 @@ mod tests {
         let usage_stats = UsageStats::default();
         add(&usage_stats, &["a", "a", "b"], Duration::from_micros(3), at(1));
         add(&usage_stats, &["c"], Duration::from_secs(1), at(1));
-        let report = usage_stats.report(Window::Now, 9, at(1));
+        let report = usage_stats.report(ReportWindow::Now, 9, at(1));
         let times: Vec<u64> = report.clients.iter().map(|row| row.nanoseconds).collect();
         assert_eq!(times, [2_000, 1_000, 10 * UNIT_NANOSECONDS_MAX]);
         assert_eq!(report.core_nanoseconds, [0, 1_000_003_000]);

@@ -23,17 +23,17 @@ use foldhash::fast::FixedState;
 use hashbrown::HashSet;
 
 use crate::revfile::HEADER_BYTES;
-use etchd_stdx::append::Appender;
+use etchd_stdx::append::BufAppender;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 
-use super::cursor::{LogCursor, Required};
-use super::origin::Origin;
+use super::cursor::{LogCursor, RequiredOffset};
+use super::origin::SegmentOrigin;
 use super::records::RecordRef;
-use super::segments::{Position, Segment};
+use super::segments::{HistoryPosition, Segment};
 use super::store::Store;
-use super::versions::{Chain, EntryRef, Garbage};
-use super::{Addr, Version};
+use super::versions::{ChunkChain, EntryRef, UnlinkedMemory};
+use super::{RecordAddress, KeyVersion};
 
 /// The most segments merged in one rewrite. The last step replaces all of them within a turn.
 const SEGMENTS_JOINED_MAX: usize = 64;
@@ -45,19 +45,19 @@ const SEGMENT_DEAD_PERCENT: u64 = 50;
 pub(super) struct Cleaner {
     /// The revision up to which the last complete pass has cleaned.
     cleaned: Revision,
-    pass: Option<Pass>,
+    pass: Option<CleaningPass>,
     /// Where the scan for sparse segments resumes.
-    scan: Option<Scan>,
-    rewrite: Option<Rewrite>,
+    scan: Option<CleaningScan>,
+    rewrite: Option<SegmentRewrite>,
     /// Chains that were cut off version lists and still have to be freed, piece by piece.
-    detached: Vec<Chain>,
+    detached: Vec<ChunkChain>,
     /// The largest segment copy that fits in memory, in bytes, if that is known.
     copy_bytes_max: Option<u64>,
     /// True if a forced scan has skipped a segment because of `copy_bytes_max`.
     has_skipped: bool,
 }
 
-struct Pass {
+struct CleaningPass {
     up_to: Revision,
     cursor: LogCursor,
     /// The number of records from the cursor on whose keys have been prefetched.
@@ -73,27 +73,27 @@ struct Pass {
 const LONG_CHUNKS: u32 = 8;
 
 #[derive(Clone, Copy)]
-struct Scan {
-    from: Position,
+struct CleaningScan {
+    from: HistoryPosition,
     forced: bool,
 }
 
 /// Neighbouring segments that are being copied into one.
-struct Rewrite {
-    inputs: Vec<(Position, Segment)>,
+struct SegmentRewrite {
+    inputs: Vec<(HistoryPosition, Segment)>,
     /// The next record to copy: the index of its segment in `inputs`, and its offset there.
     input: usize,
     offset: usize,
-    required: Required,
-    output: Appender,
+    required: RequiredOffset,
+    output: BufAppender,
     /// The position of the output's first record, and the number of the output's segment.
-    first: Option<(Position, u32)>,
+    first: Option<(HistoryPosition, u32)>,
     /// The number of the output's file.
     file: u64,
     /// The source files of the output's records. It is `None` if one of them may be corrupt.
-    origin: Option<Origin>,
+    origin: Option<SegmentOrigin>,
     /// Where the scan resumes afterwards.
-    scan: Scan,
+    scan: CleaningScan,
 }
 
 impl Cleaner {
@@ -103,7 +103,7 @@ impl Cleaner {
         // A checkpoint does not record whether the scan after the pass had finished, so it is repeated. A pass
         // that is still due starts its own scan.
         self.scan =
-            (cleaned == compact_revision).then_some(Scan { from: Position::default(), forced: false });
+            (cleaned == compact_revision).then_some(CleaningScan { from: HistoryPosition::default(), forced: false });
     }
 
     /// The revision up to which the last complete pass has cleaned.
@@ -116,7 +116,7 @@ impl Cleaner {
         self.rewrite.iter_mut().for_each(|rewrite| rewrite.origin = None);
     }
 
-    pub(crate) fn take_detached(&mut self) -> Vec<Chain> {
+    pub(crate) fn take_detached(&mut self) -> Vec<ChunkChain> {
         std::mem::take(&mut self.detached)
     }
 }
@@ -146,18 +146,18 @@ impl Store {
     /// Does a slice of cleaning: reclaims what compactions at or below `up_to` have made unnecessary, and
     /// joins sparse segments. Reads at or above `up_to` lose nothing. If `forced` is set, every segment with
     /// a dead byte is rewritten.
-    pub fn clean(&mut self, up_to: Revision, forced: bool, work: &mut Work) -> Step<()> {
+    pub fn clean(&mut self, up_to: Revision, forced: bool, work: &mut WorkBudget) -> SliceStep<()> {
         let target = up_to.min(self.compact_revision);
         loop {
             if work.is_spent() {
-                return Step::More;
+                return SliceStep::More;
             }
             if let Some(chain) = self.cleaner.detached.last_mut() {
                 work.charge(1);
                 match chain.peel() {
                     Some(piece) => {
                         self.free_key_bytes(piece.bytes());
-                        self.holds.discard(Garbage::Chunks { _chain: piece });
+                        self.holds.discard(UnlinkedMemory::Chunks { _chain: piece });
                     }
                     None => drop(self.cleaner.detached.pop()),
                 }
@@ -170,32 +170,32 @@ impl Store {
             } else if target > self.cleaner.cleaned {
                 let cursor = LogCursor::at(self.cleaner.cleaned);
                 self.cleaner.pass =
-                    Some(Pass { up_to: target, cursor, ahead: 0, long: HashSet::default(), freed_bytes: 0 });
+                    Some(CleaningPass { up_to: target, cursor, ahead: 0, long: HashSet::default(), freed_bytes: 0 });
             } else if !std::mem::take(&mut self.cleaner.has_skipped)
                 && forced
                 && self.log.bytes().retained < self.log.bytes().total
             {
                 self.log.seal_if_dead();
-                self.cleaner.scan = Some(Scan { from: Position::default(), forced: true });
+                self.cleaner.scan = Some(CleaningScan { from: HistoryPosition::default(), forced: true });
             } else {
-                return Step::Done(());
+                return SliceStep::Done(());
             }
         }
     }
 
     /// Processes the next record of the pass.
-    fn pass_one(&mut self, work: &mut Work) {
+    fn pass_one(&mut self, work: &mut WorkBudget) {
         work.charge(1);
         let pass = self.cleaner.pass.as_ref().expect("the caller looked");
         let ahead = if pass.ahead > 0 { pass.ahead } else { self.look_up_records(&pass.cursor, pass.up_to) };
         let pass = self.cleaner.pass.as_mut().expect("the caller looked");
         pass.ahead = ahead.saturating_sub(1);
         let up_to = pass.up_to;
-        let Step::Done(next) = pass.cursor.next(&self.log.table, self.log.end, up_to, work) else { return };
+        let SliceStep::Done(next) = pass.cursor.next(&self.log.table, self.log.end, up_to, work) else { return };
         let Some((addr, record)) = next else {
             self.cleaner.pass = None;
             self.cleaner.cleaned = up_to;
-            self.cleaner.scan = Some(Scan { from: Position::default(), forced: false });
+            self.cleaner.scan = Some(CleaningScan { from: HistoryPosition::default(), forced: false });
             return;
         };
         // The record may have been marked as dead by a pass that a restart interrupted.
@@ -206,7 +206,7 @@ impl Store {
 
     /// Returns true if the record is dead. Cuts the list of its key first, unless this pass has already done
     /// so.
-    fn is_dead(&mut self, record: &RecordRef, addr: Addr, up_to: Revision, work: &mut Work) -> bool {
+    fn is_dead(&mut self, record: &RecordRef, addr: RecordAddress, up_to: Revision, work: &mut WorkBudget) -> bool {
         let below = record.main() < up_to;
         let Some(entry) = self.keys.find(record.key()) else { return below };
         let pass = self.cleaner.pass.as_mut().expect("records are looked at in a pass");
@@ -218,7 +218,7 @@ impl Store {
             if cut.kept && cut.chunks >= LONG_CHUNKS {
                 pass.long.insert(entry);
             }
-            if let Some(Version { addr, .. }) = cut.dead {
+            if let Some(KeyVersion { addr, .. }) = cut.dead {
                 let length = self.log.record(addr).stored_bytes();
                 self.log.kill(addr, length);
             }
@@ -233,10 +233,10 @@ impl Store {
     }
 
     /// Checks the next segments, and begins to rewrite them if that saves enough memory.
-    fn scan_one(&mut self, scan: Scan, work: &mut Work) {
+    fn scan_one(&mut self, scan: CleaningScan, work: &mut WorkBudget) {
         work.charge(1);
         let (inputs, next) = self.neighbours(scan, work);
-        self.cleaner.scan = next.map(|from| Scan { from, ..scan });
+        self.cleaner.scan = next.map(|from| CleaningScan { from, ..scan });
         let Some(from) = next.or(inputs.last().map(|(first, _)| *first)) else { return };
         let retained: u64 = inputs.iter().map(|(_, s)| s.record_bytes() - self.log.dead(s)).sum();
         let sparse = inputs.iter().any(|(_, s)| self.is_sparse(s, scan.forced));
@@ -248,23 +248,23 @@ impl Store {
             return;
         }
         let (output, file) = self.log.begin_segment(retained as usize, false);
-        let scan = Scan { from, ..scan };
+        let scan = CleaningScan { from, ..scan };
         self.cleaner.scan = None;
-        self.cleaner.rewrite = Some(Rewrite {
+        self.cleaner.rewrite = Some(SegmentRewrite {
             inputs,
             input: 0,
             offset: HEADER_BYTES,
-            required: Required::default(),
+            required: RequiredOffset::default(),
             output,
             first: None,
             file,
-            origin: Some(Origin::default()),
+            origin: Some(SegmentOrigin::default()),
             scan,
         });
     }
 
     /// The adjacent segments at the scan's position that fit into one segment, and where the scan resumes.
-    fn neighbours(&self, scan: Scan, work: &mut Work) -> (Vec<(Position, Segment)>, Option<Position>) {
+    fn neighbours(&self, scan: CleaningScan, work: &mut WorkBudget) -> (Vec<(HistoryPosition, Segment)>, Option<HistoryPosition>) {
         let (mut run, mut retained) = (Vec::new(), 0);
         let segment_size = self.log.segment_size() as u64;
         let mut segments = self.log.table.iter_from(|first| *first < scan.from).peekable();
@@ -297,7 +297,7 @@ impl Store {
     }
 
     /// Copies the next record of the rewrite if it is retained, and makes its slot point to the copy.
-    fn rewrite_one(&mut self, work: &mut Work) {
+    fn rewrite_one(&mut self, work: &mut WorkBudget) {
         let rewrite = self.cleaner.rewrite.as_mut().expect("the caller looked");
         let Some((_, segment)) = rewrite.inputs.get(rewrite.input) else {
             self.rewrite_end();
@@ -306,15 +306,15 @@ impl Store {
         if rewrite.offset == segment.buffer.len() || self.log.dead(segment) == segment.record_bytes() {
             rewrite.input += 1;
             rewrite.offset = HEADER_BYTES;
-            rewrite.required = Required::default();
+            rewrite.required = RequiredOffset::default();
             return;
         }
-        let Step::Done(record) = rewrite.required.read(Arc::clone(&segment.buffer), rewrite.offset, work)
+        let SliceStep::Done(record) = rewrite.required.read(Arc::clone(&segment.buffer), rewrite.offset, work)
         else {
             return;
         };
         let length = record.stored_bytes();
-        let from = Addr::new(segment.number, rewrite.offset, length);
+        let from = RecordAddress::new(segment.number, rewrite.offset, length);
         rewrite.offset += length;
         work.charge(1 + (length / 1024) as u32);
         if self.log.is_dead(from) {
@@ -329,7 +329,7 @@ impl Store {
                 number
             }
         };
-        let to = Addr::new(number, rewrite.output.append(&[record.bytes()]), length);
+        let to = RecordAddress::new(number, rewrite.output.append(&[record.bytes()]), length);
         if let Some(origin) = &mut rewrite.origin {
             self.log.note_copy(segment, from.offset(), to.offset(), origin);
         }

@@ -6,35 +6,35 @@ use crate::revfile::HEADER_BYTES;
 use etchd_stdx::append::AppendBuf;
 use etchd_stdx::limits::fetch::{BYTES_MAX, BYTES_PER_UNIT};
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 
-use super::Addr;
+use super::RecordAddress;
 use super::records::{self, RecordRef};
-use super::segments::{Position, Segment, Table};
+use super::segments::{HistoryPosition, Segment, SegmentTable};
 
 /// A position in the log of revisions.
 #[derive(Clone, Debug, Default)]
 pub struct LogCursor {
-    after: Position,
-    hint: Option<Hint>,
+    after: HistoryPosition,
+    hint: Option<OffsetHint>,
 }
 
 /// The offset of the record after `after`, or of an earlier one. The hint is a weak reference, valid as long as
 /// the segment is alive.
 #[derive(Clone, Debug)]
-struct Hint {
+struct OffsetHint {
     buffer: Weak<AppendBuf>,
     number: u32,
     offset: usize,
     /// True if the cursor was moved forward since, perhaps into another segment.
     has_jumped: bool,
-    required: Required,
+    required: RequiredOffset,
 }
 
 impl LogCursor {
     /// A cursor whose next record is the first with `main >= revision`.
     pub fn at(revision: Revision) -> LogCursor {
-        LogCursor { after: Position { main: revision.saturating_sub(1), sub: i64::MAX }, hint: None }
+        LogCursor { after: HistoryPosition { main: revision.saturating_sub(1), sub: i64::MAX }, hint: None }
     }
 
     /// True if the next record may be below the revision.
@@ -60,16 +60,16 @@ impl LogCursor {
     #[inline]
     pub(super) fn next(
         &mut self,
-        table: &Table,
-        end: Position,
+        table: &SegmentTable,
+        end: HistoryPosition,
         revision: Revision,
-        work: &mut Work,
-    ) -> Step<Option<(Addr, RecordRef)>> {
+        work: &mut WorkBudget,
+    ) -> SliceStep<Option<(RecordAddress, RecordRef)>> {
         if self.after >= end {
-            return Step::Done(None);
+            return SliceStep::Done(None);
         }
         loop {
-            let Some(buffer) = self.buffer(table) else { return Step::Done(None) };
+            let Some(buffer) = self.buffer(table) else { return SliceStep::Done(None) };
             let hint = self.hint.as_mut().expect("the buffer is that of the hint");
             let is_in_file = buffer.is_in_file();
             if !is_in_file {
@@ -78,20 +78,20 @@ impl LogCursor {
                     continue;
                 }
             }
-            let Step::Done(record) = hint.required.read(buffer, hint.offset, work) else { return Step::More };
+            let SliceStep::Done(record) = hint.required.read(buffer, hint.offset, work) else { return SliceStep::More };
             let (position, length) = (record.position(), record.stored_bytes());
             if position.main > revision && position > self.after {
-                return Step::Done(None);
+                return SliceStep::Done(None);
             }
-            let addr = Addr::new(hint.number, hint.offset, length);
+            let addr = RecordAddress::new(hint.number, hint.offset, length);
             hint.offset += length;
             if position > self.after {
                 self.after = position;
-                return Step::Done(Some((addr, record)));
+                return SliceStep::Done(Some((addr, record)));
             }
             work.charge(1);
             if work.is_spent() {
-                return Step::More;
+                return SliceStep::More;
             }
         }
     }
@@ -102,30 +102,30 @@ impl LogCursor {
     pub(super) fn next_in<'a>(
         &mut self,
         slot: &'a mut Option<RecordRef>,
-        (table, end): (&Table, Position),
+        (table, end): (&SegmentTable, HistoryPosition),
         revision: Revision,
-        work: &mut Work,
-    ) -> Step<Option<(Addr, &'a RecordRef)>> {
+        work: &mut WorkBudget,
+    ) -> SliceStep<Option<(RecordAddress, &'a RecordRef)>> {
         let addr = if let Some(record) = slot
             && let Some(hint) = &mut self.hint
             && self.after < end
             && let Some(position) = record.advance(revision)
         {
-            let addr = Addr::new(hint.number, hint.offset, record.stored_bytes());
+            let addr = RecordAddress::new(hint.number, hint.offset, record.stored_bytes());
             (self.after, hint.offset) = (position, hint.offset + record.stored_bytes());
             addr
         } else {
-            let Step::Done(next) = self.next(table, end, revision, work) else { return Step::More };
-            let Some((addr, record)) = next else { return Step::Done(None) };
+            let SliceStep::Done(next) = self.next(table, end, revision, work) else { return SliceStep::More };
+            let Some((addr, record)) = next else { return SliceStep::Done(None) };
             *slot = Some(record);
             addr
         };
-        Step::Done(slot.as_ref().map(|record| (addr, record)))
+        SliceStep::Done(slot.as_ref().map(|record| (addr, record)))
     }
 
     /// Returns the cursor's segment and the offset of its next record there, unless the segment is in a mapped
     /// file.
-    pub(super) fn place_in_memory(mut self, table: &Table) -> Option<(Arc<AppendBuf>, usize)> {
+    pub(super) fn place_in_memory(mut self, table: &SegmentTable) -> Option<(Arc<AppendBuf>, usize)> {
         let buffer = self.buffer(table).filter(|buffer| !buffer.is_in_file())?;
         let offset = offset_after(&buffer, self.hint?.offset, self.after);
         Some((buffer, offset))
@@ -133,7 +133,7 @@ impl LogCursor {
 
     /// Returns a segment that has data after the hint's offset, and points the hint at it.
     #[inline]
-    fn buffer(&mut self, table: &Table) -> Option<Arc<AppendBuf>> {
+    fn buffer(&mut self, table: &SegmentTable) -> Option<Arc<AppendBuf>> {
         let hinted = self.hint.as_ref().and_then(|hint| Some((hint.buffer.upgrade()?, hint)));
         match hinted {
             Some((buffer, hint)) if hint.offset < buffer.len() && !hint.has_jumped => Some(buffer),
@@ -142,7 +142,7 @@ impl LogCursor {
     }
 
     /// Finds the segment that contains `after`, unless it was read to its end, or else the next one.
-    fn enter(&mut self, table: &Table, hinted: Option<Arc<AppendBuf>>) -> Option<Arc<AppendBuf>> {
+    fn enter(&mut self, table: &SegmentTable, hinted: Option<Arc<AppendBuf>>) -> Option<Arc<AppendBuf>> {
         let after = self.after;
         if let Some((_, segment)) = table.last_while(|first| *first <= after) {
             let is_hinted = hinted.is_some_and(|hinted| Arc::ptr_eq(&hinted, &segment.buffer));
@@ -151,7 +151,7 @@ impl LogCursor {
                 _ => return Some(self.set_hint(segment)),
             };
             hint.has_jumped = false;
-            hint.required = Required::default();
+            hint.required = RequiredOffset::default();
             if hint.offset < segment.buffer.len() {
                 return Some(Arc::clone(&segment.buffer));
             }
@@ -161,9 +161,9 @@ impl LogCursor {
     }
 
     fn set_hint(&mut self, segment: &Segment) -> Arc<AppendBuf> {
-        let (buffer, required) = (Arc::downgrade(&segment.buffer), Required::default());
+        let (buffer, required) = (Arc::downgrade(&segment.buffer), RequiredOffset::default());
         self.hint =
-            Some(Hint { buffer, number: segment.number, offset: HEADER_BYTES, has_jumped: false, required });
+            Some(OffsetHint { buffer, number: segment.number, offset: HEADER_BYTES, has_jumped: false, required });
         Arc::clone(&segment.buffer)
     }
 }
@@ -172,7 +172,7 @@ impl LogCursor {
 /// linear scan of record headers, but is needed only for a cursor that starts or jumps, or whose segment was
 /// cleaned away.
 #[inline]
-fn offset_after(buffer: &AppendBuf, begin: usize, after: Position) -> usize {
+fn offset_after(buffer: &AppendBuf, begin: usize, after: HistoryPosition) -> usize {
     let (mut offset, bytes) = (begin, buffer.bytes());
     while offset < bytes.len() {
         let (position, length) = records::peek(&bytes[offset..]);
@@ -184,21 +184,21 @@ fn offset_after(buffer: &AppendBuf, begin: usize, after: Position) -> usize {
     offset
 }
 
-/// The offset up to which a sequential reader has passed a segment to `Work::require`.
+/// The offset up to which a sequential reader has passed a segment to `WorkBudget::require`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Required(usize);
+pub(super) struct RequiredOffset(usize);
 
-impl Required {
+impl RequiredOffset {
     /// Reads the record at `offset`, unless it has to be fetched first.
     #[inline]
-    pub(crate) fn read(&mut self, buffer: Arc<AppendBuf>, offset: usize, work: &mut Work) -> Step<RecordRef> {
+    pub(crate) fn read(&mut self, buffer: Arc<AppendBuf>, offset: usize, work: &mut WorkBudget) -> SliceStep<RecordRef> {
         if buffer.is_in_file() && !self.covers(&buffer, offset, work) {
-            return Step::More;
+            return SliceStep::More;
         }
-        Step::Done(RecordRef::open(buffer, offset))
+        SliceStep::Done(RecordRef::open(buffer, offset))
     }
 
-    fn covers(&mut self, buffer: &Arc<AppendBuf>, offset: usize, work: &mut Work) -> bool {
+    fn covers(&mut self, buffer: &Arc<AppendBuf>, offset: usize, work: &mut WorkBudget) -> bool {
         let mut require = |bytes: usize| {
             let from = self.0.max(offset);
             if buffer.len().min(offset + bytes) > self.0 {

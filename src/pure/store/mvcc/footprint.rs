@@ -5,11 +5,11 @@
 //! Not here: how much memory is available, and which requests are rejected (`sequencer::node`).
 
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 
 use super::index::From;
 use super::store::Store;
-use super::versions::{Entry, bytes_of_key};
+use super::versions::{KeyEntry, bytes_of_key};
 use super::{KeyRange, range};
 
 /// The approximate size of a record, excluding its key and value.
@@ -29,14 +29,14 @@ pub fn tombstone_bytes(key: &[u8]) -> u64 {
 
 /// The memory counters of a store.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Footprint {
+pub(super) struct MemoryFootprint {
     pub key_bytes: u64,
     grown_bytes: u64,
     /// The length of the longest key ever stored.
     key_length_max: usize,
 }
 
-impl Footprint {
+impl MemoryFootprint {
     pub(crate) fn add_key_bytes(&mut self, bytes: u64) {
         self.key_bytes += bytes;
         self.grown_bytes += bytes;
@@ -52,13 +52,13 @@ impl Footprint {
     }
 
     /// Counts a key that was loaded.
-    pub(crate) fn add_entry(&mut self, entry: Entry<'_>) {
+    pub(crate) fn add_entry(&mut self, entry: KeyEntry<'_>) {
         self.key_bytes += entry.bytes();
         self.key_length_max = self.key_length_max.max(entry.key().len());
     }
 
     /// Adds the keys that another thread has loaded.
-    pub(crate) fn merge(&mut self, other: Footprint) {
+    pub(crate) fn merge(&mut self, other: MemoryFootprint) {
         self.key_bytes += other.key_bytes;
         self.key_length_max = self.key_length_max.max(other.key_length_max);
     }
@@ -96,7 +96,7 @@ impl Store {
             KeyRange::Between(start, end) if start >= end => 0,
             KeyRange::From(key) | KeyRange::Between(key, _) => {
                 let from = From { key, is_after: false };
-                self.index.look().count(from, range::end(keys), Revision::MAX, &mut Work::new(u32::MAX)).0
+                self.index.look().count(from, range::end(keys), Revision::MAX, &mut WorkBudget::new(u32::MAX)).0
             }
         }
     }

@@ -7,15 +7,15 @@
 
 use etchd_stdx::crc;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 
-use super::Version;
+use super::KeyVersion;
 use super::cursor::LogCursor;
 use super::index::From;
 use super::records::RecordRef;
 use super::store::Store;
 use super::view::{KvView, OutOfReach};
-use super::visibility::{Visibility, Visible, is_at};
+use super::visibility::{VisibilityLookahead, VisibleVersion, is_at};
 
 /// A hash, and the revisions that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,14 +61,14 @@ pub struct HashWalk {
     revision: Revision,
     compact_revision: Revision,
     crc: u32,
-    stage: Stage,
+    stage: HashStage,
 }
 
-enum Stage {
+enum HashStage {
     /// Searches for a live key at `revision`. There was none up to the key `visited`.
     Search { visited: Option<Vec<u8>> },
     /// Hashes the records.
-    Hash { cursor: LogCursor, visibility: Visibility, keep_is_empty: bool },
+    Hash { cursor: LogCursor, visibility: VisibilityLookahead, keep_is_empty: bool },
 }
 
 impl HashWalk {
@@ -80,7 +80,7 @@ impl HashWalk {
             revision,
             compact_revision: view.compact_revision(),
             crc: crc32c::crc32c(b"key"),
-            stage: Stage::Search { visited: None },
+            stage: HashStage::Search { visited: None },
         }
     }
 
@@ -96,21 +96,21 @@ impl HashWalk {
 
     /// True if a key is live at the revision. This is known when the walk is complete.
     pub fn has_keys(&self) -> bool {
-        matches!(self.stage, Stage::Hash { keep_is_empty: false, .. })
+        matches!(self.stage, HashStage::Hash { keep_is_empty: false, .. })
     }
 
     /// Hashes for a slice. Returns the hash when the walk is complete.
-    pub fn step(&mut self, view: &KvView, work: &mut Work) -> Step<u32> {
+    pub fn step(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<u32> {
         assert!(self.revision <= view.revision(), "a walk goes on with newer views only");
-        if let Stage::Search { visited } = &mut self.stage {
-            let Some(keep_is_empty) = search(view, self.revision, visited, work) else { return Step::More };
-            self.stage = Stage::Hash {
+        if let HashStage::Search { visited } = &mut self.stage {
+            let Some(keep_is_empty) = search(view, self.revision, visited, work) else { return SliceStep::More };
+            self.stage = HashStage::Hash {
                 cursor: LogCursor::default(),
-                visibility: Visibility::default(),
+                visibility: VisibilityLookahead::default(),
                 keep_is_empty,
             };
         }
-        let Stage::Hash { cursor, visibility, keep_is_empty } = &mut self.stage else {
+        let HashStage::Hash { cursor, visibility, keep_is_empty } = &mut self.stage else {
             unreachable!("the search is over")
         };
         // A record at or below the compact revision counts only if it is the live version at the hashed revision.
@@ -119,16 +119,16 @@ impl HashWalk {
         let (compacted, mut slot) = (self.compact_revision, None);
         let kept_at = if *keep_is_empty { compacted } else { self.revision };
         while !work.is_spent() {
-            let Step::Done(next) = cursor.next_in(&mut slot, view.log(), self.revision, work) else { break };
-            let Some((addr, record)) = next else { return Step::Done(self.crc) };
+            let SliceStep::Done(next) = cursor.next_in(&mut slot, view.log(), self.revision, work) else { break };
+            let Some((addr, record)) = next else { return SliceStep::Done(self.crc) };
             work.charge(units_of(record));
             if record.main() > compacted
-                || visibility.of(view, (addr, record), kept_at, compacted) == Visible::ThisRecord
+                || visibility.of(view, (addr, record), kept_at, compacted) == VisibleVersion::ThisRecord
             {
                 self.crc = append(self.crc, record);
             }
         }
-        Step::More
+        SliceStep::More
     }
 }
 
@@ -159,7 +159,7 @@ impl CompactionHashWalk {
     ///
     /// etcd's compaction also keeps a deletion at exactly its revision, so its `keep` set is never empty. A record
     /// at or below the previous compact revision counts if it is in that set, unless it is a deletion.
-    pub fn step(&mut self, store: &Store, work: &mut Work) -> Step<HistoryHash> {
+    pub fn step(&mut self, store: &Store, work: &mut WorkBudget) -> SliceStep<HistoryHash> {
         let HistoryHash { revision, compact_revision, .. } = self.hash;
         let (log, mut slot) = ((&store.log.table, store.log.end), None);
         while !work.is_spent() {
@@ -167,12 +167,12 @@ impl CompactionHashWalk {
                 self.ahead = store.look_up_records(&self.cursor, compact_revision);
             }
             self.ahead = self.ahead.saturating_sub(1);
-            let Step::Done(next) = self.cursor.next_in(&mut slot, log, revision, work) else { break };
-            let Some((addr, record)) = next else { return Step::Done(self.hash) };
+            let SliceStep::Done(next) = self.cursor.next_in(&mut slot, log, revision, work) else { break };
+            let Some((addr, record)) = next else { return SliceStep::Done(self.hash) };
             work.charge(units_of(record));
             let is_newest = || {
                 let entry = store.keys.find(record.key());
-                let version = entry.and_then(|entry| entry.entry().at(revision)).filter(Version::is_live);
+                let version = entry.and_then(|entry| entry.entry().at(revision)).filter(KeyVersion::is_live);
                 version.is_some_and(|it| is_at(&it, record.position(), addr, |at| store.record(at)))
             };
             let is_old = record.main() <= compact_revision;
@@ -182,19 +182,19 @@ impl CompactionHashWalk {
                 self.hash.hash = append(self.hash.hash, record);
             }
         }
-        Step::More
+        SliceStep::More
     }
 }
 
 impl KvView {
     /// True if there were live keys at `revision`, which must not be compacted. Stops at the first one.
     pub fn has_keys_at(&self, revision: Revision) -> bool {
-        search(self, revision, &mut None, &mut Work::new(u32::MAX)) == Some(false)
+        search(self, revision, &mut None, &mut WorkBudget::new(u32::MAX)) == Some(false)
     }
 }
 
 /// Returns true if no key is live at `revision`, and `None` if the slice ended before that was known.
-fn search(view: &KvView, revision: Revision, visited: &mut Option<Vec<u8>>, work: &mut Work) -> Option<bool> {
+fn search(view: &KvView, revision: Revision, visited: &mut Option<Vec<u8>>, work: &mut WorkBudget) -> Option<bool> {
     if revision == view.revision() {
         return Some(view.live_keys() == 0);
     }

@@ -5,37 +5,37 @@
 //! earlier ones are gone. What is left when the store is dropped is freed by the last view.
 //! Not here: what garbage consists of (`versions`).
 //!
-//! Every view carries the [`Hold`] of its generation. A view may access what was unlinked during or after its
+//! Every view carries the [`GenerationHold`] of its generation. A view may access what was unlinked during or after its
 //! generation, but never what was unlinked before it. The reference count of the `Arc` counts the views.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 use super::index::OldNodes;
-use super::versions::{Chain, Garbage};
+use super::versions::{ChunkChain, UnlinkedMemory};
 
 /// A view's reference to its generation.
-pub(super) struct Hold {
-    _heap: Arc<Heap>,
+pub(super) struct GenerationHold {
+    _heap: Arc<RetainedHeap>,
 }
 
 /// The memory that outlives a dropped store. It is freed with the last view.
 #[derive(Default)]
-struct Heap {
-    leftovers: OnceLock<(Vec<Garbage>, Vec<Chain>)>,
+struct RetainedHeap {
+    leftovers: OnceLock<(Vec<UnlinkedMemory>, Vec<ChunkChain>)>,
 }
 
-struct Generation {
-    hold: Arc<Hold>,
-    garbage: Vec<Garbage>,
+struct GarbageGeneration {
+    hold: Arc<GenerationHold>,
+    garbage: Vec<UnlinkedMemory>,
     nodes: OldNodes,
 }
 
 /// All generations, oldest first.
 pub(super) struct GarbageGenerations {
-    heap: Arc<Heap>,
-    generations: VecDeque<Generation>,
-    unreachable: Vec<Garbage>,
+    heap: Arc<RetainedHeap>,
+    generations: VecDeque<GarbageGeneration>,
+    unreachable: Vec<UnlinkedMemory>,
     unreachable_nodes: OldNodes,
     /// An empty list, kept to reuse its allocation.
     spare: OldNodes,
@@ -43,7 +43,7 @@ pub(super) struct GarbageGenerations {
 
 impl GarbageGenerations {
     pub(crate) fn new() -> GarbageGenerations {
-        let heap = Arc::new(Heap::default());
+        let heap = Arc::new(RetainedHeap::default());
         let mut holds = GarbageGenerations {
             heap,
             generations: VecDeque::new(),
@@ -56,17 +56,17 @@ impl GarbageGenerations {
     }
 
     fn begin(&mut self) {
-        let hold = Arc::new(Hold { _heap: Arc::clone(&self.heap) });
+        let hold = Arc::new(GenerationHold { _heap: Arc::clone(&self.heap) });
         let nodes = std::mem::take(&mut self.spare);
-        self.generations.push_back(Generation { hold, garbage: Vec::new(), nodes });
+        self.generations.push_back(GarbageGeneration { hold, garbage: Vec::new(), nodes });
     }
 
-    fn current(&mut self) -> &mut Generation {
+    fn current(&mut self) -> &mut GarbageGeneration {
         self.generations.back_mut().expect("there is always a current generation")
     }
 
     /// A hold for a view of the current state.
-    pub(crate) fn hold(&mut self) -> Arc<Hold> {
+    pub(crate) fn hold(&mut self) -> Arc<GenerationHold> {
         // A new view must not pin memory that was unlinked before it.
         let current = self.current();
         if !current.garbage.is_empty() || !current.nodes.is_empty() {
@@ -77,7 +77,7 @@ impl GarbageGenerations {
     }
 
     /// Retires garbage that can no longer be reached from the newest state.
-    pub(crate) fn discard(&mut self, garbage: Garbage) {
+    pub(crate) fn discard(&mut self, garbage: UnlinkedMemory) {
         self.current().garbage.push(garbage);
     }
 
@@ -97,7 +97,7 @@ impl GarbageGenerations {
     }
 
     /// Takes the garbage that no view can reach. Dropping it frees it.
-    pub(crate) fn take_unreachable(&mut self) -> Vec<Garbage> {
+    pub(crate) fn take_unreachable(&mut self) -> Vec<UnlinkedMemory> {
         self.collect();
         std::mem::take(&mut self.unreachable)
     }
@@ -120,7 +120,7 @@ impl GarbageGenerations {
     }
 
     /// Transfers all remaining memory to the last view, which frees it.
-    pub(crate) fn leave(&mut self, mut garbage: Vec<Garbage>, chains: Vec<Chain>) {
+    pub(crate) fn leave(&mut self, mut garbage: Vec<UnlinkedMemory>, chains: Vec<ChunkChain>) {
         self.generations.iter_mut().for_each(|g| garbage.append(&mut g.garbage));
         let set = self.heap.leftovers.set((garbage, chains));
         assert!(set.is_ok(), "a store goes once");

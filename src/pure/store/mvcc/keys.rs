@@ -9,17 +9,17 @@ use std::hash::{BuildHasher, Hasher};
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
-use super::Version;
+use super::KeyVersion;
 use super::versions::EntryRef;
 use etchd_stdx::append::PageSource;
-use etchd_stdx::pool::Pool;
+use etchd_stdx::pool::MemoryPool;
 use etchd_stdx::prefetch;
 
 /// A reference to an entry, with part of its key's hash, so that a table can grow without reading entries. It is
 /// packed because there is one for each key.
 #[derive(Clone, Copy)]
 #[repr(C, packed(4))]
-struct Item {
+struct KeyTableItem {
     hash: u32,
     entry: EntryRef,
 }
@@ -28,10 +28,10 @@ struct Item {
 pub(super) const TABLES: usize = 256;
 
 /// The map from keys to entries.
-pub(super) struct Keys {
+pub(super) struct KeyMap {
     state: FixedState,
-    tables: Vec<HashTable<Item>>,
-    pool: Pool,
+    tables: Vec<HashTable<KeyTableItem>>,
+    pool: MemoryPool,
 }
 
 /// The hash of a key.
@@ -61,24 +61,24 @@ fn spread(kept: u32) -> u64 {
     u64::from(kept) << 32 | u64::from(kept)
 }
 
-fn rehash(item: &Item) -> u64 {
+fn rehash(item: &KeyTableItem) -> u64 {
     spread(item.hash)
 }
 
-impl Keys {
+impl KeyMap {
     /// An empty map. `seed` is the seed of the hash function.
-    pub(crate) fn new(seed: u64, pages: PageSource) -> Keys {
+    pub(crate) fn new(seed: u64, pages: PageSource) -> KeyMap {
         let tables = (0..TABLES).map(|_| HashTable::new()).collect();
-        Keys { state: FixedState::with_seed(seed), tables, pool: Pool::new(pages) }
+        KeyMap { state: FixedState::with_seed(seed), tables, pool: MemoryPool::new(pages) }
     }
 
     /// The memory for the versions of keys.
-    pub(crate) fn pool(&self) -> &Pool {
+    pub(crate) fn pool(&self) -> &MemoryPool {
         &self.pool
     }
 
     /// Allocates an entry. The caller must insert or free it.
-    pub(crate) fn make(&self, key: &[u8], version: Version) -> EntryRef {
+    pub(crate) fn make(&self, key: &[u8], version: KeyVersion) -> EntryRef {
         EntryRef::alloc(key, version, &self.pool)
     }
 
@@ -95,7 +95,7 @@ impl Keys {
 
     pub(crate) fn find_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<EntryRef> {
         let kept = hash.kept();
-        let same = |item: &Item| item.hash == kept && { item.entry }.entry().key() == key;
+        let same = |item: &KeyTableItem| item.hash == kept && { item.entry }.entry().key() == key;
         self.tables[hash.table()].find(spread(kept), same).map(|item| item.entry)
     }
 
@@ -117,13 +117,13 @@ impl Keys {
 
     /// Adds the entry of a key that is not in the map yet.
     pub(crate) fn insert(&mut self, hash: KeyHash, entry: EntryRef) {
-        let item = Item { hash: hash.kept(), entry };
+        let item = KeyTableItem { hash: hash.kept(), entry };
         self.tables[hash.table()].insert_unique(rehash(&item), item, rehash);
     }
 
     /// The tables in the order of their indexes, so that each can be filled on another thread, and the memory
     /// for their entries.
-    pub(crate) fn tables(&mut self) -> (impl Iterator<Item = KeyTable<'_>>, &Pool) {
+    pub(crate) fn tables(&mut self) -> (impl Iterator<Item = KeyTable<'_>>, &MemoryPool) {
         (self.tables.iter_mut().map(KeyTable), &self.pool)
     }
 
@@ -134,7 +134,7 @@ impl Keys {
 
     pub(crate) fn remove(&mut self, key: &[u8]) {
         let hash = self.hash(key);
-        let same = |item: &Item| item.hash == hash.kept() && { item.entry }.entry().key() == key;
+        let same = |item: &KeyTableItem| item.hash == hash.kept() && { item.entry }.entry().key() == key;
         let table = &mut self.tables[hash.table()];
         let found = table.find_entry(spread(hash.kept()), same);
         found.unwrap_or_else(|_| unreachable!("an entry is in the hash until it is removed")).remove();
@@ -155,7 +155,7 @@ impl Keys {
 }
 
 /// One of the tables. It holds the keys whose [`KeyHash::table`] selects it, hashed by [`KeyHash::kept`].
-pub(super) struct KeyTable<'a>(&'a mut HashTable<Item>);
+pub(super) struct KeyTable<'a>(&'a mut HashTable<KeyTableItem>);
 
 impl KeyTable<'_> {
     /// Reserves capacity for `entries` more entries.
@@ -170,12 +170,12 @@ impl KeyTable<'_> {
 
     /// Finds an entry. `is_wanted` is called with the key of each entry that has this hash.
     pub(crate) fn find(&self, hash: u32, is_wanted: impl Fn(&[u8]) -> bool) -> Option<EntryRef> {
-        let same = |item: &Item| item.hash == hash && is_wanted({ item.entry }.entry().key());
+        let same = |item: &KeyTableItem| item.hash == hash && is_wanted({ item.entry }.entry().key());
         self.0.find(spread(hash), same).map(|item| item.entry)
     }
 
     /// Adds the entry of a key that is not in the table yet.
     pub(crate) fn insert(&mut self, hash: u32, entry: EntryRef) {
-        self.0.insert_unique(spread(hash), Item { hash, entry }, rehash);
+        self.0.insert_unique(spread(hash), KeyTableItem { hash, entry }, rehash);
     }
 }

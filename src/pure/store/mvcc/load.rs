@@ -19,8 +19,8 @@ use etchd_stdx::append::{AppendBuf, PageSource};
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_stdx::workers::Workers;
 
-use super::footprint::Footprint;
-use super::index::Index;
+use super::footprint::MemoryFootprint;
+use super::index::KeyIndex;
 use super::segments::SealedSegment;
 use super::store::Store;
 use super::versions::EntryRef;
@@ -43,7 +43,7 @@ use scan::NotesByTable;
 
 /// The state of a key space apart from its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Marks {
+pub struct StoreMetadata {
     /// The current revision.
     pub revision: Revision,
     /// The compact revision, -1 if the store was never compacted.
@@ -58,38 +58,38 @@ pub struct Marks {
 
 /// A snapshot of the key space, as a checkpoint stores it.
 #[derive(Clone, Debug)]
-pub struct Cut {
+pub struct StoreSnapshot {
     /// The revisions and counters.
-    pub marks: Marks,
+    pub marks: StoreMetadata,
     /// All segments in revision order. None of them grows any more.
     pub segments: Vec<SealedSegment>,
 }
 
 /// What one thread accumulates about its keys while the index is built.
 #[derive(Default)]
-struct Part {
-    footprint: Footprint,
+struct IndexPart {
+    footprint: MemoryFootprint,
     leased: Vec<(LeaseId, EntryRef)>,
 }
 
 /// Builds a store from the segments of a checkpoint.
-pub struct Loader {
+pub struct StoreLoader {
     store: Store,
-    marks: Marks,
+    marks: StoreMetadata,
     /// The memory of all segments, indexed by the number in their addresses.
     images: Vec<Arc<AppendBuf>>,
     /// The non-dead records of each segment that has not been gathered yet.
     notes: Vec<NotesByTable>,
 }
 
-impl Loader {
+impl StoreLoader {
     /// Begins with an empty store. `hash_seed` is the seed of the private hash maps.
-    pub fn new(hash_seed: u64, pages: PageSource, marks: Marks) -> Loader {
+    pub fn new(hash_seed: u64, pages: PageSource, marks: StoreMetadata) -> StoreLoader {
         let mut store = Store::in_pages(hash_seed, pages);
         store.revision = marks.revision;
         store.compact_revision = marks.compact_revision;
         store.cleaner.resume(marks.cleaned_revision, marks.compact_revision);
-        Loader { store, marks, images: Vec::new(), notes: Vec::new() }
+        StoreLoader { store, marks, images: Vec::new(), notes: Vec::new() }
     }
 
     /// Begins to scan the segment that will be added as the `nth`, counted from 0. `file` is the number of
@@ -130,7 +130,7 @@ impl Loader {
     /// Scans the next segment on this thread, and adds it.
     ///
     /// # Errors
-    /// See [`Loader::add`].
+    /// See [`StoreLoader::add`].
     pub fn add_checked(&mut self, segment: CheckedImage, dead: DeadRecords) -> Result<(), SegmentCorruption> {
         let scanned = self.scan(self.images.len(), segment.file, Some(dead.into())).finish(segment.image)?;
         self.add(scanned)
@@ -146,12 +146,12 @@ impl Loader {
     /// Returns the store once all segments were added. Calls `attached` for each live key with a lease.
     pub fn finish(mut self, workers: Workers, mut attached: impl FnMut(LeaseId, &[u8])) -> Store {
         self.gather(workers);
-        let Loader { mut store, marks, .. } = self;
+        let StoreLoader { mut store, marks, .. } = self;
         // Keys that were created more than once were counted more than once.
         workers.map(store.keys.tables().0, |mut table| table.shrink());
         let sorted = sort::by_key(store.keys.iter(), store.keys.len(), workers);
         let parts;
-        (store.index, parts) = Index::from_sorted(&sorted, workers, |part: &mut Part, entry, newest| {
+        (store.index, parts) = KeyIndex::from_sorted(&sorted, workers, |part: &mut IndexPart, entry, newest| {
             part.footprint.add_entry(entry.entry());
             part.leased.extend((newest.is_live() && newest.lease != 0).then_some((newest.lease, entry)));
         });

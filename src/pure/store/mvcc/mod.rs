@@ -37,25 +37,25 @@ pub use cursor::LogCursor;
 pub use footprint::tombstone_bytes;
 pub use hash::{CompactionHashWalk, HashKv, HashWalk, HistoryHash};
 pub use load::{
-    CheckedImage, Cut, ForeignLog, ForeignRecord, InvalidRecord, Loader, LostRecords, Marks, SalvagedSegment,
+    CheckedImage, StoreSnapshot, ForeignLog, ForeignRecord, InvalidRecord, StoreLoader, LostRecords, StoreMetadata, SalvagedSegment,
     ScannedSegment, SegmentCorruption, SegmentScan, salvage_segment,
 };
-pub use origin::Original;
+pub use origin::OriginalSegment;
 pub use range::RangeWalk;
 pub use records::{RecordArena, RecordRef, require_some};
 pub use segments::SealedSegment;
 pub use snapshot::SnapshotWalk;
-pub use store::{LOOK_AHEAD, Retired, Store};
+pub use store::{LOOK_AHEAD, RetiredMemory, Store};
 pub use versions::{ChunkCount, bytes_of_key};
 pub use view::{KvView, OutOfReach};
 
 /// A record's address: the number of its segment, its byte offset there, and nearly always its length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Addr(pub u64);
+pub struct RecordAddress(pub u64);
 
 /// One version of a key, as the version list holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Version {
+pub struct KeyVersion {
     /// The main revision of the change.
     pub main: Revision,
     /// The create revision, 0 for a tombstone.
@@ -65,10 +65,10 @@ pub struct Version {
     /// The attached lease, or 0.
     pub lease: LeaseId,
     /// The address of the record with the stored `KeyValue` message.
-    pub addr: Addr,
+    pub addr: RecordAddress,
 }
 
-impl Version {
+impl KeyVersion {
     /// False for a tombstone.
     pub fn is_live(&self) -> bool {
         self.create != 0
@@ -77,7 +77,7 @@ impl Version {
 
 /// The sizes of the records in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bytes {
+pub struct RecordSizes {
     /// Bytes of the records that are still reachable or newer than the compact revision.
     pub retained: u64,
     /// Bytes of the records in all segments.
@@ -118,7 +118,7 @@ pub enum SortOrder {
 
 /// Which parts of its records a range reads. It matters only for records in mapped files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reads {
+pub enum RecordAccess {
     /// Everything but the value. Such a record is built from the index, and has an empty value.
     Keys,
     /// Nothing yet. A caller that reads a record later must call [`RecordRef::require`] first.
@@ -138,7 +138,7 @@ pub struct RangeQuery {
     pub limit: i64,
     pub count_only: bool,
     /// This is not a field of the request.
-    pub reads: Reads,
+    pub reads: RecordAccess,
     pub sort_order: SortOrder,
     pub sort_target: SortTarget,
     pub min_mod_revision: i64,
@@ -155,7 +155,7 @@ impl RangeQuery {
             revision,
             limit: 0,
             count_only: false,
-            reads: Reads::Nothing,
+            reads: RecordAccess::Nothing,
             sort_order: SortOrder::None,
             sort_target: SortTarget::Key,
             min_mod_revision: 0,

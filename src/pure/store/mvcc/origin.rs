@@ -12,7 +12,7 @@ use crate::revfile::DeadRecords;
 
 /// A segment that cleaning has replaced.
 #[derive(Clone, Debug)]
-pub struct Original {
+pub struct OriginalSegment {
     /// The number of its file.
     pub file: u64,
     /// The size of that file in bytes.
@@ -23,32 +23,32 @@ pub struct Original {
 
 /// Records that are contiguous both in an original and in the copy.
 #[derive(Clone, Copy)]
-struct Run {
+struct CopiedRun {
     /// The offsets of the first one.
     in_copy: u32,
     in_original: u32,
-    /// The index in [`Origin::originals`].
+    /// The index in [`SegmentOrigin::originals`].
     original: u32,
 }
 
 /// Where each record of a segment was copied from. Only segments created by cleaning have originals.
 #[derive(Clone, Default)]
-pub(super) struct Origin {
+pub(super) struct SegmentOrigin {
     /// In revision order.
-    pub originals: Vec<Original>,
-    runs: Vec<Run>,
+    pub originals: Vec<OriginalSegment>,
+    runs: Vec<CopiedRun>,
 }
 
-impl Origin {
+impl SegmentOrigin {
     /// Records the source of the copy's next record.
-    pub(crate) fn add(&mut self, in_copy: usize, original: &Original, in_original: usize) {
+    pub(crate) fn add(&mut self, in_copy: usize, original: &OriginalSegment, in_original: usize) {
         if self.originals.last().is_none_or(|last| last.file != original.file) {
             self.originals.push(original.clone());
         }
         let place = self.originals.len() - 1;
         if self.runs.last().is_none_or(|last| last.follow(in_copy) != (place, in_original)) {
             let small = |number: usize| u32::try_from(number).expect("addresses have offsets of 32 bits");
-            self.runs.push(Run {
+            self.runs.push(CopiedRun {
                 in_copy: small(in_copy),
                 in_original: small(in_original),
                 original: small(place),
@@ -57,7 +57,7 @@ impl Origin {
     }
 
     /// The original of the record at this offset of the copy, and the record's offset there.
-    pub(crate) fn find(&self, in_copy: usize) -> Option<(&Original, usize)> {
+    pub(crate) fn find(&self, in_copy: usize) -> Option<(&OriginalSegment, usize)> {
         self.locate(in_copy).map(|(place, offset)| (&self.originals[place], offset))
     }
 
@@ -74,7 +74,7 @@ impl Origin {
     }
 }
 
-impl Run {
+impl CopiedRun {
     /// The original's index and the offset there, assuming that the run extends to this offset of the copy.
     fn follow(self, in_copy: usize) -> (usize, usize) {
         (self.original as usize, self.in_original as usize + (in_copy - self.in_copy as usize))

@@ -19,16 +19,16 @@ const PAGE_KEY_BYTES_MAX: usize = 4 << 10;
 
 /// The counts for the most recently read pages, shared by readers on all threads.
 #[derive(Debug, Default)]
-pub(super) struct Pages(Mutex<VecDeque<Page>>);
+pub(super) struct PageCountCache(Mutex<VecDeque<PageCount>>);
 
 #[derive(Debug)]
-struct Page {
+struct PageCount {
     revision: Revision,
     keys: KeyRange,
     count: i64,
 }
 
-impl Pages {
+impl PageCountCache {
     /// The number of live keys in an interval at a revision, if the interval follows a page that was read
     /// recently.
     pub(crate) fn count(&self, revision: Revision, keys: &KeyRange) -> Option<i64> {
@@ -54,6 +54,6 @@ impl Pages {
             return;
         }
         pages.truncate(PAGES_REMEMBERED_MAX - 1);
-        pages.push_front(Page { revision, keys, count });
+        pages.push_front(PageCount { revision, keys, count });
     }
 }

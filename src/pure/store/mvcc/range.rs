@@ -17,13 +17,13 @@ use bytes::Bytes;
 use etchd_stdx::limits::fetch::RECORDS_MAX;
 use etchd_stdx::limits::response::BYTES_PER_UNIT;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 
 use super::index::From;
 use super::records::{RecordArena, RecordRef, require_some};
-use super::versions::Entry;
+use super::versions::KeyEntry;
 use super::view::KvView;
-use super::{KeyRange, LOOK_AHEAD, RangeQuery, RangeResult, Reads, SortOrder, SortTarget, Version};
+use super::{KeyRange, LOOK_AHEAD, RangeQuery, RangeResult, RecordAccess, SortOrder, SortTarget, KeyVersion};
 
 /// A walk over a range, a slice at a time. It keeps its revision, and may continue on a newer view of the
 /// same store, but never on an older one.
@@ -46,23 +46,23 @@ pub struct RangeWalk {
     /// The last key of such a page, once it is full.
     page_end: Option<Vec<u8>>,
     fetched: usize,
-    /// The number of upcoming keys whose records have already been required (`Work::require`).
+    /// The number of upcoming keys whose records have already been required (`WorkBudget::require`).
     required: usize,
     stubs: RecordArena,
-    found: Found,
+    found: FoundRecords,
     /// True if the walk is over, and sorted records are being moved to the response.
     walked: bool,
     response: Vec<RecordRef>,
 }
 
-enum Found {
+enum FoundRecords {
     InKeyOrder(Vec<RecordRef>),
     /// The records in their order. If there is a limit, only the first `limit + 1` are kept.
-    Sorted(BTreeSet<Ranked>),
+    Sorted(BTreeSet<RankedRecord>),
 }
 
 /// A record with the query's sort order. Equal records stay in key order.
-struct Ranked {
+struct RankedRecord {
     record: RecordRef,
     /// The primary sort key. For values, it is their first eight bytes.
     rank: i64,
@@ -79,7 +79,7 @@ impl RangeWalk {
             && !query.count_only
             && !matches!(query.keys, KeyRange::Point(_))
         {
-            query.reads = Reads::Values;
+            query.reads = RecordAccess::Values;
         }
         let filtered = [
             query.min_mod_revision,
@@ -95,9 +95,9 @@ impl RangeWalk {
         let bounded = query.limit > 0 && !filtered && (in_key_order || query.sort_order == SortOrder::None);
         let limit = usize::try_from(query.limit).unwrap_or(usize::MAX);
         let found = if in_key_order || query.count_only {
-            Found::InKeyOrder(Vec::new())
+            FoundRecords::InKeyOrder(Vec::new())
         } else {
-            Found::Sorted(BTreeSet::new())
+            FoundRecords::Sorted(BTreeSet::new())
         };
         let is_page = bounded && in_key_order && !query.count_only;
         let counts_first = bounded || query.count_only;
@@ -121,7 +121,7 @@ impl RangeWalk {
     }
 
     /// Runs one slice of the walk. Returns the result when the walk is complete.
-    pub fn step(&mut self, view: &KvView, work: &mut Work) -> Step<RangeResult> {
+    pub fn step(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<RangeResult> {
         assert!(self.query.revision <= view.revision(), "a walk goes on with newer views only");
         if let KeyRange::Point(key) = &self.query.keys {
             let key = key.clone();
@@ -129,8 +129,8 @@ impl RangeWalk {
         }
         if !self.walked {
             match self.walk(view, work) {
-                Step::Done(()) => self.walked = true,
-                Step::More => return Step::More,
+                SliceStep::Done(()) => self.walked = true,
+                SliceStep::More => return SliceStep::More,
             }
         }
         self.finish(view, work)
@@ -138,7 +138,7 @@ impl RangeWalk {
 
     /// Takes the records found so far by an unlimited walk in key order. The final result will not include them.
     pub fn take_found(&mut self) -> Vec<RecordRef> {
-        let Found::InKeyOrder(records) = &mut self.found else {
+        let FoundRecords::InKeyOrder(records) = &mut self.found else {
             unreachable!("sorted records are not in their places yet")
         };
         self.stubs.bytes = self.stubs.bytes.min(RecordArena::BLOCK_BYTES_MAX);
@@ -153,42 +153,42 @@ impl RangeWalk {
     /// The approximate number of bytes of the references to the records that were found.
     pub fn kept_bytes(&self) -> usize {
         let found = match &self.found {
-            Found::InKeyOrder(records) => records.capacity() * size_of::<RecordRef>(),
+            FoundRecords::InKeyOrder(records) => records.capacity() * size_of::<RecordRef>(),
             // Nodes of the tree are about two thirds full.
-            Found::Sorted(set) => set.len() * size_of::<Ranked>() * 3 / 2,
+            FoundRecords::Sorted(set) => set.len() * size_of::<RankedRecord>() * 3 / 2,
         };
         found + self.response.capacity() * size_of::<RecordRef>() + self.stubs.bytes
     }
 
-    fn point(&mut self, view: &KvView, key: &[u8], work: &mut Work) -> Step<RangeResult> {
+    fn point(&mut self, view: &KvView, key: &[u8], work: &mut WorkBudget) -> SliceStep<RangeResult> {
         work.charge(1);
         let Some(version) = view.get(key, self.query.revision) else {
-            return Step::Done(RangeResult { records: Vec::new(), count: 0, more: false });
+            return SliceStep::Done(RangeResult { records: Vec::new(), count: 0, more: false });
         };
         let mut records = Vec::new();
         if !self.query.count_only && self.passes(&version) {
             let record = self.record(view, key, version, work);
-            if self.query.reads == Reads::Values && std::mem::replace(&mut self.required, 1) == 0 {
+            if self.query.reads == RecordAccess::Values && std::mem::replace(&mut self.required, 1) == 0 {
                 record.require(work);
                 if work.must_fetch() {
-                    return Step::More;
+                    return SliceStep::More;
                 }
             }
             records.push(record);
         }
-        Step::Done(RangeResult { records, count: 1, more: false })
+        SliceStep::Done(RangeResult { records, count: 1, more: false })
     }
 
     /// Visits keys until the interval or the slice ends, or enough records were fetched.
-    fn walk(&mut self, view: &KvView, work: &mut Work) -> Step<()> {
+    fn walk(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<()> {
         if self.counts_first && !self.count_known {
             self.count_first(view, work);
             if !self.count_known {
-                return Step::More;
+                return SliceStep::More;
             }
         }
         if self.is_enough() {
-            return Step::Done(());
+            return SliceStep::Done(());
         }
         let from = self.visited.clone();
         let keys = self.query.keys.clone();
@@ -197,23 +197,23 @@ impl RangeWalk {
         let entries = view.index.look().live_from(bound(&keys, from.as_ref()), self.query.revision);
         for entry in prefetched(view, entries, self.query.revision, from.is_some()) {
             if end.is_some_and(|end| entry.key() >= end) || self.is_enough() {
-                return Step::Done(());
+                return SliceStep::Done(());
             }
             let is_spent = work.is_spent() && last.is_some();
-            if is_spent || self.query.reads == Reads::Values && !self.require_values(view, entry, work) {
+            if is_spent || self.query.reads == RecordAccess::Values && !self.require_values(view, entry, work) {
                 self.visited = last.map(Bytes::copy_from_slice).or(from.clone());
-                return Step::More;
+                return SliceStep::More;
             }
             work.charge(1);
             self.visit(view, entry, work);
             last = Some(entry.key());
         }
-        Step::Done(())
+        SliceStep::Done(())
     }
 
     /// Requires the record of an entry together with those that follow it. Returns false if some have to be
     /// fetched.
-    fn require_values(&mut self, view: &KvView, entry: Entry<'_>, work: &mut Work) -> bool {
+    fn require_values(&mut self, view: &KvView, entry: KeyEntry<'_>, work: &mut WorkBudget) -> bool {
         let RangeQuery { keys, revision, .. } = &self.query;
         if entry.at(*revision).is_none_or(|version| !version.is_live()) {
             return true;
@@ -222,7 +222,7 @@ impl RangeWalk {
             let entries = view.index.look().live_from(From { key: entry.key(), is_after: false }, *revision);
             let entries =
                 entries.take(RECORDS_MAX).take_while(|entry| end(keys).is_none_or(|end| entry.key() < end));
-            let versions = entries.filter_map(|entry| entry.at(*revision).filter(Version::is_live));
+            let versions = entries.filter_map(|entry| entry.at(*revision).filter(KeyVersion::is_live));
             self.required = require_some(versions.map(|version| view.record(version.addr)), work);
         }
         self.required -= usize::from(!work.must_fetch());
@@ -230,9 +230,9 @@ impl RangeWalk {
     }
 
     #[inline]
-    fn record(&mut self, view: &KvView, key: &[u8], version: Version, work: &mut Work) -> RecordRef {
+    fn record(&mut self, view: &KvView, key: &[u8], version: KeyVersion, work: &mut WorkBudget) -> RecordRef {
         let record = view.record(version.addr);
-        if self.query.reads == Reads::Keys && record.is_unread() {
+        if self.query.reads == RecordAccess::Keys && record.is_unread() {
             // Copying a long key counts against the slice's budget, too.
             work.charge((key.len() / BYTES_PER_UNIT) as u32);
             self.stubs.stub(key, version)
@@ -242,7 +242,7 @@ impl RangeWalk {
     }
 
     /// Spends one slice on counting the interval's keys in the index.
-    fn count_first(&mut self, view: &KvView, work: &mut Work) {
+    fn count_first(&mut self, view: &KvView, work: &mut WorkBudget) {
         let RangeQuery { keys, revision, .. } = &self.query;
         let is_new = self.counted.is_none() && *revision < view.revision();
         if let Some(count) = is_new.then(|| view.pages.count(*revision, keys)).flatten() {
@@ -263,8 +263,8 @@ impl RangeWalk {
         self.count_known && full
     }
 
-    fn visit(&mut self, view: &KvView, entry: Entry<'_>, work: &mut Work) {
-        let Some(version) = entry.at(self.query.revision).filter(Version::is_live) else {
+    fn visit(&mut self, view: &KvView, entry: KeyEntry<'_>, work: &mut WorkBudget) {
+        let Some(version) = entry.at(self.query.revision).filter(KeyVersion::is_live) else {
             return;
         };
         let full = self.query.count_only || self.fetch_max.is_some_and(|max| self.fetched >= max);
@@ -281,7 +281,7 @@ impl RangeWalk {
     }
 
     /// Applies etcd's filters. A bound of 0 means that there is none.
-    fn passes(&self, version: &Version) -> bool {
+    fn passes(&self, version: &KeyVersion) -> bool {
         let q = &self.query;
         let inside =
             |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
@@ -290,17 +290,17 @@ impl RangeWalk {
     }
 
     #[inline]
-    fn take(&mut self, record: RecordRef, version: &Version) {
+    fn take(&mut self, record: RecordRef, version: &KeyVersion) {
         let ordinal = u32::try_from(self.fetched).unwrap_or(u32::MAX);
         self.fetched += 1;
         let kept_max = usize::try_from(self.query.limit).ok().filter(|limit| *limit > 0);
         let kept_max = kept_max.map_or(usize::MAX, |limit| limit.saturating_add(1));
         match &mut self.found {
             // One record beyond the limit is enough to know that there are more.
-            Found::InKeyOrder(records) if records.len() >= kept_max => {}
-            Found::InKeyOrder(records) => records.push(record),
-            Found::Sorted(set) => {
-                let ranked = Ranked::new(record, version, ordinal, &self.query);
+            FoundRecords::InKeyOrder(records) if records.len() >= kept_max => {}
+            FoundRecords::InKeyOrder(records) => records.push(record),
+            FoundRecords::Sorted(set) => {
+                let ranked = RankedRecord::new(record, version, ordinal, &self.query);
                 if set.len() == kept_max {
                     if set.last().is_some_and(|last| *last < ranked) {
                         return;
@@ -313,15 +313,15 @@ impl RangeWalk {
     }
 
     /// Moves the found records to the result, and truncates it at the limit.
-    fn finish(&mut self, view: &KvView, work: &mut Work) -> Step<RangeResult> {
+    fn finish(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<RangeResult> {
         match &mut self.found {
-            Found::InKeyOrder(records) => self.response = std::mem::take(records),
-            Found::Sorted(set) => {
+            FoundRecords::InKeyOrder(records) => self.response = std::mem::take(records),
+            FoundRecords::Sorted(set) => {
                 while let Some(ranked) = set.pop_first() {
                     self.response.push(ranked.record);
                     work.charge(1);
                     if work.is_spent() && !set.is_empty() {
-                        return Step::More;
+                        return SliceStep::More;
                     }
                 }
             }
@@ -336,7 +336,7 @@ impl RangeWalk {
             let left = self.count - i64::try_from(records.len()).expect("fewer keys than 2^63");
             view.pages.remember(self.query.revision, &self.query.keys, last, left);
         }
-        Step::Done(RangeResult { records, count: self.count, more })
+        SliceStep::Done(RangeResult { records, count: self.count, more })
     }
 }
 
@@ -344,10 +344,10 @@ impl RangeWalk {
 /// short, so the first groups are small unless the walk is known to be long.
 fn prefetched<'a>(
     view: &KvView,
-    mut entries: impl Iterator<Item = Entry<'a>>,
+    mut entries: impl Iterator<Item = KeyEntry<'a>>,
     revision: Revision,
     is_long: bool,
-) -> impl Iterator<Item = Entry<'a>> {
+) -> impl Iterator<Item = KeyEntry<'a>> {
     let (mut group, mut next, mut count) = ([None; LOOK_AHEAD], 0, 0);
     std::iter::from_fn(move || {
         if next == count {
@@ -386,8 +386,8 @@ fn rank_of(value: &[u8]) -> i64 {
     i64::from_be_bytes(first) ^ i64::MIN
 }
 
-impl Ranked {
-    fn new(record: RecordRef, version: &Version, ordinal: u32, query: &RangeQuery) -> Ranked {
+impl RankedRecord {
+    fn new(record: RecordRef, version: &KeyVersion, ordinal: u32, query: &RangeQuery) -> RankedRecord {
         let mut value = 0..0;
         let rank = match query.sort_target {
             // Records are found in key order, so their ordinals give that order.
@@ -401,7 +401,7 @@ impl Ranked {
             }
         };
         let descend = query.sort_order == SortOrder::Descend;
-        Ranked { record, rank, value: value.start as u32..value.end as u32, descend, ordinal }
+        RankedRecord { record, rank, value: value.start as u32..value.end as u32, descend, ordinal }
     }
 
     /// `None` if the range is empty, so that other sort targets read no record and compare no bytes.
@@ -411,24 +411,24 @@ impl Ranked {
     }
 }
 
-impl Ord for Ranked {
-    fn cmp(&self, other: &Ranked) -> Ordering {
+impl Ord for RankedRecord {
+    fn cmp(&self, other: &RankedRecord) -> Ordering {
         let order = self.rank.cmp(&other.rank).then_with(|| self.value().cmp(&other.value()));
         let order = if self.descend { order.reverse() } else { order };
         order.then(self.ordinal.cmp(&other.ordinal))
     }
 }
 
-impl PartialOrd for Ranked {
-    fn partial_cmp(&self, other: &Ranked) -> Option<Ordering> {
+impl PartialOrd for RankedRecord {
+    fn partial_cmp(&self, other: &RankedRecord) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Ranked {
-    fn eq(&self, other: &Ranked) -> bool {
+impl PartialEq for RankedRecord {
+    fn eq(&self, other: &RankedRecord) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Ranked {}
+impl Eq for RankedRecord {}

@@ -13,15 +13,15 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use etchd_stdx::append::{AppendBuf, Appender, PageSource};
+use etchd_stdx::append::{AppendBuf, BufAppender, PageSource};
 use etchd_stdx::limits::fetch::{BYTES_MAX, RECORDS_MAX};
-use etchd_stdx::orphans::{Orphan, Orphans};
+use etchd_stdx::orphans::{Orphan, OrphanRegistry};
 use etchd_stdx::types::{LeaseId, Revision};
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 use etchd_stdx::{crc, prefetch, varint};
 
-use super::segments::Position;
-use super::{Addr, Version};
+use super::segments::HistoryPosition;
+use super::{RecordAddress, KeyVersion};
 
 /// Bytes of a record before its message.
 pub(super) const HEADER_BYTES: usize = 20;
@@ -40,26 +40,26 @@ const PREFETCH_DISTANCE: usize = 2_048;
 
 /// The parts that a record is made of.
 #[derive(Clone, Copy)]
-pub(super) struct Change<'a> {
+pub(super) struct RecordParts<'a> {
     pub sub: i64,
     /// Its `addr` is not valid yet.
-    pub version: Version,
+    pub version: KeyVersion,
     pub key: &'a [u8],
     pub value: &'a [u8],
 }
 
 /// A small stack buffer for the bytes before, between and after the key and the value.
-struct Small {
-    bytes: [u8; Small::MAX],
+struct SmallBuffer {
+    bytes: [u8; SmallBuffer::MAX],
     len: usize,
 }
 
-impl Small {
+impl SmallBuffer {
     /// Enough for four tags and four varints, or for the header and one of each.
     const MAX: usize = 4 * 11;
 
-    fn new() -> Small {
-        Small { bytes: [0; Small::MAX], len: 0 }
+    fn new() -> SmallBuffer {
+        SmallBuffer { bytes: [0; SmallBuffer::MAX], len: 0 }
     }
 
     /// Appends a field's tag and a varint.
@@ -91,16 +91,16 @@ impl Small {
     }
 }
 
-impl Change<'_> {
+impl RecordParts<'_> {
     /// An upper bound of the record's length in bytes.
     pub(crate) fn bytes_max(&self) -> usize {
-        HEADER_BYTES + self.key.len() + self.value.len() + 3 * Small::MAX
+        HEADER_BYTES + self.key.len() + self.value.len() + 3 * SmallBuffer::MAX
     }
 
     /// Appends the record, which must fit, and returns its offset and length.
-    pub(crate) fn append(&self, target: &mut Appender) -> (usize, usize) {
-        let Version { main, create, version, lease, .. } = self.version;
-        let (mut head, mut middle, mut tail) = (Small::new(), Small::new(), Small::new());
+    pub(crate) fn append(&self, target: &mut BufAppender) -> (usize, usize) {
+        let KeyVersion { main, create, version, lease, .. } = self.version;
+        let (mut head, mut middle, mut tail) = (SmallBuffer::new(), SmallBuffer::new(), SmallBuffer::new());
         // The header is filled in below.
         head.len = HEADER_BYTES;
         // An empty key is written, too. It marks a revision bump: see `stored_value`.
@@ -217,7 +217,7 @@ impl RecordRef {
         }
         // The checksum doesn't cover the file or offset, so a misdirected block of another file passes it.
         let belongs =
-            |Position { main, sub }| self.segment.span().is_none_or(|span| span.contains(&(main, sub)));
+            |HistoryPosition { main, sub }| self.segment.span().is_none_or(|span| span.contains(&(main, sub)));
         if check(record).is_none_or(|checked| checked.length != record.len() || !belongs(checked.position)) {
             file.abort_on_corruption(segment, offset);
         }
@@ -226,15 +226,15 @@ impl RecordRef {
 
     /// Like [`RecordRef::check`], but only if that would not block on the disk.
     #[cold]
-    pub fn check_if_resident(&self, work: &mut Work) {
+    pub fn check_if_resident(&self, work: &mut WorkBudget) {
         if self.is_resident(work) {
             self.check();
         }
     }
 
     /// True if the record can be read without waiting for the disk.
-    pub fn is_resident(&self, work: &mut Work) -> bool {
-        let mut trial = Work::fetching(u32::MAX);
+    pub fn is_resident(&self, work: &mut WorkBudget) -> bool {
+        let mut trial = WorkBudget::fetching(u32::MAX);
         self.require(&mut trial);
         work.charge(if trial.must_fetch() { 1 } else { trial.used() });
         !trial.must_fetch()
@@ -246,9 +246,9 @@ impl RecordRef {
         self.segment.is_in_file() && self.start.load(Ordering::Relaxed) & CHECKED == 0
     }
 
-    /// Announces that the record is about to be read. See [`Work::require`].
+    /// Announces that the record is about to be read. See [`WorkBudget::require`].
     #[inline]
-    pub fn require(&self, work: &mut Work) {
+    pub fn require(&self, work: &mut WorkBudget) {
         work.require(&self.segment, self.offset()..self.offset() + self.length as usize);
     }
 
@@ -278,7 +278,7 @@ impl RecordRef {
     /// Moves on to the next record of a segment in memory, if its main revision is at most `last`, and returns
     /// its position.
     #[inline]
-    pub(super) fn advance(&mut self, last: Revision) -> Option<Position> {
+    pub(super) fn advance(&mut self, last: Revision) -> Option<HistoryPosition> {
         let successors = self.successors();
         let (position, length) = peek_up_to(successors, last)?;
         // The hardware prefetcher stops at page boundaries.
@@ -294,13 +294,13 @@ impl RecordRef {
     /// The position, address and key of this record, which is at `addr`, and of those that `advance` reaches.
     pub(super) fn with_successors(
         &self,
-        addr: Addr,
+        addr: RecordAddress,
         last: Revision,
-    ) -> impl Iterator<Item = (Position, Addr, &[u8])> {
+    ) -> impl Iterator<Item = (HistoryPosition, RecordAddress, &[u8])> {
         let mut offset = addr.offset() + self.stored_bytes();
         let successors = records_up_to(self.successors(), last).map(move |(position, length, key)| {
             offset += length;
-            (position, Addr::new(addr.number(), offset - length, length), key)
+            (position, RecordAddress::new(addr.number(), offset - length, length), key)
         });
         [(self.position(), addr, self.key())].into_iter().chain(successors)
     }
@@ -318,8 +318,8 @@ impl RecordRef {
     }
 
     #[inline]
-    pub(super) fn position(&self) -> Position {
-        Position { main: self.main(), sub: self.sub() }
+    pub(super) fn position(&self) -> HistoryPosition {
+        HistoryPosition { main: self.main(), sub: self.sub() }
     }
 
     /// The message as etcd stores and hashes it. For a tombstone that is only the key. With `--bump-revision`,
@@ -365,8 +365,8 @@ impl RecordRef {
         key_of(self.kv_bytes()).expect(WHOLE).0
     }
 
-    fn fields(&self) -> Fields<'_> {
-        Fields::read(self.kv_bytes()).expect(WHOLE)
+    fn fields(&self) -> RecordFields<'_> {
+        RecordFields::read(self.kv_bytes()).expect(WHOLE)
     }
 
     /// The value, which is empty for a tombstone.
@@ -414,7 +414,7 @@ impl RecordRef {
 }
 
 /// Requires as many of the records as fit in one fetch, and returns their number.
-pub fn require_some(records: impl Iterator<Item = impl Borrow<RecordRef>>, work: &mut Work) -> usize {
+pub fn require_some(records: impl Iterator<Item = impl Borrow<RecordRef>>, work: &mut WorkBudget) -> usize {
     let (mut count, mut bytes) = (0, 0);
     for record in records.take(RECORDS_MAX) {
         record.borrow().require(work);
@@ -430,7 +430,7 @@ pub fn require_some(records: impl Iterator<Item = impl Borrow<RecordRef>>, work:
 /// An arena for records outside the store. Each new block is larger than the last, up to a limit.
 #[derive(Default)]
 pub struct RecordArena {
-    block: Option<Appender>,
+    block: Option<BufAppender>,
     /// The bytes of all blocks so far.
     pub(super) bytes: usize,
 }
@@ -439,27 +439,27 @@ impl RecordArena {
     pub(crate) const BLOCK_BYTES_MAX: usize = 64 * 1024;
 
     /// Builds a record without a value from the index's data on a version. It stands in for a record in a file.
-    pub(crate) fn stub(&mut self, key: &[u8], version: Version) -> RecordRef {
-        let change = Change { sub: 0, version, key, value: &[] };
+    pub(crate) fn stub(&mut self, key: &[u8], version: KeyVersion) -> RecordRef {
+        let change = RecordParts { sub: 0, version, key, value: &[] };
         let block = self.block_for(change.bytes_max());
         let (offset, length) = change.append(block);
         RecordRef::at(Arc::clone(block.buffer()), offset, length)
     }
 
     /// Copies a record, which must have been required. The copy's memory is charged to `orphans`.
-    pub fn copy(&mut self, record: &RecordRef, orphans: &Arc<Orphans>) -> RecordRef {
+    pub fn copy(&mut self, record: &RecordRef, orphans: &Arc<OrphanRegistry>) -> RecordRef {
         let block = self.block_for(record.stored_bytes());
         let offset = block.append(&[record.bytes()]);
         block.buffer().disown(orphans, block.buffer().capacity());
         RecordRef::at(Arc::clone(block.buffer()), offset, record.stored_bytes())
     }
 
-    fn block_for(&mut self, record_bytes: usize) -> &mut Appender {
+    fn block_for(&mut self, record_bytes: usize) -> &mut BufAppender {
         self.block.take_if(|block| block.spare_capacity() < record_bytes);
         self.block.get_or_insert_with(|| {
             let bytes = self.bytes.min(RecordArena::BLOCK_BYTES_MAX).max(record_bytes);
             self.bytes += bytes;
-            Appender::new(bytes, PageSource::HEAP)
+            BufAppender::new(bytes, PageSource::HEAP)
         })
     }
 }
@@ -469,7 +469,7 @@ const WHOLE: &str = "a record holds the message that it was made with";
 
 /// The decoded fields of a `KeyValue` message.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Fields<'a> {
+pub(super) struct RecordFields<'a> {
     pub key: &'a [u8],
     pub value: &'a [u8],
     pub create: Revision,
@@ -477,22 +477,22 @@ pub(super) struct Fields<'a> {
     pub lease: LeaseId,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> RecordFields<'a> {
     /// Reads the fields of a complete record that was checked before.
-    pub(crate) fn of_record(record: &'a [u8]) -> Fields<'a> {
-        Fields::read(&record[HEADER_BYTES..]).expect(WHOLE)
+    pub(crate) fn of_record(record: &'a [u8]) -> RecordFields<'a> {
+        RecordFields::read(&record[HEADER_BYTES..]).expect(WHOLE)
     }
 
     /// The version that a record with these fields stands for.
-    pub(crate) fn version(&self, main: Revision, addr: Addr) -> Version {
-        Version { main, create: self.create, version: self.version, lease: self.lease, addr }
+    pub(crate) fn version(&self, main: Revision, addr: RecordAddress) -> KeyVersion {
+        KeyVersion { main, create: self.create, version: self.version, lease: self.lease, addr }
     }
 
-    /// Returns `None` if the message is not in the form that [`Change::append`] writes.
+    /// Returns `None` if the message is not in the form that [`RecordParts::append`] writes.
     #[inline]
-    fn read(message: &'a [u8]) -> Option<Fields<'a>> {
+    fn read(message: &'a [u8]) -> Option<RecordFields<'a>> {
         let (key, mut rest) = key_of(message)?;
-        let mut fields = Fields { key, ..Fields::default() };
+        let mut fields = RecordFields { key, ..RecordFields::default() };
         while let Some((tag, after)) = rest.split_first() {
             let number;
             (number, rest) = varint(after)?;
@@ -535,14 +535,14 @@ fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
 
 /// The position and length of the record at the front of `bytes`.
 #[inline]
-pub(super) fn peek(bytes: &[u8]) -> (Position, usize) {
+pub(super) fn peek(bytes: &[u8]) -> (HistoryPosition, usize) {
     let sub = i64::from(u32_at(bytes, SUB_AT) & !TOMBSTONE);
-    (Position { main: i64_at(bytes, MAIN_AT), sub }, u32_at(bytes, 0) as usize)
+    (HistoryPosition { main: i64_at(bytes, MAIN_AT), sub }, u32_at(bytes, 0) as usize)
 }
 
 /// Like [`peek`], but `None` if `bytes` is empty or the record is newer than `revision`.
 #[inline]
-fn peek_up_to(bytes: &[u8], revision: Revision) -> Option<(Position, usize)> {
+fn peek_up_to(bytes: &[u8], revision: Revision) -> Option<(HistoryPosition, usize)> {
     (!bytes.is_empty()).then(|| peek(bytes)).filter(|(at, _)| at.main <= revision)
 }
 
@@ -550,7 +550,7 @@ fn peek_up_to(bytes: &[u8], revision: Revision) -> Option<(Position, usize)> {
 pub(super) fn records_up_to(
     mut bytes: &[u8],
     revision: Revision,
-) -> impl Iterator<Item = (Position, usize, &[u8])> {
+) -> impl Iterator<Item = (HistoryPosition, usize, &[u8])> {
     std::iter::from_fn(move || {
         let (position, length) = peek_up_to(bytes, revision)?;
         let record;
@@ -565,26 +565,26 @@ pub(super) fn unchecked_key_at(bytes: &[u8]) -> Option<&[u8]> {
 }
 
 /// A record that was read from disk and verified.
-pub(super) struct Checked<'a> {
-    pub position: Position,
+pub(super) struct CheckedRecord<'a> {
+    pub position: HistoryPosition,
     /// Bytes of the whole record.
     pub length: usize,
-    pub fields: Fields<'a>,
+    pub fields: RecordFields<'a>,
 }
 
 /// Checks bytes that were read from disk. Returns the record at their front, or `None` if there is no
 /// complete one.
 #[inline]
-pub(super) fn check(bytes: &[u8]) -> Option<Checked<'_>> {
+pub(super) fn check(bytes: &[u8]) -> Option<CheckedRecord<'_>> {
     let (position, length) = peek(bytes.get(..HEADER_BYTES)?);
     let record = bytes.get(..length).filter(|record| record.len() > HEADER_BYTES)?;
     if crc::append(0, &[&record[SUB_AT..]]) != u32_at(record, CRC_AT) {
         return None;
     }
-    let fields = Fields::read(&record[HEADER_BYTES..])?;
+    let fields = RecordFields::read(&record[HEADER_BYTES..])?;
     let is_tombstone = u32_at(record, SUB_AT) & TOMBSTONE != 0;
     // The checksum is correct here, so only a bug of the program that wrote the record can make this fail.
-    (is_tombstone == (fields.create == 0)).then_some(Checked { position, length, fields })
+    (is_tombstone == (fields.create == 0)).then_some(CheckedRecord { position, length, fields })
 }
 
 impl std::fmt::Debug for RecordRef {

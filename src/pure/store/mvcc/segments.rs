@@ -10,24 +10,24 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::revfile::{self, DeadRecords, HEADER_BYTES};
-use etchd_stdx::append::{AppendBuf, Appender, Directory, PageSource};
-use etchd_stdx::cow::{Map, Weigh};
-use etchd_stdx::orphans::Orphans;
+use etchd_stdx::append::{AppendBuf, BufAppender, SlotDirectory, PageSource};
+use etchd_stdx::cow::{CowMap, Weighted};
+use etchd_stdx::orphans::OrphanRegistry;
 use etchd_stdx::types::Revision;
 
-use super::origin::{Origin, Original};
-use super::records::{Change, RecordRef};
-use super::versions::Garbage;
-use super::{Addr, Bytes};
+use super::origin::{SegmentOrigin, OriginalSegment};
+use super::records::{RecordParts, RecordRef};
+use super::versions::UnlinkedMemory;
+use super::{RecordAddress, RecordSizes};
 
 /// The position of a record in the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Position {
+pub(super) struct HistoryPosition {
     pub main: Revision,
     pub sub: i64,
 }
 
-/// A segment's entry in a `Table`, keyed by the position of its first record.
+/// A segment's entry in a `SegmentTable`, keyed by the position of its first record.
 #[derive(Clone)]
 pub(super) struct Segment {
     pub buffer: Arc<AppendBuf>,
@@ -44,10 +44,10 @@ impl Segment {
     }
 }
 
-impl Weigh for Segment {}
+impl Weighted for Segment {}
 
 /// The segments by the position of their first record.
-pub(super) type Table = Map<Position, Segment>;
+pub(super) type SegmentTable = CowMap<HistoryPosition, Segment>;
 
 /// Marks an address that includes the record's length, so that a record in a file can be sized and fetched without
 /// reading it. The other bits hold the segment number, the offset and the length. An address without this bit has
@@ -57,14 +57,14 @@ const NUMBER_BITS: u32 = 18;
 const OFFSET_BITS: u32 = 24;
 const LENGTH_BITS: u32 = 21;
 
-impl Addr {
+impl RecordAddress {
     #[inline]
-    pub(super) fn new(number: u32, offset: usize, length: usize) -> Addr {
+    pub(super) fn new(number: u32, offset: usize, length: usize) -> RecordAddress {
         let (number, offset, length) = (u64::from(number), offset as u64, length as u64);
         if number >> NUMBER_BITS | offset >> OFFSET_BITS | length >> LENGTH_BITS != 0 {
-            return Addr(number << 32 | offset);
+            return RecordAddress(number << 32 | offset);
         }
-        Addr(WITH_LENGTH | (number << OFFSET_BITS | offset) << LENGTH_BITS | length)
+        RecordAddress(WITH_LENGTH | (number << OFFSET_BITS | offset) << LENGTH_BITS | length)
     }
 
     /// The `bits` bits that start at bit `shift`, or `None` if the address has the layout without a length.
@@ -90,7 +90,7 @@ impl Addr {
 }
 
 /// The record at an address.
-pub(super) fn record_at(directory: &Directory<AppendBuf>, addr: Addr) -> RecordRef {
+pub(super) fn record_at(directory: &SlotDirectory<AppendBuf>, addr: RecordAddress) -> RecordRef {
     let segment = directory.get(addr.number()).expect("addresses lead to segments that are still there");
     match addr.length() {
         Some(length) => RecordRef::at(segment, addr.offset(), length),
@@ -107,14 +107,14 @@ const SEGMENT_GROWTH_MAX: usize = 8;
 const LARGE_RECORD_BYTES: usize = 64 << 10;
 
 /// The segment that is growing.
-struct Active {
-    appender: Appender,
+struct ActiveSegment {
+    appender: BufAppender,
     number: u32,
 }
 
 /// The dead records of a segment.
 #[derive(Clone, Default)]
-struct Dead {
+struct DeadRecordSet {
     bytes: u64,
     /// A checkpoint that is being written may share this.
     records: Option<Arc<DeadRecords>>,
@@ -122,7 +122,7 @@ struct Dead {
     /// Cleaning and loading leave it at 0.
     update_surplus: i64,
     /// The original files, in which its records have to be marked dead, too.
-    origin: Origin,
+    origin: SegmentOrigin,
 }
 
 /// An immutable segment, as a checkpoint refers to it.
@@ -138,20 +138,20 @@ pub struct SealedSegment {
     /// moves the surviving records to another segment.
     pub is_short_lived: bool,
     /// The segments that cleaning built it from, if any. Their files can stand in for its own.
-    pub originals: Vec<Original>,
+    pub originals: Vec<OriginalSegment>,
 }
 
 /// All segments, and the end of the log.
-pub(super) struct Log {
-    pub directory: Arc<Directory<AppendBuf>>,
-    pub table: Table,
+pub(super) struct SegmentLog {
+    pub directory: Arc<SlotDirectory<AppendBuf>>,
+    pub table: SegmentTable,
     /// The replaced segments that readers still refer to.
-    pub orphans: Arc<Orphans>,
+    pub orphans: Arc<OrphanRegistry>,
     /// The position of the last record.
-    pub end: Position,
-    active: Option<Active>,
+    pub end: HistoryPosition,
+    active: Option<ActiveSegment>,
     /// What is dead in each segment, indexed by the segment's number.
-    dead: Vec<Dead>,
+    dead: Vec<DeadRecordSet>,
     /// The numbers of segments that are garbage but may not be freed yet.
     retiring: VecDeque<u32>,
     bytes_total: u64,
@@ -163,16 +163,16 @@ pub(super) struct Log {
     pages: PageSource,
 }
 
-impl Log {
-    pub(crate) fn new(segment_bytes: usize, pages: PageSource) -> Log {
-        Log {
+impl SegmentLog {
+    pub(crate) fn new(segment_bytes: usize, pages: PageSource) -> SegmentLog {
+        SegmentLog {
             segment_bytes,
             next_file: 1,
             pages,
-            directory: Arc::new(Directory::default()),
-            table: Table::default(),
+            directory: Arc::new(SlotDirectory::default()),
+            table: SegmentTable::default(),
             orphans: Arc::default(),
-            end: Position::default(),
+            end: HistoryPosition::default(),
             active: None,
             dead: Vec::new(),
             retiring: VecDeque::new(),
@@ -181,17 +181,17 @@ impl Log {
         }
     }
 
-    pub(crate) fn bytes(&self) -> Bytes {
-        Bytes { retained: self.bytes_total - self.bytes_dead, total: self.bytes_total }
+    pub(crate) fn bytes(&self) -> RecordSizes {
+        RecordSizes { retained: self.bytes_total - self.bytes_dead, total: self.bytes_total }
     }
 
-    pub(crate) fn record(&self, addr: Addr) -> RecordRef {
+    pub(crate) fn record(&self, addr: RecordAddress) -> RecordRef {
         record_at(&self.directory, addr)
     }
 
     /// Appends a change, and returns the address of its record.
-    pub(crate) fn append(&mut self, change: Change<'_>) -> Addr {
-        let position = Position { main: change.version.main, sub: change.sub };
+    pub(crate) fn append(&mut self, change: RecordParts<'_>) -> RecordAddress {
+        let position = HistoryPosition { main: change.version.main, sub: change.sub };
         assert!(position > self.end, "positions ascend along the log");
         let is_update = change.version.version > 1;
         if self.active.is_none() || self.is_full(&change) {
@@ -201,18 +201,18 @@ impl Log {
             let (appender, file) = self.begin_segment(change.bytes_max().max(size), is_update);
             let number = self.place(appender.buffer());
             self.table.insert(position, Segment { buffer: Arc::clone(appender.buffer()), number, file });
-            self.active = Some(Active { appender, number });
+            self.active = Some(ActiveSegment { appender, number });
         }
         let active = self.active.as_mut().expect("made above if there was none");
         let (offset, length) = change.append(&mut active.appender);
         self.bytes_total += length as u64;
         self.end = position;
         self.dead[active.number as usize].update_surplus += if is_update { 1 } else { -1 };
-        Addr::new(active.number, offset, length)
+        RecordAddress::new(active.number, offset, length)
     }
 
     /// True if there is a growing segment and the change does not fit into it.
-    pub(crate) fn is_full(&self, change: &Change<'_>) -> bool {
+    pub(crate) fn is_full(&self, change: &RecordParts<'_>) -> bool {
         self.active.as_ref().is_some_and(|active| active.appender.spare_capacity() < change.bytes_max())
     }
 
@@ -224,10 +224,10 @@ impl Log {
     }
 
     /// Allocates a segment for `record_bytes` bytes of records, and chooses the number of its file.
-    pub(crate) fn begin_segment(&mut self, record_bytes: usize, is_short_lived: bool) -> (Appender, u64) {
+    pub(crate) fn begin_segment(&mut self, record_bytes: usize, is_short_lived: bool) -> (BufAppender, u64) {
         let file = self.next_file;
         self.next_file += 1;
-        let new = if is_short_lived { Appender::short_lived } else { Appender::new };
+        let new = if is_short_lived { BufAppender::short_lived } else { BufAppender::new };
         let mut appender = new(HEADER_BYTES + record_bytes, self.pages);
         appender.append(&[&revfile::header(file)[..HEADER_BYTES]]);
         (appender, file)
@@ -240,7 +240,7 @@ impl Log {
                 self.retiring.pop_front().expect("it has a front")
             }
             Some(_) | None => {
-                self.dead.push(Dead::default());
+                self.dead.push(DeadRecordSet::default());
                 i32::try_from(self.dead.len() - 1).expect("fewer than 2^31 segments").cast_unsigned()
             }
         };
@@ -249,7 +249,7 @@ impl Log {
     }
 
     /// Counts a record as dead. The caller does this once for each record.
-    pub(crate) fn kill(&mut self, addr: Addr, length: usize) {
+    pub(crate) fn kill(&mut self, addr: RecordAddress, length: usize) {
         let dead = &mut self.dead[addr.number() as usize];
         dead.bytes += length as u64;
         Arc::make_mut(dead.records.get_or_insert_default()).mark(addr.offset());
@@ -259,7 +259,7 @@ impl Log {
     }
 
     /// True if the record at an address is dead.
-    pub(crate) fn is_dead(&self, addr: Addr) -> bool {
+    pub(crate) fn is_dead(&self, addr: RecordAddress) -> bool {
         let records = &self.dead[addr.number() as usize].records;
         records.as_ref().is_some_and(|records| records.is_marked(addr.offset()))
     }
@@ -300,11 +300,11 @@ impl Log {
         (self.end.main, self.end.sub + 1)
     }
 
-    /// Adds a segment of a checkpoint, under the number that [`Log::place`] assigned. It must be the last segment
+    /// Adds a segment of a checkpoint, under the number that [`SegmentLog::place`] assigned. It must be the last segment
     /// of the log.
     pub(crate) fn add_sealed(
         &mut self,
-        first: Position,
+        first: HistoryPosition,
         buffer: &Arc<AppendBuf>,
         number: u32,
         file: u64,
@@ -315,7 +315,7 @@ impl Log {
         let segment = Segment { buffer: Arc::clone(buffer), number, file };
         self.bytes_total += segment.record_bytes();
         self.bytes_dead += dead_bytes;
-        self.dead[number as usize] = Dead { bytes: dead_bytes, records: dead, ..Dead::default() };
+        self.dead[number as usize] = DeadRecordSet { bytes: dead_bytes, records: dead, ..DeadRecordSet::default() };
         assert!(self.table.insert(first, segment).is_none(), "positions are disjoint");
     }
 
@@ -333,24 +333,24 @@ impl Log {
     pub(crate) fn transfer(&mut self) -> Vec<SealedSegment> {
         let segments = self.seal();
         let next =
-            Log::new(self.segment_bytes, self.pages).behind(self.end, self.next_file, self.bytes_total);
+            SegmentLog::new(self.segment_bytes, self.pages).behind(self.end, self.next_file, self.bytes_total);
         *self = next;
         segments
     }
 
     /// Makes an empty log continue after `end`, where `bytes_total` bytes of records are held elsewhere.
-    pub(crate) fn behind(self, end: Position, next_file: u64, bytes_total: u64) -> Log {
-        Log { end, next_file, bytes_total, ..self }
+    pub(crate) fn behind(self, end: HistoryPosition, next_file: u64, bytes_total: u64) -> SegmentLog {
+        SegmentLog { end, next_file, bytes_total, ..self }
     }
 
     /// Records in `origin` that the record at `offset` of a segment was copied to `in_copy`.
-    pub(crate) fn note_copy(&self, segment: &Segment, offset: usize, in_copy: usize, origin: &mut Origin) {
+    pub(crate) fn note_copy(&self, segment: &Segment, offset: usize, in_copy: usize, origin: &mut SegmentOrigin) {
         let dead = &self.dead[segment.number as usize];
         match dead.origin.find(offset) {
             Some((original, offset)) => origin.add(in_copy, original, offset),
             None => {
                 let (file, bytes) = (segment.file, segment.buffer.len() as u64);
-                origin.add(in_copy, &Original { file, bytes, dead: dead.records.clone() }, offset);
+                origin.add(in_copy, &OriginalSegment { file, bytes, dead: dead.records.clone() }, offset);
             }
         }
     }
@@ -358,8 +358,8 @@ impl Log {
     /// Forgets a segment's originals if the file of any of them is unusable.
     pub(crate) fn keep_originals(&mut self, is_usable: impl Fn(u64) -> bool) {
         let is_lost =
-            |dead: &&mut Dead| !dead.origin.originals.iter().all(|original| is_usable(original.file));
-        self.dead.iter_mut().filter(is_lost).for_each(|dead| dead.origin = Origin::default());
+            |dead: &&mut DeadRecordSet| !dead.origin.originals.iter().all(|original| is_usable(original.file));
+        self.dead.iter_mut().filter(is_lost).for_each(|dead| dead.origin = SegmentOrigin::default());
     }
 
     /// The bytes of the segments that have no file, and no originals with files.
@@ -400,9 +400,9 @@ impl Log {
     /// Replaces neighbouring segments by `output`, which holds their retained records.
     pub(crate) fn replace(
         &mut self,
-        inputs: &[(Position, Segment)],
-        output: Option<(Position, Segment, Origin)>,
-    ) -> Vec<Garbage> {
+        inputs: &[(HistoryPosition, Segment)],
+        output: Option<(HistoryPosition, Segment, SegmentOrigin)>,
+    ) -> Vec<UnlinkedMemory> {
         let mut garbage = Vec::with_capacity(inputs.len());
         for (first, segment) in inputs {
             assert!(!self.is_active(segment), "only sealed segments are replaced");
@@ -412,7 +412,7 @@ impl Log {
             self.bytes_dead -= dead.bytes;
             self.bytes_total -= segment.record_bytes();
             self.retiring.push_back(segment.number);
-            garbage.push(Garbage::Segment {
+            garbage.push(UnlinkedMemory::Segment {
                 directory: Arc::clone(&self.directory),
                 number: segment.number,
                 orphans: Arc::clone(&self.orphans),

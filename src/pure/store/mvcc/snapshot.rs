@@ -6,12 +6,12 @@
 //! Not here: the file format, and that the compact revision stays pinned in the meantime.
 
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 
 use super::cursor::LogCursor;
 use super::records::RecordRef;
 use super::view::KvView;
-use super::visibility::{Visibility, Visible};
+use super::visibility::{VisibilityLookahead, VisibleVersion};
 
 /// A walk over the records of a snapshot. Its compact revision has to stay pinned while it runs.
 #[derive(Clone, Debug)]
@@ -19,7 +19,7 @@ pub struct SnapshotWalk {
     revision: Revision,
     compact_revision: Revision,
     cursor: LogCursor,
-    visibility: Visibility,
+    visibility: VisibilityLookahead,
 }
 
 impl SnapshotWalk {
@@ -29,7 +29,7 @@ impl SnapshotWalk {
             revision: view.revision(),
             compact_revision: view.compact_revision(),
             cursor: LogCursor::default(),
-            visibility: Visibility::default(),
+            visibility: VisibilityLookahead::default(),
         }
     }
 
@@ -46,17 +46,17 @@ impl SnapshotWalk {
 
     /// The next record, or `None` after the last one.
     #[inline]
-    pub fn next(&mut self, view: &KvView, work: &mut Work) -> Step<Option<RecordRef>> {
+    pub fn next(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<Option<RecordRef>> {
         let mut slot = None;
         self.advance(&mut slot, view, work).map(|has_next| slot.filter(|_| has_next))
     }
 
     /// Passes records to `visit` for one slice. This is faster than calling `next` for each.
-    pub fn visit(&mut self, view: &KvView, work: &mut Work, mut visit: impl FnMut(&RecordRef)) -> Step<()> {
+    pub fn visit(&mut self, view: &KvView, work: &mut WorkBudget, mut visit: impl FnMut(&RecordRef)) -> SliceStep<()> {
         let mut slot = None;
         loop {
             match self.advance(&mut slot, view, work) {
-                Step::Done(true) => slot.iter().for_each(&mut visit),
+                SliceStep::Done(true) => slot.iter().for_each(&mut visit),
                 end => return end.map(drop),
             }
         }
@@ -64,25 +64,25 @@ impl SnapshotWalk {
 
     /// Leaves the next record in `slot`. Returns false after the last one.
     #[inline]
-    fn advance(&mut self, slot: &mut Option<RecordRef>, view: &KvView, work: &mut Work) -> Step<bool> {
+    fn advance(&mut self, slot: &mut Option<RecordRef>, view: &KvView, work: &mut WorkBudget) -> SliceStep<bool> {
         assert!(self.revision <= view.revision(), "a walk goes on with newer views only");
         let compacted = self.compact_revision;
         while !work.is_spent() {
             work.charge(1);
-            let Step::Done(next) = self.cursor.next_in(slot, view.log(), self.revision, work) else { break };
-            let Some((addr, record)) = next else { return Step::Done(false) };
+            let SliceStep::Done(next) = self.cursor.next_in(slot, view.log(), self.revision, work) else { break };
+            let Some((addr, record)) = next else { return SliceStep::Done(false) };
             // etcd's compaction keeps the records that are visible at the compact revision. It also keeps a
             // tombstone of exactly that revision, because a watcher that starts there receives its event.
             let is_kept = record.main() > compacted
                 || match self.visibility.of(view, (addr, record), compacted, compacted) {
-                    Visible::ThisRecord => true,
-                    Visible::AnotherVersion => false,
-                    Visible::Nothing => record.main() == compacted && record.is_tombstone(),
+                    VisibleVersion::ThisRecord => true,
+                    VisibleVersion::AnotherVersion => false,
+                    VisibleVersion::Nothing => record.main() == compacted && record.is_tombstone(),
                 };
             if is_kept {
-                return Step::Done(true);
+                return SliceStep::Done(true);
             }
         }
-        Step::More
+        SliceStep::More
     }
 }

@@ -9,24 +9,24 @@ use std::sync::Arc;
 
 use etchd_stdx::append::{AppendBuf, PageSource};
 use etchd_stdx::limits;
-use etchd_stdx::orphans::Orphans;
+use etchd_stdx::orphans::OrphanRegistry;
 use etchd_stdx::pool::Allocate;
 use etchd_stdx::prefetch;
 use etchd_stdx::types::{LeaseId, Revision};
 
 use super::clean::Cleaner;
 use super::cursor::LogCursor;
-use super::footprint::Footprint;
+use super::footprint::MemoryFootprint;
 use super::holds::GarbageGenerations;
-use super::index::{From, Index};
-use super::keys::{KeyHash, Keys};
-use super::load::{Cut, Marks};
-use super::page_counts::Pages;
-use super::records::{Change, RecordRef, records_up_to};
-use super::segments::Log;
-use super::versions::{EntryRef, Garbage, disown_if_shared};
+use super::index::{From, KeyIndex};
+use super::keys::{KeyHash, KeyMap};
+use super::load::{StoreSnapshot, StoreMetadata};
+use super::page_counts::PageCountCache;
+use super::records::{RecordParts, RecordRef, records_up_to};
+use super::segments::SegmentLog;
+use super::versions::{EntryRef, UnlinkedMemory, disown_if_shared};
 use super::view::KvView;
-use super::{Addr, Bytes, KeyRange, Version, range};
+use super::{RecordAddress, RecordSizes, KeyRange, KeyVersion, range};
 
 /// The writer of the key space, owned by the sequencer.
 pub struct Store {
@@ -34,13 +34,13 @@ pub struct Store {
     pub(super) compact_revision: Revision,
     /// Number of changes in the open transaction.
     changes: i64,
-    pub(super) keys: Keys,
-    pub(super) index: Index,
-    pub(super) log: Log,
+    pub(super) keys: KeyMap,
+    pub(super) index: KeyIndex,
+    pub(super) log: SegmentLog,
     pub(super) holds: GarbageGenerations,
     pub(super) cleaner: Cleaner,
-    pub(super) footprint: Footprint,
-    pages: Arc<Pages>,
+    pub(super) footprint: MemoryFootprint,
+    pages: Arc<PageCountCache>,
 }
 
 /// How many keys or records are looked up together.
@@ -67,12 +67,12 @@ impl Store {
             revision: 1,
             compact_revision: -1,
             changes: 0,
-            keys: Keys::new(hash_seed, pages),
-            index: Index::default(),
-            log: Log::new(segment_bytes, pages),
+            keys: KeyMap::new(hash_seed, pages),
+            index: KeyIndex::default(),
+            log: SegmentLog::new(segment_bytes, pages),
             holds: GarbageGenerations::new(),
             cleaner: Cleaner::default(),
-            footprint: Footprint::default(),
+            footprint: MemoryFootprint::default(),
             pages: Arc::default(),
         }
     }
@@ -86,7 +86,7 @@ impl Store {
     /// Injected bug M25: after a compaction, the revision goes back to that of the newest live key.
     #[cfg(any(test, feature = "testing"))]
     pub fn forget_revision(&mut self) {
-        let newest = self.keys.iter().map(|entry| entry.entry().newest()).filter(Version::is_live);
+        let newest = self.keys.iter().map(|entry| entry.entry().newest()).filter(KeyVersion::is_live);
         let newest = newest.map(|version| version.main).max().unwrap_or(1);
         if self.compact_revision > 0 {
             self.revision = newest.max(self.compact_revision);
@@ -105,12 +105,12 @@ impl Store {
 
     /// The newest version of a live key, including changes of the open transaction. `None` if the key does
     /// not exist or is deleted.
-    pub fn live(&self, key: &[u8]) -> Option<Version> {
-        self.keys.find(key).map(|entry| entry.entry().newest()).filter(Version::is_live)
+    pub fn live(&self, key: &[u8]) -> Option<KeyVersion> {
+        self.keys.find(key).map(|entry| entry.entry().newest()).filter(KeyVersion::is_live)
     }
 
     /// The record at an address that this store has returned since the last `clean`.
-    pub fn record(&self, addr: Addr) -> RecordRef {
+    pub fn record(&self, addr: RecordAddress) -> RecordRef {
         self.log.record(addr)
     }
 
@@ -172,14 +172,14 @@ impl Store {
 
     /// Writes a version in the open transaction, which the first change opens at `revision() + 1`. Returns
     /// the live version that it replaces.
-    pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> Option<Version> {
+    pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> Option<KeyVersion> {
         let main = self.revision + 1;
         let hash = self.keys.hash(key);
         let found = self.keys.find_hashed(hash, key);
         let newest = found.map(|entry| entry.entry().newest());
-        let replaced = newest.filter(Version::is_live);
+        let replaced = newest.filter(KeyVersion::is_live);
         let (create, version) = replaced.map_or((main, 1), |r| (r.create, r.version + 1));
-        let version = self.write(key, value, Version { main, create, version, lease, addr: Addr(0) });
+        let version = self.write(key, value, KeyVersion { main, create, version, lease, addr: RecordAddress(0) });
         match (found, newest) {
             (Some(entry), Some(newest)) => {
                 self.footprint.add_key_bytes(add_version(entry, newest, version, self.keys.pool()));
@@ -201,18 +201,18 @@ impl Store {
 
     /// Writes a tombstone, and returns the version that was deleted. If the key is not live, returns `None`
     /// and changes nothing.
-    pub fn delete(&mut self, key: &[u8]) -> Option<Version> {
+    pub fn delete(&mut self, key: &[u8]) -> Option<KeyVersion> {
         let entry = self.keys.find(key)?;
-        let deleted = Some(entry.entry().newest()).filter(Version::is_live)?;
+        let deleted = Some(entry.entry().newest()).filter(KeyVersion::is_live)?;
         self.write_tombstone(entry, deleted);
         self.index.mark(&[entry], false, self.revision + 1);
         Some(deleted)
     }
 
     /// Writes a tombstone. The caller has to mark the key as dead in the index.
-    fn write_tombstone(&mut self, entry: EntryRef, newest: Version) {
+    fn write_tombstone(&mut self, entry: EntryRef, newest: KeyVersion) {
         let main = self.revision + 1;
-        let tombstone = Version { main, create: 0, version: 0, lease: 0, addr: Addr(0) };
+        let tombstone = KeyVersion { main, create: 0, version: 0, lease: 0, addr: RecordAddress(0) };
         let version = self.write(entry.entry().key(), &[], tombstone);
         self.footprint.add_key_bytes(add_version(entry, newest, version, self.keys.pool()));
     }
@@ -227,13 +227,13 @@ impl Store {
         &mut self,
         keys: &KeyRange,
         after: Option<&[u8]>,
-        mut each: impl FnMut(&[u8], Version),
+        mut each: impl FnMut(&[u8], KeyVersion),
     ) -> Option<bytes::Bytes> {
         let from = From { key: after.unwrap_or(range::start(keys)), is_after: after.is_some() };
         let end = range::end(keys);
         let live = self.index.look().live_from(from, Revision::MAX);
         let live = live.take_while(|entry| end.is_none_or(|end| entry.key() < end));
-        let found: Vec<(EntryRef, Version)> =
+        let found: Vec<(EntryRef, KeyVersion)> =
             live.take(LOOK_AHEAD).map(|entry| (entry.reference(), entry.newest())).collect();
         for (entry, newest) in &found {
             self.write_tombstone(*entry, *newest);
@@ -246,11 +246,11 @@ impl Store {
     }
 
     /// Appends the record of a change, and returns the version with its address.
-    fn write(&mut self, key: &[u8], value: &[u8], version: Version) -> Version {
-        let addr = self.log.append(Change { sub: self.changes, version, key, value });
+    fn write(&mut self, key: &[u8], value: &[u8], version: KeyVersion) -> KeyVersion {
+        let addr = self.log.append(RecordParts { sub: self.changes, version, key, value });
         self.changes += 1;
         self.footprint.add_record(key, value);
-        Version { addr, ..version }
+        KeyVersion { addr, ..version }
     }
 
     /// The number of changes in the open transaction, which is also the next sub-revision.
@@ -314,17 +314,17 @@ impl Store {
     }
 
     /// The current key space for a checkpoint, taken between two transactions. Seals the active segment.
-    pub fn cut(&mut self) -> Cut {
+    pub fn cut(&mut self) -> StoreSnapshot {
         assert_eq!(self.changes, 0, "a checkpoint lies between two transactions");
         let segments = self.log.seal();
-        let marks = Marks {
+        let marks = StoreMetadata {
             revision: self.revision,
             compact_revision: self.compact_revision,
             cleaned_revision: self.cleaner.cleaned(),
             next_file: self.log.next_file(),
             keys: self.known_keys(),
         };
-        Cut { marks, segments }
+        StoreSnapshot { marks, segments }
     }
 
     /// Notes that files of segments with numbers up to `last` already exist, so that new segments get higher
@@ -381,13 +381,13 @@ impl Store {
     }
 
     /// The bytes of retained records, and those of all segments.
-    pub fn bytes(&self) -> Bytes {
+    pub fn bytes(&self) -> RecordSizes {
         self.log.bytes()
     }
 
     /// The segments that cleaning has replaced, and that readers still refer to.
     #[inline]
-    pub fn orphans(&self) -> &Orphans {
+    pub fn orphans(&self) -> &OrphanRegistry {
         &self.log.orphans
     }
 
@@ -419,22 +419,22 @@ impl Store {
 
     /// Takes the unlinked memory that no view can reach any more. Dropping it frees it. Readers that borrow a view
     /// under an epoch are not counted, so that view's owner has to keep it alive while they use it.
-    pub fn take_retired(&mut self) -> Vec<Retired> {
-        self.holds.take_unreachable().into_iter().map(|garbage| Retired { _garbage: garbage }).collect()
+    pub fn take_retired(&mut self) -> Vec<RetiredMemory> {
+        self.holds.take_unreachable().into_iter().map(|garbage| RetiredMemory { _garbage: garbage }).collect()
     }
 
     /// Removes an entry from the index and the hash map.
     pub(super) fn remove_entry(&mut self, entry: EntryRef) {
         assert!(!entry.entry().newest().is_live(), "only dead entries are removed");
         self.free_key_bytes(entry.entry().bytes());
-        self.index.remove(entry, |entry| self.holds.discard(Garbage::Entry { entry }));
+        self.index.remove(entry, |entry| self.holds.discard(UnlinkedMemory::Entry { entry }));
         self.keys.remove(entry.entry().key());
     }
 }
 
 /// Adds a version to an entry. If the open transaction has already changed the key, the version replaces that
 /// change. Returns the bytes that were allocated.
-pub(super) fn add_version(entry: EntryRef, newest: Version, version: Version, pool: &impl Allocate) -> u64 {
+pub(super) fn add_version(entry: EntryRef, newest: KeyVersion, version: KeyVersion, pool: &impl Allocate) -> u64 {
     if newest.main != version.main {
         return entry.entry().append(version, pool);
     }
@@ -446,12 +446,12 @@ pub(super) fn add_version(entry: EntryRef, newest: Version, version: Version, po
 impl Drop for Store {
     fn drop(&mut self) {
         let entries = self.keys.drain().chain(self.index.take_separating());
-        let garbage = entries.map(|entry| Garbage::Entry { entry }).collect();
+        let garbage = entries.map(|entry| UnlinkedMemory::Entry { entry }).collect();
         self.holds.leave(garbage, self.cleaner.take_detached());
     }
 }
 
 /// Unlinked memory. Dropping it frees it.
-pub struct Retired {
-    _garbage: Garbage,
+pub struct RetiredMemory {
+    _garbage: UnlinkedMemory,
 }

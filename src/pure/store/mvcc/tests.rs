@@ -8,21 +8,21 @@ use super::*;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::pool::counted;
 use etchd_stdx::prng::Prng;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 
 fn hash_at(store: &mut Store, revision: Revision, slice: u32) -> u32 {
     let view = store.view();
     let mut walk = HashWalk::new(&view, revision);
     loop {
-        match walk.step(&view, &mut Work::new(slice)) {
-            Step::Done(hash) => return hash,
-            Step::More => {}
+        match walk.step(&view, &mut WorkBudget::new(slice)) {
+            SliceStep::Done(hash) => return hash,
+            SliceStep::More => {}
         }
     }
 }
 
 fn clean_all(store: &mut Store, up_to: Revision, forced: bool, slice: u32) {
-    while store.clean(up_to, forced, &mut Work::new(slice)) != Step::Done(()) {}
+    while store.clean(up_to, forced, &mut WorkBudget::new(slice)) != SliceStep::Done(()) {}
     drop(store.take_retired());
 }
 
@@ -66,9 +66,9 @@ fn the_hash_of_a_compaction_does_not_depend_on_how_far_cleaning_has_come() {
         ["a", "b", "c", "a", "d", "b"].iter().for_each(|key| put(&mut store, key, "value"));
         store.compact(7);
         put(&mut store, "e", "value");
-        let is_done = (0..slices).any(|_| store.clean(7, true, &mut Work::new(1)) == Step::Done(()));
+        let is_done = (0..slices).any(|_| store.clean(7, true, &mut WorkBudget::new(1)) == SliceStep::Done(()));
         store.compact(8);
-        let hash = CompactionHashWalk::new(7, 8).step(&store, &mut Work::new(u32::MAX));
+        let hash = CompactionHashWalk::new(7, 8).step(&store, &mut WorkBudget::new(u32::MAX));
         (hash, is_done)
     };
     let (expected, _) = hash_after(0);
@@ -319,7 +319,7 @@ fn random_query(prng: &mut Prng, low: Revision, high: Revision) -> RangeQuery {
         revision: if prng.chance(1, 3) { high } else { low + prng.below((high - low) as u64 + 1) as i64 },
         limit: if prng.chance(1, 2) { prng.below(6) as i64 - 1 } else { 0 },
         count_only: prng.chance(1, 8),
-        reads: Reads::Nothing,
+        reads: RecordAccess::Nothing,
         sort_order: [O::None, O::None, O::Ascend, O::Descend][prng.below(4) as usize],
         sort_target: [T::Key, T::Key, T::Version, T::Create, T::Mod, T::Value][prng.below(6) as usize],
         min_mod_revision: bound(prng),
@@ -341,9 +341,9 @@ fn assert_range(result: &RangeResult, expected: &(Vec<Known>, i64, bool), query:
 fn run_range(view: &KvView, query: &RangeQuery, slice: u32) -> RangeResult {
     let mut walk = RangeWalk::new(query.clone());
     loop {
-        match walk.step(view, &mut Work::new(slice)) {
-            Step::Done(result) => return result,
-            Step::More => {}
+        match walk.step(view, &mut WorkBudget::new(slice)) {
+            SliceStep::Done(result) => return result,
+            SliceStep::More => {}
         }
     }
 }
@@ -495,19 +495,19 @@ impl World {
                 check_view(view, model, *pinned, prng);
                 prng.chance(1, 2)
             }
-            Held::Range(walk, query, expected) => match walk.step(&now, &mut Work::new(slice)) {
-                Step::Done(result) => {
+            Held::Range(walk, query, expected) => match walk.step(&now, &mut WorkBudget::new(slice)) {
+                SliceStep::Done(result) => {
                     assert_range(&result, expected, query);
                     true
                 }
-                Step::More => false,
+                SliceStep::More => false,
             },
-            Held::Hash(walk, expected) => match walk.step(&now, &mut Work::new(slice)) {
-                Step::Done(hash) => {
+            Held::Hash(walk, expected) => match walk.step(&now, &mut WorkBudget::new(slice)) {
+                SliceStep::Done(hash) => {
                     assert_eq!(hash, *expected);
                     true
                 }
-                Step::More => false,
+                SliceStep::More => false,
             },
             Held::Cursor(cursor, next) => {
                 for _ in 0..slice {
@@ -530,8 +530,8 @@ impl World {
         let (forced, slice) = (self.prng.chance(1, 4), 1 + self.prng.below(60) as u32);
         self.cleaned_to = self.cleaned_to.max(up_to);
         for _ in 0..self.prng.below(30) {
-            if self.store.clean(up_to, forced, &mut Work::new(slice)) == Step::Done(()) {
-                let Bytes { retained, total } = self.store.bytes();
+            if self.store.clean(up_to, forced, &mut WorkBudget::new(slice)) == SliceStep::Done(()) {
+                let RecordSizes { retained, total } = self.store.bytes();
                 assert_eq!(retained, self.model.retained(self.cleaned_to));
                 assert!(retained == total || !forced);
                 break;
@@ -604,7 +604,7 @@ fn a_hot_key_shrinks_to_its_last_version() {
     for (compact, left) in [(10_000, 10_002), (20_001, 1)] {
         store.compact(compact);
         let mut slices = 0;
-        while store.clean(compact, false, &mut Work::new(100)) != Step::Done(()) {
+        while store.clean(compact, false, &mut WorkBudget::new(100)) != SliceStep::Done(()) {
             slices += 1;
         }
         assert!(slices > 90, "no slice does it all");
@@ -635,8 +635,8 @@ fn pages_at_an_old_revision_cost_what_they_show() {
                 limit: page,
                 ..RangeQuery::plain(KeyRange::Between(from, bytes::Bytes::from_static(b"l")), revision)
             };
-            let (mut walk, mut work) = (RangeWalk::new(query), Work::new(u32::MAX));
-            let Step::Done(found) = walk.step(&store.view(), &mut work) else {
+            let (mut walk, mut work) = (RangeWalk::new(query), WorkBudget::new(u32::MAX));
+            let SliceStep::Done(found) = walk.step(&store.view(), &mut work) else {
                 panic!("there is work for all")
             };
             units += work.used();
@@ -663,7 +663,7 @@ fn a_page_read_inside_a_transaction_is_not_remembered() {
     let page = |store: &mut Store, from: &'static str, revision| {
         let keys = KeyRange::Between(from.into(), "b".into());
         let mut walk = RangeWalk::new(RangeQuery { limit: 1, ..RangeQuery::plain(keys, revision) });
-        let Step::Done(found) = walk.step(&store.view(), &mut Work::new(u32::MAX)) else {
+        let SliceStep::Done(found) = walk.step(&store.view(), &mut WorkBudget::new(u32::MAX)) else {
             panic!("there is work for all")
         };
         found.count
@@ -791,7 +791,7 @@ fn later_views_keep_no_earlier_garbage() {
     let before = store.view();
     let revision = store.revision();
     store.compact(revision);
-    while store.clean(revision, true, &mut Work::new(100)) != Step::Done(()) {}
+    while store.clean(revision, true, &mut WorkBudget::new(100)) != SliceStep::Done(()) {}
     let after = store.view();
     assert!(store.take_retired().is_empty(), "a view from before is there");
     drop(before);
@@ -817,15 +817,15 @@ fn a_page_of_many_costs_a_page() {
         sort_order: SortOrder::Ascend,
         ..RangeQuery::plain(KeyRange::From(bytes::Bytes::from_static(b"00990")), view.revision())
     };
-    let mut work = Work::new(1_000);
-    let Step::Done(result) = RangeWalk::new(query.clone()).step(&view, &mut work) else {
+    let mut work = WorkBudget::new(1_000);
+    let SliceStep::Done(result) = RangeWalk::new(query.clone()).step(&view, &mut work) else {
         panic!("a page is one slice")
     };
     assert_eq!((result.records.len(), result.count, result.more), (50, 2_010, true));
     assert!(work.used() <= 55, "{} units for a page of 50", work.used());
-    let mut work = Work::new(1_000);
+    let mut work = WorkBudget::new(1_000);
     let counting = RangeQuery { count_only: true, ..query };
-    let Step::Done(result) = RangeWalk::new(counting).step(&view, &mut work) else {
+    let SliceStep::Done(result) = RangeWalk::new(counting).step(&view, &mut work) else {
         panic!("a count is one slice")
     };
     assert_eq!((result.records.len(), result.count, result.more), (0, 2_010, false));
@@ -909,8 +909,8 @@ fn readers_on_threads_see_what_was_written() {
             // Cleaning must not pass a revision that a reader may have chosen from the previous view.
             let up_to = stage.current.lock().expect("no panic").1.compact_revision();
             if stage.readers.iter().all(|r| r.load(Ordering::SeqCst) >= epoch - 1) {
-                let done = store.clean(up_to, prng.chance(1, 5), &mut Work::new(60));
-                assert!(matches!(done, Step::Done(()) | Step::More));
+                let done = store.clean(up_to, prng.chance(1, 5), &mut WorkBudget::new(60));
+                assert!(matches!(done, SliceStep::Done(()) | SliceStep::More));
             }
             if store.revision() - store.compact_revision() > 100 {
                 store.compact(store.revision() - 20);
@@ -962,7 +962,7 @@ fn the_memory_of_versions_is_foreseen_counted_and_given_back() {
     let revision = store.end_txn();
     for up_to in [revision / 2, revision] {
         store.compact(up_to);
-        while store.clean(up_to, false, &mut Work::new(100)) == Step::More {}
+        while store.clean(up_to, false, &mut WorkBudget::new(100)) == SliceStep::More {}
     }
     assert_eq!(store.key_bytes(), 0);
 }

@@ -1,7 +1,7 @@
 //! Version lists. Each key has a slot for its first version, and a list of chunks for later ones, which grows
 //! only at its head.
 //!
-//! Owns: [`Entry`] (a key and its list), the pointers between chunks, and unlinked memory ([`Garbage`]).
+//! Owns: [`KeyEntry`] (a key and its list), the pointers between chunks, and unlinked memory ([`UnlinkedMemory`]).
 //! Always true: the main revisions of a list strictly ascend towards the head. A slot below `len` never
 //! changes, except for its address. While its revision is not published yet, everything but its main revision
 //! may change.
@@ -11,7 +11,7 @@
 //! 1. There is one writer. `append`, `replace_newest`, `cut`, `swing` and the functions that allocate and free
 //!    entries are called only by the one `Store` that owns the entries (`&mut Store`), never by readers. While a
 //!    store is being loaded it has no readers, and each entry belongs to one thread at a time.
-//! 2. All reads go through a `KvView`. Whatever is unlinked becomes [`Garbage`]. The store frees garbage only
+//! 2. All reads go through a `KvView`. Whatever is unlinked becomes [`UnlinkedMemory`]. The store frees garbage only
 //!    after all views that existed at the unlink are gone (`holds.rs`), or leaves it to the last view.
 //! 3. Slots consist of atomics, and are published by `len` or by the head pointer (Release, Acquire).
 #![expect(unsafe_code, reason = "readers follow pointers that the one writer appends and cuts")]
@@ -22,12 +22,12 @@ use std::ptr::{self, NonNull};
 use std::slice;
 use std::sync::Arc;
 
-use super::{Addr, Version};
-use etchd_stdx::append::{AppendBuf, Directory};
-use etchd_stdx::orphans::Orphans;
-use etchd_stdx::pool::{Allocate, Pool, SlotOffset};
+use super::{RecordAddress, KeyVersion};
+use etchd_stdx::append::{AppendBuf, SlotDirectory};
+use etchd_stdx::orphans::OrphanRegistry;
+use etchd_stdx::pool::{Allocate, MemoryPool, SlotOffset};
 use etchd_stdx::prefetch;
-use etchd_stdx::sync::{AtomicI64, AtomicPtr, AtomicU16, AtomicU64, Life, Ordering, owned};
+use etchd_stdx::sync::{AtomicI64, AtomicPtr, AtomicU16, AtomicU64, AccessTracker, Ordering, owned};
 use etchd_stdx::types::Revision;
 
 /// The number of slots in a chunk is 1 or a multiple of this, so that the pool has few size classes.
@@ -42,7 +42,7 @@ const CAPACITY_MAX: u16 = 4_096;
 const CHUNKS_PER_PIECE: usize = 4;
 
 #[derive(Default)]
-struct Slot {
+struct VersionSlot {
     main: AtomicI64,
     create: AtomicI64,
     version: AtomicI64,
@@ -50,13 +50,13 @@ struct Slot {
     addr: AtomicU64,
 }
 
-impl Slot {
-    fn fill(&self, version: Version) {
+impl VersionSlot {
+    fn fill(&self, version: KeyVersion) {
         self.main.store(version.main, Ordering::Relaxed);
         self.fill_rest(version);
     }
 
-    fn fill_rest(&self, version: Version) {
+    fn fill_rest(&self, version: KeyVersion) {
         self.create.store(version.create, Ordering::Relaxed);
         self.version.store(version.version, Ordering::Relaxed);
         self.lease.store(version.lease, Ordering::Relaxed);
@@ -67,10 +67,10 @@ impl Slot {
         self.main.load(Ordering::Relaxed)
     }
 
-    fn read(&self) -> Version {
+    fn read(&self) -> KeyVersion {
         // Acquire: a reader that sees a new address also sees the record that was copied there.
-        let addr = Addr(self.addr.load(Ordering::Acquire));
-        Version {
+        let addr = RecordAddress(self.addr.load(Ordering::Acquire));
+        KeyVersion {
             main: self.main(),
             create: self.create.load(Ordering::Relaxed),
             version: self.version.load(Ordering::Relaxed),
@@ -82,43 +82,43 @@ impl Slot {
 
 /// The header of a chunk. Its slots follow in the same allocation, oldest first.
 #[repr(C)]
-struct Chunk {
-    older: AtomicPtr<Chunk>,
+struct VersionChunk {
+    older: AtomicPtr<VersionChunk>,
     /// The oldest chunk of the list. Only the writer uses it, and only in the newest chunk.
-    tail: AtomicPtr<Chunk>,
+    tail: AtomicPtr<VersionChunk>,
     /// The number of slots in use.
     len: AtomicU16,
     /// The oldest slot that still belongs to the list.
     first: AtomicU16,
     capacity: u16,
     place: SlotOffset,
-    life: Life,
-    slots: [Slot; 0],
+    life: AccessTracker,
+    slots: [VersionSlot; 0],
 }
 
-impl Chunk {
+impl VersionChunk {
     fn layout(capacity: u16) -> Layout {
-        let slots = Layout::array::<Slot>(usize::from(capacity)).expect("some thousand slots");
-        Layout::new::<Chunk>().extend(slots).expect("some thousand slots").0.pad_to_align()
+        let slots = Layout::array::<VersionSlot>(usize::from(capacity)).expect("some thousand slots");
+        Layout::new::<VersionChunk>().extend(slots).expect("some thousand slots").0.pad_to_align()
     }
 
     fn bytes(capacity: u16) -> u64 {
-        Chunk::layout(capacity).size() as u64
+        VersionChunk::layout(capacity).size() as u64
     }
 
     /// Allocates a chunk without used slots. The caller owns it.
-    fn alloc(capacity: u16, older: *mut Chunk, pool: &impl Allocate) -> *mut Chunk {
-        let layout = Chunk::layout(capacity);
+    fn alloc(capacity: u16, older: *mut VersionChunk, pool: &impl Allocate) -> *mut VersionChunk {
+        let layout = VersionChunk::layout(capacity);
         let (memory, place) = pool.alloc(layout);
-        let chunk = memory.as_ptr().cast::<Chunk>();
-        let header = Chunk {
+        let chunk = memory.as_ptr().cast::<VersionChunk>();
+        let header = VersionChunk {
             older: AtomicPtr::new(older),
             tail: AtomicPtr::new(chunk),
             len: AtomicU16::new(0),
             first: AtomicU16::new(0),
             capacity,
             place,
-            life: Life::new(),
+            life: AccessTracker::new(),
             slots: [],
         };
         // SAFETY: the allocation is large enough and aligned for a header, and is not shared yet. The slots after
@@ -128,38 +128,38 @@ impl Chunk {
         (0..usize::from(capacity)).for_each(|at| {
             // SAFETY: the allocation is large enough for the slots. They are written because loom's atomics are
             // not valid when zeroed.
-            unsafe { (&raw mut (*chunk).slots).cast::<Slot>().add(at).write(Slot::default()) };
+            unsafe { (&raw mut (*chunk).slots).cast::<VersionSlot>().add(at).write(VersionSlot::default()) };
         });
         chunk
     }
 
     /// # Safety
     /// `chunk` came from `alloc`, is unreachable for all other code, and is not used again.
-    unsafe fn free(chunk: *mut Chunk) {
+    unsafe fn free(chunk: *mut VersionChunk) {
         // SAFETY: the caller promises that the header is alive.
         let header = unsafe { &*chunk };
-        let layout = Chunk::layout(header.capacity);
+        let layout = VersionChunk::layout(header.capacity);
         if header.life.end() {
             return;
         }
         let (memory, place) = (NonNull::new(chunk.cast()).expect("promised by the caller"), header.place);
         // SAFETY: the caller promises that the chunk is unused; `place` and `layout` are those of `alloc`. Atomics
         // need no drop.
-        unsafe { Pool::free(memory, place, layout) };
+        unsafe { MemoryPool::free(memory, place, layout) };
     }
 }
 
 /// A reference to a chunk that is alive for `'a`.
 #[derive(Clone, Copy)]
 struct ChunkRef<'a> {
-    chunk: *mut Chunk,
-    header: &'a Chunk,
+    chunk: *mut VersionChunk,
+    header: &'a VersionChunk,
 }
 
 impl<'a> ChunkRef<'a> {
     /// # Safety
-    /// `chunk` is null, or it came from `Chunk::alloc` and is not freed during `'a`.
-    unsafe fn new(chunk: *mut Chunk) -> Option<ChunkRef<'a>> {
+    /// `chunk` is null, or it came from `VersionChunk::alloc` and is not freed during `'a`.
+    unsafe fn new(chunk: *mut VersionChunk) -> Option<ChunkRef<'a>> {
         // SAFETY: promised by the caller.
         let header = unsafe { chunk.as_ref() }?;
         header.life.look();
@@ -175,7 +175,7 @@ impl<'a> ChunkRef<'a> {
     /// The bytes of this chunk and of all older ones.
     fn bytes_with_older(self) -> u64 {
         let chunks = std::iter::successors(Some(self), |chunk| chunk.older());
-        chunks.map(|chunk| Chunk::bytes(chunk.header.capacity)).sum()
+        chunks.map(|chunk| VersionChunk::bytes(chunk.header.capacity)).sum()
     }
 
     fn len(self) -> usize {
@@ -190,11 +190,11 @@ impl<'a> ChunkRef<'a> {
         usize::from(self.header.first.load(Ordering::Acquire))
     }
 
-    fn slot(self, at: usize) -> &'a Slot {
+    fn slot(self, at: usize) -> &'a VersionSlot {
         self.header.life.look();
         assert!(at < usize::from(self.header.capacity), "slots are asked for below the capacity");
         // SAFETY: `slots` is within the allocation that `self.chunk` points to.
-        let slots = unsafe { &raw const (*self.chunk).slots }.cast::<Slot>();
+        let slots = unsafe { &raw const (*self.chunk).slots }.cast::<VersionSlot>();
         // SAFETY: the assertion checks the bounds. `chunk` has the provenance of the whole allocation, which
         // lives as long as the header.
         let slot = unsafe { slots.add(at) };
@@ -255,18 +255,18 @@ impl ChunkCount {
         let [older, last] = self.capacities;
         let capacity = if is_live { capacity_after(older.max(last)) } else { 1 };
         *self = ChunkCount { free_slots: capacity - 1, capacities: [last, capacity] };
-        Chunk::bytes(capacity)
+        VersionChunk::bytes(capacity)
     }
 }
 
 /// The front of an entry's memory. The bytes of the key follow in the same allocation.
 #[repr(C)]
-struct Front {
+struct KeyEntryHeader {
     /// The newest chunk. It is null as long as the first version is the only one.
-    head: AtomicPtr<Chunk>,
+    head: AtomicPtr<VersionChunk>,
     /// The first version, which is older than all chunks. Most keys have no other version, and need no chunk.
-    first: Slot,
-    life: Life,
+    first: VersionSlot,
+    life: AccessTracker,
     key_length: u32,
     place: SlotOffset,
     key: [u8; 0],
@@ -275,11 +275,11 @@ struct Front {
 /// The main revision of a first slot that was cut off. No read sees it.
 const CUT: Revision = Revision::MAX;
 
-impl Front {
+impl KeyEntryHeader {
     fn layout(key_length: usize) -> Layout {
-        let size = offset_of!(Front, key) + key_length;
-        let size = size.max(size_of::<Front>());
-        Layout::from_size_align(size, align_of::<Front>()).expect("a key is smaller than 4 GiB")
+        let size = offset_of!(KeyEntryHeader, key) + key_length;
+        let size = size.max(size_of::<KeyEntryHeader>());
+        Layout::from_size_align(size, align_of::<KeyEntryHeader>()).expect("a key is smaller than 4 GiB")
     }
 }
 
@@ -287,20 +287,20 @@ impl Front {
 pub fn bytes_of_key(length: usize) -> u64 {
     /// Its slots in the hash map and in the index, both of which are about two thirds full.
     const PLACES_BYTES: usize = 48;
-    (offset_of!(Front, key) + length + PLACES_BYTES) as u64
+    (offset_of!(KeyEntryHeader, key) + length + PLACES_BYTES) as u64
 }
 
 /// A key and the list of its versions, alive for `'a`.
 #[derive(Clone, Copy)]
-pub(super) struct Entry<'a> {
-    whole: NonNull<Front>,
-    front: &'a Front,
+pub(super) struct KeyEntry<'a> {
+    whole: NonNull<KeyEntryHeader>,
+    front: &'a KeyEntryHeader,
 }
 
 /// The result of a cut.
-pub(super) struct Cut {
+pub(super) struct CutResult {
     /// A version that earlier cuts had kept and that is now dead, if it is older than the previous cut's `up_to`.
-    pub dead: Option<Version>,
+    pub dead: Option<KeyVersion>,
     /// False if the whole list is dead. The entry has to be removed then.
     pub kept: bool,
     /// The number of chunks scanned, as a measure of the work.
@@ -309,7 +309,7 @@ pub(super) struct Cut {
     pub allocated: u64,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> KeyEntry<'a> {
     pub(crate) fn reference(self) -> EntryRef {
         EntryRef(self.whole)
     }
@@ -334,13 +334,13 @@ impl<'a> Entry<'a> {
         unsafe { ChunkRef::new(tail) }
     }
 
-    fn set_tail(self, tail: *mut Chunk) {
+    fn set_tail(self, tail: *mut VersionChunk) {
         let head = self.head().expect("a list with a tail has a head");
         head.header.tail.store(tail, Ordering::Relaxed);
     }
 
     /// The version that a read at `revision` sees. It may be a tombstone.
-    pub(crate) fn at(self, revision: Revision) -> Option<Version> {
+    pub(crate) fn at(self, revision: Revision) -> Option<KeyVersion> {
         let mut chunk = self.head();
         while let Some(here) = chunk {
             if let Some(at) = here.newest_at(revision) {
@@ -352,18 +352,18 @@ impl<'a> Entry<'a> {
         (first.main() <= revision).then(|| first.read())
     }
 
-    fn newest_slot(self) -> &'a Slot {
+    fn newest_slot(self) -> &'a VersionSlot {
         self.head().map_or(&self.front.first, |head| head.slot(head.len() - 1))
     }
 
     /// The newest version, which may be a tombstone or not published yet. Only for the writer.
     #[inline]
-    pub(crate) fn newest(self) -> Version {
+    pub(crate) fn newest(self) -> KeyVersion {
         self.newest_slot().read()
     }
 
     /// The oldest version that is left. Only for the writer.
-    pub(crate) fn oldest(self) -> Version {
+    pub(crate) fn oldest(self) -> KeyVersion {
         let first = &self.front.first;
         match self.tail() {
             Some(tail) if first.main() == CUT => tail.slot(tail.first()).read(),
@@ -382,13 +382,13 @@ impl<'a> Entry<'a> {
         if head.is_some_and(|head| head.free_slots() >= versions) {
             0
         } else {
-            Chunk::bytes(next_capacity(head))
+            VersionChunk::bytes(next_capacity(head))
         }
     }
 
     /// Adds a version that is newer than all others. Returns the bytes that were allocated for it from
     /// `pool`. Only for the writer.
-    pub(crate) fn append(self, version: Version, pool: &impl Allocate) -> u64 {
+    pub(crate) fn append(self, version: KeyVersion, pool: &impl Allocate) -> u64 {
         let head = self.head();
         assert!(version.main > self.newest_slot().main(), "mains of a list strictly ascend");
         if let Some(head) = head.filter(|head| head.free_slots() > 0) {
@@ -400,7 +400,7 @@ impl<'a> Entry<'a> {
         // A deleted key rarely gets another version, and deletes have to work when memory is low.
         let capacity = if version.is_live() { next_capacity(head) } else { 1 };
         let older = head.map_or(ptr::null_mut(), |head| head.chunk);
-        let fresh = Chunk::alloc(capacity, older, pool);
+        let fresh = VersionChunk::alloc(capacity, older, pool);
         // SAFETY: the chunk was just allocated, and belongs to this list from now on.
         let chunk = unsafe { ChunkRef::new(fresh) }.expect("allocated");
         chunk.slot(0).fill(version);
@@ -409,12 +409,12 @@ impl<'a> Entry<'a> {
             chunk.header.tail.store(head.header.tail.load(Ordering::Relaxed), Ordering::Relaxed);
         }
         self.front.head.store(fresh, Ordering::Release);
-        Chunk::bytes(capacity)
+        VersionChunk::bytes(capacity)
     }
 
     /// Replaces the newest version by one with the same main revision, which must not be published yet.
     /// Returns the replaced version. Only for the writer.
-    pub(crate) fn replace_newest(self, version: Version) -> Version {
+    pub(crate) fn replace_newest(self, version: KeyVersion) -> KeyVersion {
         let slot = self.newest_slot();
         let former = slot.read();
         assert_eq!(former.main, version.main, "only the open transaction's slot is replaced");
@@ -427,11 +427,11 @@ impl<'a> Entry<'a> {
     /// Cuts off everything that no read at or above `up_to` needs: the versions older than the newest one at that
     /// revision, and that one, too, if it is a tombstone (its record may stay). A second cut at the same revision
     /// changes nothing. `former` is the `up_to` of the store's previous cut. Only for the writer.
-    pub(crate) fn cut(self, up_to: Revision, former: Revision, garbage: &mut Vec<Chain>, pool: &Pool) -> Cut {
+    pub(crate) fn cut(self, up_to: Revision, former: Revision, garbage: &mut Vec<ChunkChain>, pool: &MemoryPool) -> CutResult {
         let (mut newer, mut next, mut chunks) = (None, self.head(), 1);
         let (here, at) = loop {
             let Some(here) = next else {
-                return Cut {
+                return CutResult {
                     dead: None,
                     kept: self.cut_first(up_to, newer.is_some()),
                     chunks,
@@ -453,7 +453,7 @@ impl<'a> Entry<'a> {
         self.front.first.main.store(CUT, Ordering::Relaxed);
         let rest = here.header.older.swap(ptr::null_mut(), Ordering::AcqRel);
         if !rest.is_null() {
-            garbage.push(Chain(rest));
+            garbage.push(ChunkChain(rest));
         }
         let from = if kept.is_live() { at } else { at + 1 };
         let mut allocated = 0;
@@ -462,11 +462,11 @@ impl<'a> Entry<'a> {
         } else if let Some(newer) = newer {
             newer.header.older.store(ptr::null_mut(), Ordering::Release);
             self.set_tail(newer.chunk);
-            garbage.push(Chain(here.chunk));
+            garbage.push(ChunkChain(here.chunk));
         } else {
-            return Cut { dead, kept: false, chunks, allocated };
+            return CutResult { dead, kept: false, chunks, allocated };
         }
-        Cut { dead, kept: true, chunks, allocated }
+        CutResult { dead, kept: true, chunks, allocated }
     }
 
     /// Cuts off the first version if it is a tombstone at `up_to`. Returns false if nothing is left then.
@@ -488,8 +488,8 @@ impl<'a> Entry<'a> {
         newer: Option<ChunkRef<'_>>,
         here: ChunkRef<'_>,
         from: usize,
-        garbage: &mut Vec<Chain>,
-        pool: &Pool,
+        garbage: &mut Vec<ChunkChain>,
+        pool: &MemoryPool,
     ) -> u64 {
         let live = here.len() - from;
         if live * 2 > usize::from(here.header.capacity) {
@@ -499,7 +499,7 @@ impl<'a> Entry<'a> {
         }
         // Most of the slots are dead, so the rest move to a smaller chunk.
         let capacity = if live == 1 { 1 } else { (live as u16).next_multiple_of(CAPACITY_STEP) };
-        let fresh = Chunk::alloc(capacity, ptr::null_mut(), pool);
+        let fresh = VersionChunk::alloc(capacity, ptr::null_mut(), pool);
         // SAFETY: the chunk was just allocated, and belongs to this list from now on.
         let chunk = unsafe { ChunkRef::new(fresh) }.expect("allocated");
         (0..live).for_each(|at| chunk.slot(at).fill(here.slot(from + at).read()));
@@ -507,14 +507,14 @@ impl<'a> Entry<'a> {
         let link = newer.map_or(&self.front.head, |newer| &newer.header.older);
         link.store(fresh, Ordering::Release);
         self.set_tail(fresh);
-        garbage.push(Chain(here.chunk));
-        Chunk::bytes(capacity)
+        garbage.push(ChunkChain(here.chunk));
+        VersionChunk::bytes(capacity)
     }
 
     /// Changes the address of the version of `main` to `to` if it is `from`. Returns whether it was, and the
     /// number of chunks scanned. Only for the writer.
-    pub(crate) fn swing(self, main: Revision, from: Addr, to: Addr) -> (bool, u32) {
-        let swing = |slot: &Slot| {
+    pub(crate) fn swing(self, main: Revision, from: RecordAddress, to: RecordAddress) -> (bool, u32) {
+        let swing = |slot: &VersionSlot| {
             let found = slot.main() == main && slot.addr.load(Ordering::Relaxed) == from.0;
             if found {
                 slot.addr.store(to.0, Ordering::Release);
@@ -539,7 +539,7 @@ impl<'a> Entry<'a> {
 }
 
 #[cfg(test)]
-impl Entry<'_> {
+impl KeyEntry<'_> {
     /// The number of chunks that a read at the oldest revision scans.
     pub(crate) fn chunks(self) -> usize {
         std::iter::successors(self.head(), |chunk| chunk.older()).count()
@@ -553,14 +553,14 @@ impl Entry<'_> {
 }
 
 /// Chunks that belong to no list any more, linked by `older`. Dropping the chain frees them.
-pub(super) struct Chain(*mut Chunk);
+pub(super) struct ChunkChain(*mut VersionChunk);
 
 // SAFETY: the chain owns its chunks, and they are not bound to a thread.
-unsafe impl Send for Chain {}
+unsafe impl Send for ChunkChain {}
 // SAFETY: a shared reference to a chain gives access to nothing.
-unsafe impl Sync for Chain {}
+unsafe impl Sync for ChunkChain {}
 
-impl Chain {
+impl ChunkChain {
     /// The bytes of all its chunks.
     pub(crate) fn bytes(&self) -> u64 {
         // SAFETY: the chain owns its chunks.
@@ -568,7 +568,7 @@ impl Chain {
     }
 
     /// Splits off a piece at the front that is small enough to be freed at once.
-    pub(crate) fn peel(&mut self) -> Option<Chain> {
+    pub(crate) fn peel(&mut self) -> Option<ChunkChain> {
         let piece = self.0;
         // SAFETY: the chain owns its chunks.
         let mut last = unsafe { ChunkRef::new(piece) }?;
@@ -577,18 +577,18 @@ impl Chain {
             last = next;
         }
         self.0 = last.header.older.swap(ptr::null_mut(), Ordering::AcqRel);
-        Some(Chain(piece))
+        Some(ChunkChain(piece))
     }
 }
 
-impl Drop for Chain {
+impl Drop for ChunkChain {
     fn drop(&mut self) {
         let mut chunk = self.0;
         while !chunk.is_null() {
             // SAFETY: the chain owns its chunks, and no reader accesses them any more (fact 2).
             let older = unsafe { (*chunk).older.load(Ordering::Relaxed) };
             // SAFETY: the chain owns the chunk, and its link was read before.
-            unsafe { Chunk::free(chunk) };
+            unsafe { VersionChunk::free(chunk) };
             chunk = older;
         }
     }
@@ -597,7 +597,7 @@ impl Drop for Chain {
 /// A reference to an entry that the store owns, as the index and the hash map hold it. It is a plain pointer
 /// without a reference count, so that a node of the index can be copied without access to its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct EntryRef(NonNull<Front>);
+pub(super) struct EntryRef(NonNull<KeyEntryHeader>);
 
 // SAFETY: an entry consists of atomics and of bytes that never change, so any thread may use it.
 unsafe impl Send for EntryRef {}
@@ -606,20 +606,20 @@ unsafe impl Sync for EntryRef {}
 
 impl EntryRef {
     /// Allocates an entry with its first version. The store owns it until it becomes garbage.
-    pub(crate) fn alloc(key: &[u8], version: Version, pool: &impl Allocate) -> EntryRef {
-        let (whole, place) = pool.alloc(Front::layout(key.len()));
-        let whole = whole.cast::<Front>();
+    pub(crate) fn alloc(key: &[u8], version: KeyVersion, pool: &impl Allocate) -> EntryRef {
+        let (whole, place) = pool.alloc(KeyEntryHeader::layout(key.len()));
+        let whole = whole.cast::<KeyEntryHeader>();
         let memory = whole.as_ptr();
-        let front = Front {
+        let front = KeyEntryHeader {
             head: AtomicPtr::new(ptr::null_mut()),
-            first: Slot::default(),
-            life: Life::new(),
+            first: VersionSlot::default(),
+            life: AccessTracker::new(),
             key_length: u32::try_from(key.len()).expect("a key is smaller than 4 GiB"),
             place,
             key: [],
         };
         front.first.fill(version);
-        // SAFETY: the allocation is not shared yet, and is large enough and aligned for a `Front`.
+        // SAFETY: the allocation is not shared yet, and is large enough and aligned for a `KeyEntryHeader`.
         unsafe { memory.write(front) };
         // SAFETY: the layout includes the key after the front, and the memory is not shared yet.
         unsafe { (&raw mut (*memory).key).cast::<u8>().copy_from_nonoverlapping(key.as_ptr(), key.len()) };
@@ -629,7 +629,7 @@ impl EntryRef {
     /// Prefetches the key. Its length is not known yet, so the end of a long key is missed.
     #[inline]
     pub(crate) fn prefetch_key(self) {
-        prefetch::lines(self.0.as_ptr().wrapping_byte_add(offset_of!(Front, key_length)), 128);
+        prefetch::lines(self.0.as_ptr().wrapping_byte_add(offset_of!(KeyEntryHeader, key_length)), 128);
     }
 
     /// Prefetches the key and the first version.
@@ -644,19 +644,19 @@ impl EntryRef {
     #[inline]
     pub(crate) fn prefetch_for_pass(self, is_whole: bool) {
         const KEY_BYTES_USUAL: usize = 40;
-        let (start, end) = (self.0.as_ptr(), offset_of!(Front, key) + KEY_BYTES_USUAL);
-        let first = if is_whole { 0 } else { offset_of!(Front, key_length) };
+        let (start, end) = (self.0.as_ptr(), offset_of!(KeyEntryHeader, key) + KEY_BYTES_USUAL);
+        let first = if is_whole { 0 } else { offset_of!(KeyEntryHeader, key_length) };
         prefetch::far_lines(start.wrapping_byte_add(first), end - first);
         prefetch::far_lines(start.wrapping_byte_add(end - 1), 1);
     }
 
     /// The entry itself. Its lifetime is that of the index or map in which the reference was found.
-    pub(crate) fn entry(&self) -> Entry<'_> {
+    pub(crate) fn entry(&self) -> KeyEntry<'_> {
         // SAFETY: an entry is freed only as garbage (fact 2), after all views are gone whose index contains
         // it.
         let front = unsafe { self.0.as_ref() };
         front.life.look();
-        Entry { whole: self.0, front }
+        KeyEntry { whole: self.0, front }
     }
 
     /// # Safety
@@ -664,20 +664,20 @@ impl EntryRef {
     unsafe fn free(mut self) {
         // SAFETY: the caller promises that the entry is alive and that this access is exclusive.
         let front = unsafe { self.0.as_mut() };
-        drop(Chain(owned(&mut front.head)));
-        let (place, layout) = (front.place, Front::layout(front.key_length as usize));
+        drop(ChunkChain(owned(&mut front.head)));
+        let (place, layout) = (front.place, KeyEntryHeader::layout(front.key_length as usize));
         if front.life.end() {
             return;
         }
         // SAFETY: the caller promises that the entry is unused; `place` and `layout` are those of `alloc`. Atomics
         // need no drop.
-        unsafe { Pool::free(self.0.cast(), place, layout) };
+        unsafe { MemoryPool::free(self.0.cast(), place, layout) };
     }
 }
 
 /// A cell for an entry reference, shared by readers and the writer. It is initially empty.
 #[derive(Default)]
-pub(super) struct EntryCell(AtomicPtr<Front>);
+pub(super) struct EntryCell(AtomicPtr<KeyEntryHeader>);
 
 impl EntryCell {
     #[inline]
@@ -692,33 +692,33 @@ impl EntryCell {
 
     /// The entry itself. Its lifetime is that of the view in which the cell was found.
     #[inline]
-    pub(crate) fn entry(&self) -> Option<Entry<'_>> {
+    pub(crate) fn entry(&self) -> Option<KeyEntry<'_>> {
         let whole = NonNull::new(self.0.load(Ordering::Relaxed))?;
         // SAFETY: an entry is freed only as garbage (fact 2), after all views that can reach it are gone.
         // Publishing a view also publishes the entries that it can reach.
         let front = unsafe { whole.as_ref() };
         front.life.look();
-        Some(Entry { whole, front })
+        Some(KeyEntry { whole, front })
     }
 }
 
 /// Memory that was unlinked, but may still be used by views that existed then. Dropping it frees it.
-pub(super) enum Garbage {
-    Chunks { _chain: Chain },
+pub(super) enum UnlinkedMemory {
+    Chunks { _chain: ChunkChain },
     Entry { entry: EntryRef },
-    Segment { directory: Arc<Directory<AppendBuf>>, number: u32, orphans: Arc<Orphans> },
+    Segment { directory: Arc<SlotDirectory<AppendBuf>>, number: u32, orphans: Arc<OrphanRegistry> },
 }
 
-impl Drop for Garbage {
+impl Drop for UnlinkedMemory {
     fn drop(&mut self) {
         match self {
-            Garbage::Chunks { .. } => {}
-            Garbage::Entry { entry } => {
+            UnlinkedMemory::Chunks { .. } => {}
+            UnlinkedMemory::Entry { entry } => {
                 // SAFETY: the entry left the index and the map when it became garbage, exactly once. Garbage
                 // is dropped when no view can reach it any more (fact 2).
                 unsafe { entry.free() };
             }
-            Garbage::Segment { directory, number, orphans } => {
+            UnlinkedMemory::Segment { directory, number, orphans } => {
                 // SAFETY: all slots were repointed before the segment became garbage, and no view from before that
                 // is left (fact 2). So no address in this segment is looked up any more. The store reuses the
                 // number only after it finds the directory slot free.
@@ -730,7 +730,7 @@ impl Drop for Garbage {
 }
 
 /// Drops the store's last reference to a segment. If a reader has another one, the segment is an orphan.
-pub(super) fn disown_if_shared(segment: Arc<AppendBuf>, orphans: &Arc<Orphans>) {
+pub(super) fn disown_if_shared(segment: Arc<AppendBuf>, orphans: &Arc<OrphanRegistry>) {
     if Arc::strong_count(&segment) > 1 {
         segment.disown(orphans, segment.len() - crate::revfile::HEADER_BYTES);
     }

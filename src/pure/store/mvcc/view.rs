@@ -6,21 +6,21 @@
 
 use std::sync::Arc;
 
-use etchd_stdx::append::{AppendBuf, Directory};
-use etchd_stdx::orphans::Orphans;
+use etchd_stdx::append::{AppendBuf, SlotDirectory};
+use etchd_stdx::orphans::OrphanRegistry;
 use etchd_stdx::prefetch;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 
 use super::cursor::LogCursor;
-use super::holds::Hold;
+use super::holds::GenerationHold;
 use super::index::IndexView;
-use super::page_counts::Pages;
+use super::page_counts::PageCountCache;
 use super::records::RecordRef;
-use super::segments::{self, Position, Table};
+use super::segments::{self, HistoryPosition, SegmentTable};
 use super::store::{LOOK_AHEAD, PREFETCH_KEYS_MIN};
-use super::versions::Entry;
-use super::{Addr, Version};
+use super::versions::KeyEntry;
+use super::{RecordAddress, KeyVersion};
 
 /// Bytes of a record that are prefetched for a get. Its length is unknown until it has been loaded.
 const RECORD_BYTES_USUAL: usize = 384;
@@ -42,13 +42,13 @@ pub struct KvView {
     pub(super) revision: Revision,
     pub(super) compact_revision: Revision,
     pub(super) index: IndexView,
-    pub(super) table: Table,
+    pub(super) table: SegmentTable,
     /// The position of the last record.
-    pub(super) end: Position,
-    pub(super) directory: Arc<Directory<AppendBuf>>,
-    pub(super) pages: Arc<Pages>,
-    pub(super) orphans: Arc<Orphans>,
-    pub(super) _hold: Arc<Hold>,
+    pub(super) end: HistoryPosition,
+    pub(super) directory: Arc<SlotDirectory<AppendBuf>>,
+    pub(super) pages: Arc<PageCountCache>,
+    pub(super) orphans: Arc<OrphanRegistry>,
+    pub(super) _hold: Arc<GenerationHold>,
 }
 
 impl KvView {
@@ -75,15 +75,15 @@ impl KvView {
         }
     }
 
-    fn entry(&self, key: &[u8]) -> Option<Entry<'_>> {
+    fn entry(&self, key: &[u8]) -> Option<KeyEntry<'_>> {
         self.index.look().find(key)
     }
 
     /// The version of `key` that a read at `revision` sees, or `None` if the key does not exist then.
     /// `revision` must lie in `compact..=self.revision()`.
-    pub fn get(&self, key: &[u8], revision: Revision) -> Option<Version> {
+    pub fn get(&self, key: &[u8], revision: Revision) -> Option<KeyVersion> {
         assert!(revision <= self.revision, "the caller refuses future revisions");
-        self.entry(key)?.at(revision).filter(Version::is_live)
+        self.entry(key)?.at(revision).filter(KeyVersion::is_live)
     }
 
     /// Looks up at most [`LOOK_AHEAD`] keys together, so that their cache misses overlap, and prefetches their
@@ -92,7 +92,7 @@ impl KvView {
     pub fn get_ahead<'a, T: Copy>(
         &self,
         keys: impl Iterator<Item = (T, &'a [u8])>,
-        mut found: impl FnMut(T, Version),
+        mut found: impl FnMut(T, KeyVersion),
     ) {
         if self.live_keys() < PREFETCH_KEYS_MIN as u64 {
             return;
@@ -117,7 +117,7 @@ impl KvView {
 
     /// Finds and prefetches the entries that probably belong to at most [`LOOK_AHEAD`] keys.
     #[inline]
-    pub(super) fn guess_entries(&self, keys: &[&[u8]]) -> [Option<Entry<'_>>; LOOK_AHEAD] {
+    pub(super) fn guess_entries(&self, keys: &[&[u8]]) -> [Option<KeyEntry<'_>>; LOOK_AHEAD] {
         let mut entries = [None; LOOK_AHEAD];
         for (place, guess) in entries.iter_mut().zip(self.index.look().prefetch(keys, false)) {
             *place = guess.inspect(|entry| entry.reference().prefetch_whole());
@@ -129,9 +129,9 @@ impl KvView {
     /// their records at `revision`.
     pub(super) fn prefetch_entries<'a>(
         &self,
-        entries: impl Iterator<Item = Entry<'a>>,
+        entries: impl Iterator<Item = KeyEntry<'a>>,
         revision: Revision,
-        places: &mut [Option<Entry<'a>>],
+        places: &mut [Option<KeyEntry<'a>>],
     ) -> usize {
         let count = places
             .iter_mut()
@@ -146,8 +146,8 @@ impl KvView {
 
     /// Returns an entry's live version at a revision, and prefetches the first `bytes` of its record.
     #[inline]
-    fn prefetch_record(&self, entry: Entry<'_>, revision: Revision, bytes: usize) -> Option<Version> {
-        let version = entry.at(revision).filter(Version::is_live)?;
+    fn prefetch_record(&self, entry: KeyEntry<'_>, revision: Revision, bytes: usize) -> Option<KeyVersion> {
+        let version = entry.at(revision).filter(KeyVersion::is_live)?;
         self.directory.look(version.addr.number(), |segment| {
             prefetch::far_lines(segment.bytes().as_ptr().wrapping_add(version.addr.offset()), bytes);
         });
@@ -156,7 +156,7 @@ impl KvView {
 
     /// The record at an address that came from this view, or from another one while this one was held.
     #[inline]
-    pub fn record(&self, addr: Addr) -> RecordRef {
+    pub fn record(&self, addr: RecordAddress) -> RecordRef {
         segments::record_at(&self.directory, addr)
     }
 
@@ -164,7 +164,7 @@ impl KvView {
     /// in revision order, not an address, so cleaning may continue in the meantime. It also caches the record's
     /// location, so that the next call takes O(1).
     #[inline]
-    pub fn step_record(&self, cursor: &mut LogCursor, work: &mut Work) -> Step<Option<RecordRef>> {
+    pub fn step_record(&self, cursor: &mut LogCursor, work: &mut WorkBudget) -> SliceStep<Option<RecordRef>> {
         cursor.next(&self.table, self.end, self.revision, work).map(|next| next.map(|(_, record)| record))
     }
 
@@ -174,25 +174,25 @@ impl KvView {
         &self,
         cursor: &mut LogCursor,
         last: Revision,
-        work: &mut Work,
-        mut visit: impl FnMut(&RecordRef, &mut Work),
-    ) -> Step<()> {
+        work: &mut WorkBudget,
+        mut visit: impl FnMut(&RecordRef, &mut WorkBudget),
+    ) -> SliceStep<()> {
         let (last, mut slot) = (last.min(self.revision), None);
         while !work.is_spent() {
             match cursor.next_in(&mut slot, self.log(), last, work) {
-                Step::More => break,
-                Step::Done(Some((_, record))) => visit(record, work),
-                Step::Done(None) => return Step::Done(()),
+                SliceStep::More => break,
+                SliceStep::Done(Some((_, record))) => visit(record, work),
+                SliceStep::Done(None) => return SliceStep::Done(()),
             }
         }
-        Step::More
+        SliceStep::More
     }
 
     /// Like [`KvView::step_record`], but without a work budget. The calling thread blocks on a record that is in a
     /// file.
     pub fn next_record(&self, cursor: &mut LogCursor) -> Option<RecordRef> {
         loop {
-            if let Step::Done(record) = self.step_record(cursor, &mut Work::new(u32::MAX)) {
+            if let SliceStep::Done(record) = self.step_record(cursor, &mut WorkBudget::new(u32::MAX)) {
                 return record;
             }
         }
@@ -200,7 +200,7 @@ impl KvView {
 
     /// The records for a [`LogCursor`], and the position of the last one.
     #[inline]
-    pub(super) fn log(&self) -> (&Table, Position) {
+    pub(super) fn log(&self) -> (&SegmentTable, HistoryPosition) {
         (&self.table, self.end)
     }
 
@@ -211,13 +211,13 @@ impl KvView {
 
     /// The newest version of `key` before the revision `main`. `None` if the key did not exist or was deleted
     /// then, or if that version was compacted.
-    pub fn previous(&self, key: &[u8], main: Revision) -> Option<Version> {
+    pub fn previous(&self, key: &[u8], main: Revision) -> Option<KeyVersion> {
         self.get(key, (main - 1).min(self.revision))
     }
 
     /// The segments that cleaning has replaced, and that readers refer to at this moment.
     #[inline]
-    pub fn orphans(&self) -> &Arc<Orphans> {
+    pub fn orphans(&self) -> &Arc<OrphanRegistry> {
         &self.orphans
     }
 

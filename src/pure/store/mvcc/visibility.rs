@@ -8,13 +8,13 @@ use std::collections::VecDeque;
 use etchd_stdx::types::Revision;
 
 use super::records::RecordRef;
-use super::segments::Position;
+use super::segments::HistoryPosition;
 use super::view::KvView;
-use super::{Addr, LOOK_AHEAD, Version};
+use super::{RecordAddress, LOOK_AHEAD, KeyVersion};
 
 /// What a read of a record's key finds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Visible {
+pub(super) enum VisibleVersion {
     ThisRecord,
     AnotherVersion,
     Nothing,
@@ -22,19 +22,19 @@ pub(super) enum Visible {
 
 /// The results for the next records. Their keys are looked up together, so that the cache misses overlap.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Visibility(VecDeque<(Position, Visible)>);
+pub(super) struct VisibilityLookahead(VecDeque<(HistoryPosition, VisibleVersion)>);
 
-impl Visibility {
+impl VisibilityLookahead {
     /// What a read at `revision` finds for the key of `record`, which is at `addr`. Records must be passed in
     /// order, with the same `revision`, and not beyond `last`.
     #[inline]
     pub(super) fn of(
         &mut self,
         view: &KvView,
-        (addr, record): (Addr, &RecordRef),
+        (addr, record): (RecordAddress, &RecordRef),
         revision: Revision,
         last: Revision,
-    ) -> Visible {
+    ) -> VisibleVersion {
         loop {
             match self.0.pop_front() {
                 Some((position, visible)) if position == record.position() => return visible,
@@ -48,7 +48,7 @@ impl Visibility {
     fn look_up(
         &mut self,
         view: &KvView,
-        (addr, first): (Addr, &RecordRef),
+        (addr, first): (RecordAddress, &RecordRef),
         revision: Revision,
         last: Revision,
     ) {
@@ -60,13 +60,13 @@ impl Visibility {
         let entries = view.guess_entries(&keys[..count]);
         for (((position, addr), key), guess) in places.into_iter().zip(&keys[..count]).zip(entries) {
             let version = match guess.filter(|entry| entry.key() == *key) {
-                Some(entry) => entry.at(revision).filter(Version::is_live),
+                Some(entry) => entry.at(revision).filter(KeyVersion::is_live),
                 None => view.get(key, revision),
             };
             let visible = match version {
-                Some(version) if is_at(&version, position, addr, |at| view.record(at)) => Visible::ThisRecord,
-                Some(_) => Visible::AnotherVersion,
-                None => Visible::Nothing,
+                Some(version) if is_at(&version, position, addr, |at| view.record(at)) => VisibleVersion::ThisRecord,
+                Some(_) => VisibleVersion::AnotherVersion,
+                None => VisibleVersion::Nothing,
             };
             self.0.push_back((position, visible));
         }
@@ -76,10 +76,10 @@ impl Visibility {
 /// True if `version` is the one that the record at this position and address holds. Cleaning may have given
 /// the version the address of a copy. If a transaction changes a key twice, the version is the later change.
 pub(super) fn is_at(
-    version: &Version,
-    position: Position,
-    addr: Addr,
-    record_at: impl FnOnce(Addr) -> RecordRef,
+    version: &KeyVersion,
+    position: HistoryPosition,
+    addr: RecordAddress,
+    record_at: impl FnOnce(RecordAddress) -> RecordRef,
 ) -> bool {
     version.main == position.main && (version.addr == addr || record_at(version.addr).sub() == position.sub)
 }

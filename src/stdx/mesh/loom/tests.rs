@@ -5,17 +5,17 @@ use std::sync::Arc;
 use ::loom::thread;
 
 use super::super::*;
-use crate::sync::{AtomicBool, AtomicUsize, Life, Ordering, check, fence};
+use crate::sync::{AtomicBool, AtomicUsize, AccessTracker, Ordering, check, fence};
 
 /// A value whose memory accesses the model checker watches.
 struct Watched {
     number: usize,
-    life: Arc<Life>,
+    life: Arc<AccessTracker>,
 }
 
 impl Watched {
     fn new(number: usize) -> Watched {
-        Watched { number, life: Arc::new(Life::new()) }
+        Watched { number, life: Arc::new(AccessTracker::new()) }
     }
 
     fn read(&self) -> usize {
@@ -93,7 +93,7 @@ fn a_view_outlives_those_who_look_at_it() {
 /// same guarantee for memory that is reused instead of freed.
 #[test]
 fn two_places_for_views_are_enough_for_a_safe_reuse() {
-    struct Pool([(Life, AtomicUsize); 2]);
+    struct Pool([(AccessTracker, AtomicUsize); 2]);
     struct InPool {
         pool: Arc<Pool>,
         place: usize,
@@ -112,7 +112,7 @@ fn two_places_for_views_are_enough_for_a_safe_reuse() {
         }
     }
     check(3, || {
-        let pool = Arc::new(Pool(std::array::from_fn(|_| (Life::new(), AtomicUsize::new(0)))));
+        let pool = Arc::new(Pool(std::array::from_fn(|_| (AccessTracker::new(), AtomicUsize::new(0)))));
         let (mut publisher, mut readers) = published::<InPool, ()>(InPool::fill(&pool, 0, 10), 1);
         let mut reader = readers.pop().expect("one was made");
         let thread = thread::spawn(move || {
@@ -139,7 +139,7 @@ fn no_wake_is_lost() {
     check(3, || {
         const MESSAGES: usize = 2;
         let (mut sender, mut receiver) = mailbox::<usize>(MESSAGES);
-        let sleep = Arc::new(Sleep::new());
+        let sleep = Arc::new(SleepState::new());
         let kicks = Arc::new(AtomicUsize::new(0));
         let thread = {
             let (sleep, kicks) = (Arc::clone(&sleep), Arc::clone(&kicks));
@@ -154,7 +154,7 @@ fn no_wake_is_lost() {
         };
         let mut received = 0;
         let mut kicked = 0;
-        // The loop does the same as `Ring::wait` and the event loop. A kick ends the kernel's wait.
+        // The loop does the same as `RingReactor::wait` and the event loop. A kick ends the kernel's wait.
         while received < MESSAGES {
             if sleep.try_sleep() {
                 while kicks.load(Ordering::Acquire) == kicked {
@@ -180,7 +180,7 @@ fn no_wake_is_lost() {
 #[test]
 fn a_notice_carries_what_was_left() {
     check(3, || {
-        let shared = Arc::new((Sleep::new(), Life::new(), AtomicBool::new(false)));
+        let shared = Arc::new((SleepState::new(), AccessTracker::new(), AtomicBool::new(false)));
         let thread = {
             let shared = Arc::clone(&shared);
             thread::spawn(move || {

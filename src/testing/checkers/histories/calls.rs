@@ -8,7 +8,7 @@ fn old_read(history: &mut History, _: &mut GroundTruth) {
     respond(history, 2, 2, found(kv("a", 2, 2, 1, "1")));
 }
 
-pub(super) const PAIRS: &[Pair] = &[
+pub(super) const PAIRS: &[HistoryPair] = &[
     pair("C1", "a stale read", "comes later in the order", old_read, |h, _| h.calls[2].invoked = 41),
     pair(
         "C1",
@@ -36,7 +36,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "a wrong value",
         "was answered",
         |h, _| {
-            later(h, Request::Range(every(0)), 4, list(vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "3")]))
+            later(h, RecordedRequest::Range(every(0)), 4, list(vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "3")]))
         },
         |h, _| respond(h, 9, 4, list(vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "x")])),
     ),
@@ -44,15 +44,15 @@ pub(super) const PAIRS: &[Pair] = &[
         "C1",
         "a wrong version",
         "was answered",
-        |h, _| later(h, Request::Range(one("b", 0)), 4, found(kv("b", 4, 4, 1, "3"))),
+        |h, _| later(h, RecordedRequest::Range(one("b", 0)), 4, found(kv("b", 4, 4, 1, "3"))),
         |h, _| respond(h, 9, 4, found(kv("b", 4, 4, 2, "3"))),
     ),
     pair(
         "C1",
         "a read of nothing",
         "was answered",
-        |h, _| later(h, Request::Range(one("c", 0)), 4, ResponseBody::Range(Found::default())),
-        |h, _| last(h).request = Request::Range(one("b", 0)),
+        |h, _| later(h, RecordedRequest::Range(one("c", 0)), 4, ResponseBody::Range(RecordedRange::default())),
+        |h, _| last(h).request = RecordedRequest::Range(one("b", 0)),
     ),
     pair(
         "C1",
@@ -60,9 +60,9 @@ pub(super) const PAIRS: &[Pair] = &[
         "was answered",
         |h, _| {
             let request = RangeRequest { count_only: true, ..every(0) };
-            later(h, Request::Range(request), 4, ResponseBody::Range(Found { count: 2, ..Found::default() }));
+            later(h, RecordedRequest::Range(request), 4, ResponseBody::Range(RecordedRange { count: 2, ..RecordedRange::default() }));
         },
-        |h, _| respond(h, 9, 4, ResponseBody::Range(Found { count: 3, ..Found::default() })),
+        |h, _| respond(h, 9, 4, ResponseBody::Range(RecordedRange { count: 3, ..RecordedRange::default() })),
     ),
     pair(
         "C1",
@@ -70,11 +70,11 @@ pub(super) const PAIRS: &[Pair] = &[
         "was answered",
         |h, _| {
             let request = RangeRequest { limit: 1, ..every(0) };
-            let found = Found { kvs: vec![kv("a", 2, 3, 2, "2")], more: true, count: 2 };
-            later(h, Request::Range(request), 4, ResponseBody::Range(found));
+            let found = RecordedRange { kvs: vec![kv("a", 2, 3, 2, "2")], more: true, count: 2 };
+            later(h, RecordedRequest::Range(request), 4, ResponseBody::Range(found));
         },
         |h, _| {
-            let found = Found { kvs: vec![kv("a", 2, 3, 2, "2")], more: false, count: 2 };
+            let found = RecordedRange { kvs: vec![kv("a", 2, 3, 2, "2")], more: false, count: 2 };
             respond(h, 9, 4, ResponseBody::Range(found));
         },
     ),
@@ -92,7 +92,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "C1",
         "a revision that never was",
         "which never was",
-        |h, _| later(h, Request::Range(one("b", 0)), 4, found(kv("b", 4, 4, 1, "3"))),
+        |h, _| later(h, RecordedRequest::Range(one("b", 0)), 4, found(kv("b", 4, 4, 1, "3"))),
         |h, _| respond(h, 9, 9, found(kv("b", 4, 4, 1, "3"))),
     )
     .also(&["C8"]),
@@ -101,7 +101,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "a previous value that was not asked for",
         "was answered",
         |h, _| {
-            let Request::Put(put) = &mut h.calls[1].request else { unreachable!("call 1 puts") };
+            let RecordedRequest::Put(put) = &mut h.calls[1].request else { unreachable!("call 1 puts") };
             put.prev_kv = true;
             respond(h, 1, 3, ResponseBody::Put(Some(kv("a", 2, 2, 1, "1"))));
         },
@@ -118,14 +118,14 @@ pub(super) const PAIRS: &[Pair] = &[
         "C1",
         "a future revision that is there",
         "refused as FutureRevision",
-        |h, _| rejected(h, range(5, false), Rejection::FutureRevision),
+        |h, _| rejected(h, range(5, false), DefiniteError::FutureRevision),
         |h, _| last(h).request = range(4, false),
     ),
     pair(
         "C1",
         "compacted although it is not",
         "refused as Compacted",
-        |h, _| rejected(h, range(1, false), Rejection::Compacted),
+        |h, _| rejected(h, range(1, false), DefiniteError::Compacted),
         |h, _| last(h).request = range(2, false),
     ),
     pair(
@@ -133,7 +133,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "compacted before anybody asked for it",
         "refused as Compacted",
         |h, _| {
-            rejected(h, range(1, false), Rejection::Compacted);
+            rejected(h, range(1, false), DefiniteError::Compacted);
             (last(h).invoked, last(h).returned) = (85, 95);
         },
         |h, _| last(h).returned = 89,
@@ -145,24 +145,24 @@ pub(super) const PAIRS: &[Pair] = &[
         |h, _| {
             rejected(
                 h,
-                Request::Put(PutRequest { lease: 8, ..put_request("c", "4") }),
-                Rejection::LeaseNotFound,
+                RecordedRequest::Put(PutRequest { lease: 8, ..put_request("c", "4") }),
+                DefiniteError::LeaseNotFound,
             )
         },
-        |h, _| last(h).request = Request::Put(PutRequest { lease: 9, ..put_request("c", "4") }),
+        |h, _| last(h).request = RecordedRequest::Put(PutRequest { lease: 9, ..put_request("c", "4") }),
     ),
     pair(
         "C1",
         "a lease that exists although it does not",
         "refused as LeaseExists",
-        |h, _| rejected(h, Request::Grant(LeaseGrantRequest::new(2, 9)), Rejection::LeaseExists),
-        |h, _| last(h).request = Request::Grant(LeaseGrantRequest::new(2, 8)),
+        |h, _| rejected(h, RecordedRequest::Grant(LeaseGrantRequest::new(2, 9)), DefiniteError::LeaseExists),
+        |h, _| last(h).request = RecordedRequest::Grant(LeaseGrantRequest::new(2, 8)),
     ),
     pair(
         "C1",
         "no space for a read",
         "refused as NoSpace",
-        |h, _| rejected(h, put("c", "4"), Rejection::NoSpace),
+        |h, _| rejected(h, put("c", "4"), DefiniteError::NoSpace),
         |h, _| last(h).request = range(0, false),
     ),
     pair(
@@ -170,10 +170,10 @@ pub(super) const PAIRS: &[Pair] = &[
         "a refusal without reason",
         "refused as Other",
         |h, _| {
-            rejected(h, put("c", "4"), Rejection::Other);
-            last(h).outcome = Outcome::Unknown;
+            rejected(h, put("c", "4"), DefiniteError::Other);
+            last(h).outcome = CallOutcome::Unknown;
         },
-        |h, _| last(h).outcome = Outcome::Rejected(Rejection::Other),
+        |h, _| last(h).outcome = CallOutcome::Rejected(DefiniteError::Other),
     ),
     pair(
         "C1",
@@ -181,9 +181,9 @@ pub(super) const PAIRS: &[Pair] = &[
         "and took effect as revision 5",
         |h, t| {
             unwatched(h, t);
-            last(h).outcome = Outcome::Unknown;
+            last(h).outcome = CallOutcome::Unknown;
         },
-        |h, _| last(h).outcome = Outcome::Rejected(Rejection::NoSpace),
+        |h, _| last(h).outcome = CallOutcome::Rejected(DefiniteError::NoSpace),
     )
     .also(&["C8"]),
     pair(
@@ -192,10 +192,10 @@ pub(super) const PAIRS: &[Pair] = &[
         "and took effect as revision 5",
         |h, t| {
             later(h, put("zz", "4"), 5, ResponseBody::Put(None));
-            last(h).outcome = Outcome::Rejected(Rejection::NotTaken);
+            last(h).outcome = CallOutcome::Rejected(DefiniteError::NotTaken);
             unwatched(h, t);
         },
-        |h, _| last(h).outcome = Outcome::Rejected(Rejection::NotTaken),
+        |h, _| last(h).outcome = CallOutcome::Rejected(DefiniteError::NotTaken),
     )
     .also(&["C8"]),
     pair(

@@ -16,16 +16,16 @@ fn two_unwatched(history: &mut History, truth: &mut GroundTruth) {
 fn two_deleted(history: &mut History, truth: &mut GroundTruth) {
     two_unwatched(history, truth);
     let request = DeleteRangeRequest { key: "zx".into(), range_end: "zz".into(), prev_kv: false };
-    later(history, Request::Delete(request), 6, ResponseBody::Delete { deleted: 2, previous: Vec::new() });
+    later(history, RecordedRequest::Delete(request), 6, ResponseBody::Delete { deleted: 2, previous: Vec::new() });
     publish(history, truth, vec![removed("zx", 6), removed("zy", 6)]);
 }
 
 /// Makes the result of the last call unknown to its client.
 fn unheard(history: &mut History) {
-    last(history).outcome = Outcome::Unknown;
+    last(history).outcome = CallOutcome::Unknown;
 }
 
-pub(super) const PAIRS: &[Pair] = &[
+pub(super) const PAIRS: &[HistoryPair] = &[
     pair(
         "C8",
         "an acknowledged put is lost",
@@ -69,7 +69,7 @@ pub(super) const PAIRS: &[Pair] = &[
             unwatched(h, t);
             unheard(h);
         },
-        |h, _| last(h).outcome = Outcome::Rejected(Rejection::LeaseNotFound),
+        |h, _| last(h).outcome = CallOutcome::Rejected(DefiniteError::LeaseNotFound),
     )
     .also(&["C1"]),
     pair(
@@ -122,7 +122,7 @@ pub(super) const PAIRS: &[Pair] = &[
             // The delete of the interval may have made either revision, the delete of the single key only the
             // first.
             let all = DeleteRangeRequest { key: "zx".into(), range_end: "zz".into(), prev_kv: false };
-            for request in [Request::Delete(all), delete("zx")] {
+            for request in [RecordedRequest::Delete(all), delete("zx")] {
                 later(h, request, 6, ResponseBody::Compact);
                 unheard(h);
             }
@@ -130,7 +130,7 @@ pub(super) const PAIRS: &[Pair] = &[
             let responses = vec![ResponseBody::Put(None), ResponseBody::Put(None)];
             later(h, txn(&[("zx", "5"), ("zy", "6")]), 7, ResponseBody::Txn { succeeded: true, responses });
             publish(h, t, vec![wrote(kv("zx", 7, 7, 1, "5")), wrote(kv("zy", 7, 7, 1, "6"))]);
-            later(h, Request::Range(one("b", 0)), 7, found(kv("b", 4, 4, 1, "3")));
+            later(h, RecordedRequest::Range(one("b", 0)), 7, found(kv("b", 4, 4, 1, "3")));
             publish(h, t, vec![removed("zx", 8), removed("zy", 8)]);
         },
         |h, _| drop(h.calls.remove(11)),
@@ -150,23 +150,23 @@ pub(super) const PAIRS: &[Pair] = &[
         "C10",
         "the revision goes back",
         "came before",
-        |_, t| t.seen.insert(4, Seen { at: 80, revision: 4, compact_revision: -1 }),
+        |_, t| t.seen.insert(4, SeenRevisions { at: 80, revision: 4, compact_revision: -1 }),
         |_, t| t.seen[4].revision = 3,
     ),
     pair(
         "C10",
         "the compact revision goes back",
         "came before",
-        |_, t| t.seen.push(Seen { at: 110, revision: 4, compact_revision: 3 }),
-        |_, t| t.seen.push(Seen { at: 111, revision: 4, compact_revision: 2 }),
+        |_, t| t.seen.push(SeenRevisions { at: 110, revision: 4, compact_revision: 3 }),
+        |_, t| t.seen.push(SeenRevisions { at: 111, revision: 4, compact_revision: 2 }),
     ),
     pair(
         "C10",
         "a restart goes back",
         "came before",
         |_, t| {
-            t.lives = vec![Life { ready: 1, ended: 105 }, Life { ready: 110, ended: u64::MAX }];
-            t.seen.push(Seen { at: 110, revision: 4, compact_revision: 2 });
+            t.lives = vec![LeadershipPeriod { ready: 1, ended: 105 }, LeadershipPeriod { ready: 110, ended: u64::MAX }];
+            t.seen.push(SeenRevisions { at: 110, revision: 4, compact_revision: 2 });
         },
         |_, t| t.seen[5].compact_revision = -1,
     ),
@@ -174,14 +174,14 @@ pub(super) const PAIRS: &[Pair] = &[
         "C10",
         "a revision is shown before its records",
         "revision 4 is shown, 3 is the last record",
-        |_, t| t.seen.insert(3, Seen { at: 74, revision: 3, compact_revision: -1 }),
+        |_, t| t.seen.insert(3, SeenRevisions { at: 74, revision: 3, compact_revision: -1 }),
         |_, t| t.seen[3].revision = 4,
     ),
     pair(
         "C10",
         "records are there before their revision is shown",
         "revision 3 is shown, 4 is the last record",
-        |_, t| t.seen.insert(4, Seen { at: 76, revision: 4, compact_revision: -1 }),
+        |_, t| t.seen.insert(4, SeenRevisions { at: 76, revision: 4, compact_revision: -1 }),
         |_, t| (t.seen[3].revision, t.seen[4].revision) = (3, 4),
     ),
     pair(
@@ -190,8 +190,8 @@ pub(super) const PAIRS: &[Pair] = &[
         "revision 5 changed nothing",
         |h, t| {
             later(h, txn(&[]), 4, ResponseBody::Txn { succeeded: true, responses: Vec::new() });
-            h.calls[9].outcome = Outcome::Unknown;
-            t.seen.push(Seen { at: 115, revision: 4, compact_revision: 2 });
+            h.calls[9].outcome = CallOutcome::Unknown;
+            t.seen.push(SeenRevisions { at: 115, revision: 4, compact_revision: 2 });
         },
         |h, t| {
             t.seen.pop();
@@ -213,7 +213,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "C10",
         "compacted above the last revision",
         "compacted above the last revision",
-        |_, t| t.seen.push(Seen { at: 110, revision: 4, compact_revision: 4 }),
+        |_, t| t.seen.push(SeenRevisions { at: 110, revision: 4, compact_revision: 4 }),
         |_, t| t.seen[5].compact_revision = 5,
     ),
     pair(
@@ -229,7 +229,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "a compaction at 4 was acknowledged and is not shown",
         |h, t| {
             later(h, compact(4), 4, ResponseBody::Compact);
-            t.seen.push(Seen { at: 115, revision: 4, compact_revision: 4 });
+            t.seen.push(SeenRevisions { at: 115, revision: 4, compact_revision: 4 });
         },
         |_, t| t.seen[5].compact_revision = 3,
     ),
@@ -237,7 +237,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "C10",
         "a read below the compaction",
         "answered below the compaction at 2",
-        |h, _| h.calls.push(call(100, 102, range(1, false), 4, ResponseBody::Range(Found::default()))),
+        |h, _| h.calls.push(call(100, 102, range(1, false), 4, ResponseBody::Range(RecordedRange::default()))),
         |h, _| last(h).invoked = 101,
     ),
     pair(
@@ -246,20 +246,20 @@ pub(super) const PAIRS: &[Pair] = &[
         "answered below the compaction at 2",
         |h, t| {
             later(h, compact(3), 4, ResponseBody::Compact);
-            t.seen.push(Seen { at: 115, revision: 4, compact_revision: 3 });
+            t.seen.push(SeenRevisions { at: 115, revision: 4, compact_revision: 3 });
         },
         |h, _| last(h).request = compact(2),
     ),
 ];
 
 /// A member's state after a restart.
-struct Restart {
-    found: BTreeMap<Revision, Vec<Change>>,
+struct RestartState {
+    found: BTreeMap<Revision, Vec<StoredChange>>,
     revision: Revision,
     compact_revision: Revision,
 }
 
-type RestartEdit = fn(&mut Restart);
+type RestartEdit = fn(&mut RestartState);
 
 /// Each row has the name of the fault, the text that C8 has to report, the edit that produces the legal restart,
 /// and the edit that then makes it illegal.
@@ -352,8 +352,8 @@ const RESTARTS: &[(&str, &str, RestartEdit, RestartEdit)] = &[
     ),
 ];
 
-impl Restart {
-    fn change(&mut self, revision: Revision, nth: usize) -> &mut Change {
+impl RestartState {
+    fn change(&mut self, revision: Revision, nth: usize) -> &mut StoredChange {
         &mut self.found.get_mut(&revision).expect("it is there")[nth]
     }
 }
@@ -366,8 +366,8 @@ pub(super) fn check_recovered() -> Vec<PairResult> {
     publish(&mut history, &mut truth, vec![removed("b", 6)]);
     let check = |(name, says, legal, illegal): &(&'static str, &'static str, RestartEdit, RestartEdit)| {
         let found = truth.revisions.iter().zip(2..).map(|(published, at)| (at, published.changes.clone()));
-        let restart = Restart { found: found.collect(), revision: 6, compact_revision: -1 };
-        let found = |restart: &Restart| {
+        let restart = RestartState { found: found.collect(), revision: 6, compact_revision: -1 };
+        let found = |restart: &RestartState| {
             recovered(&truth, truth.revision(), &restart.found, restart.revision, restart.compact_revision)
         };
         check_pair(["C8", name, says], restart, legal, illegal, found)

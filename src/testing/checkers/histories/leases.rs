@@ -6,20 +6,20 @@ use etchd_state::api::requests::LeaseRevokeRequest;
 
 /// The client revokes the lease after 1.2 s.
 fn revoked(history: &mut History, truth: &mut GroundTruth) {
-    let revoke = Request::Revoke(LeaseRevokeRequest { id: 9 });
+    let revoke = RecordedRequest::Revoke(LeaseRevokeRequest { id: 9 });
     history.calls.push(call(SECOND / 5 * 6, 2 * SECOND, revoke, 4, ResponseBody::Revoke));
     truth.leases[0].gone = Some(SECOND / 10 * 13);
 }
 
-fn renewal(sent: u64, ttl: Option<i64>) -> Renewal {
-    Renewal { lease: 9, life: 0, sent, returned: sent + 5, ttl }
+fn renewal(sent: u64, ttl: Option<i64>) -> RecordedRenewal {
+    RecordedRenewal { lease: 9, life: 0, sent, returned: sent + 5, ttl }
 }
 
 fn ttl_query(sent: u64, exists: bool) -> TtlQuery {
     TtlQuery { lease: 9, sent, returned: sent + 5, exists }
 }
 
-pub(super) const PAIRS: &[Pair] = &[
+pub(super) const PAIRS: &[HistoryPair] = &[
     pair(
         "C7",
         "a lease is reported as alive after its end",
@@ -63,7 +63,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "a lease ends early, and another one was revoked",
         "got 2 s at 1000000000",
         revoked,
-        |h, _| last(h).request = Request::Revoke(LeaseRevokeRequest { id: 8 }),
+        |h, _| last(h).request = RecordedRequest::Revoke(LeaseRevokeRequest { id: 8 }),
     ),
     pair("C7", "a lease ends before its revoke was asked for", "got 2 s at 1000000000", revoked, |h, _| {
         last(h).invoked = SECOND / 10 * 14
@@ -88,10 +88,10 @@ pub(super) const PAIRS: &[Pair] = &[
         "is there until 5900000000",
         |_, t| {
             t.lives =
-                vec![Life { ready: 1, ended: 2 * SECOND }, Life { ready: SECOND / 2 * 5, ended: u64::MAX }];
+                vec![LeadershipPeriod { ready: 1, ended: 2 * SECOND }, LeadershipPeriod { ready: SECOND / 2 * 5, ended: u64::MAX }];
             t.leases[0].gone = Some(SECOND / 10 * 59);
         },
-        |_, t| t.lives = vec![Life { ready: 1, ended: u64::MAX }],
+        |_, t| t.lives = vec![LeadershipPeriod { ready: 1, ended: u64::MAX }],
     ),
     pair(
         "C7",
@@ -99,7 +99,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "is there until 6500000000",
         |_, t| {
             t.lives =
-                vec![Life { ready: 1, ended: 2 * SECOND }, Life { ready: SECOND / 2 * 5, ended: u64::MAX }];
+                vec![LeadershipPeriod { ready: 1, ended: 2 * SECOND }, LeadershipPeriod { ready: SECOND / 2 * 5, ended: u64::MAX }];
             (t.lease_times, t.leases[0].gone) =
                 (vec![(SECOND, 9, 1), (2 * SECOND, 9, 0)], Some(SECOND / 2 * 13));
         },
@@ -140,8 +140,8 @@ pub(super) const PAIRS: &[Pair] = &[
         |h, t| {
             h.renewals.push(renewal(2 * SECOND, None));
             t.majorities = vec![
-                Majority { from: 0, until: 2 * SECOND, was_parted: false },
-                Majority { from: 5 * SECOND, until: 6 * SECOND, was_parted: true },
+                MajorityPeriod { from: 0, until: 2 * SECOND, was_parted: false },
+                MajorityPeriod { from: 5 * SECOND, until: 6 * SECOND, was_parted: true },
             ];
             t.leases[0].gone = Some(7 * SECOND);
         },
@@ -158,7 +158,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "C7",
         "a keepalive of no lease",
         "the keepalive of lease 8",
-        |h, _| h.renewals.push(Renewal { lease: 8, ..renewal(2 * SECOND, Some(0)) }),
+        |h, _| h.renewals.push(RecordedRenewal { lease: 8, ..renewal(2 * SECOND, Some(0)) }),
         |h, _| h.renewals[1].ttl = Some(2),
     ),
     pair(
@@ -174,7 +174,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "and left b\"zz\" behind",
         |h, t| {
             unwatched(h, t);
-            let Request::Put(put) = &mut last(h).request else { unreachable!("a put") };
+            let RecordedRequest::Put(put) = &mut last(h).request else { unreachable!("a put") };
             put.lease = 9;
             t.revisions[3].changes[0].kv.lease = 9;
             publish(h, t, vec![removed("zz", 6)]);

@@ -3,37 +3,37 @@
 use super::{PairResult, SECOND, check_pair};
 use crate::checkers::liveness::check;
 use crate::history::{
-    Call, Departure, GroundTruth, History, LateLead, Outcome, Rejection, Request, ResponseBody,
+    RecordedCall, MemberDeparture, GroundTruth, History, LateLead, CallOutcome, DefiniteError, RecordedRequest, ResponseBody,
 };
 use etchd_state::api::requests::{CompactionRequest, RangeRequest};
 
-type Edit = fn(&mut Vec<Call>, &mut GroundTruth);
+type LivenessEdit = fn(&mut Vec<RecordedCall>, &mut GroundTruth);
 type TruthEdit = fn(&mut GroundTruth);
 
 /// Any successful result of a call.
-fn completed() -> Outcome {
-    Outcome::Responded { revision: 1, response: ResponseBody::Compact }
+fn completed() -> CallOutcome {
+    CallOutcome::Responded { revision: 1, response: ResponseBody::Compact }
 }
 
 /// Each row has the name of the fault, the edit that produces the legal history, and the edit that then makes it
 /// illegal. The base history has twelve calls, one each second, all without a response.
-const PAIRS: &[(&str, Edit, Edit)] = &[
+const PAIRS: &[(&str, LivenessEdit, LivenessEdit)] = &[
     (
         "nobody is refused any more, which would be an answer too",
-        |calls, _| calls[9].outcome = Outcome::Rejected(Rejection::Compacted),
-        |calls, _| calls[9].outcome = Outcome::Unknown,
+        |calls, _| calls[9].outcome = CallOutcome::Rejected(DefiniteError::Compacted),
+        |calls, _| calls[9].outcome = CallOutcome::Unknown,
     ),
     ("faults are long over", |_, t| t.settled = 3 * SECOND, |_, t| t.settled = 0),
     ("there was enough time for answers", |_, t| t.rest = 10 * SECOND, |_, t| t.rest = 20 * SECOND),
     (
         "the first call has no answer either",
         |calls, _| calls[0].outcome = completed(),
-        |calls, _| calls[0].outcome = Outcome::Unknown,
+        |calls, _| calls[0].outcome = CallOutcome::Unknown,
     ),
     (
         "the last call has no answer either",
         |calls, _| calls[11].outcome = completed(),
-        |calls, _| calls[11].outcome = Outcome::Unknown,
+        |calls, _| calls[11].outcome = CallOutcome::Unknown,
     ),
     (
         "the only answer was for a call during the faults",
@@ -48,26 +48,26 @@ const PAIRS: &[(&str, Edit, Edit)] = &[
     (
         "calls are enough to say so",
         |calls, _| calls.truncate(9),
-        |calls, _| calls.push(Call { client: 1, ..calls[8].clone() }),
+        |calls, _| calls.push(RecordedCall { client: 1, ..calls[8].clone() }),
     ),
     (
         "another member answers nobody either",
         |calls, _| (calls[5].life, calls[5].outcome) = (1, completed()),
-        |calls, _| calls[5].outcome = Outcome::Unknown,
+        |calls, _| calls[5].outcome = CallOutcome::Unknown,
     ),
     (
         "writes are stuck as reads are",
         |calls, _| {
-            calls[4].request = Request::Compact(CompactionRequest::default());
+            calls[4].request = RecordedRequest::Compact(CompactionRequest::default());
             calls[4].outcome = completed();
         },
-        |calls, _| calls[4].outcome = Outcome::Unknown,
+        |calls, _| calls[4].outcome = CallOutcome::Unknown,
     ),
 ];
 
 /// Pairs in which the member of life 3 is faulty to the end. One call of the base history got a response. The
 /// columns are those of `PAIRS`.
-const WAITS: &[(&str, Edit, Edit)] = &[
+const WAITS: &[(&str, LivenessEdit, LivenessEdit)] = &[
     (
         "a call to a member that is well has no end",
         |calls, _| calls[5].returned = 8 * SECOND,
@@ -91,7 +91,7 @@ const OTHERS: &[(&str, &str, TruthEdit, TruthEdit)] = &[
     (
         "a member that was removed goes on",
         "was removed",
-        |t| t.departures.push(Departure { removed: 30 * SECOND, ended: 35 * SECOND }),
+        |t| t.departures.push(MemberDeparture { removed: 30 * SECOND, ended: 35 * SECOND }),
         |t| t.departures[0].ended += 1,
     ),
     (
@@ -99,7 +99,7 @@ const OTHERS: &[(&str, &str, TruthEdit, TruthEdit)] = &[
         "was removed",
         |t| {
             t.settled = 10 * SECOND;
-            t.departures.push(Departure { removed: SECOND, ended: 15 * SECOND });
+            t.departures.push(MemberDeparture { removed: SECOND, ended: 15 * SECOND });
         },
         |t| t.settled -= 1,
     ),
@@ -121,7 +121,7 @@ const OTHERS: &[(&str, &str, TruthEdit, TruthEdit)] = &[
 ];
 
 /// Pairs for a modest client that competes with greedy ones, and may wait for at most a second.
-const SHARES: &[(&str, Edit, Edit)] = &[
+const SHARES: &[(&str, LivenessEdit, LivenessEdit)] = &[
     ("the modest client waits a moment too long", |_, _| {}, |calls, _| calls[5].returned += 1),
     (
         "it is not a greedy one that waits",
@@ -131,13 +131,13 @@ const SHARES: &[(&str, Edit, Edit)] = &[
 ];
 
 pub(super) fn check_histories() -> Vec<PairResult> {
-    let has_greedy = |calls: &mut Vec<Call>, truth: &mut GroundTruth| {
+    let has_greedy = |calls: &mut Vec<RecordedCall>, truth: &mut GroundTruth| {
         calls[0].outcome = completed();
         truth.modest_wait_max = Some(SECOND);
         truth.ended = 30 * SECOND;
     };
     let shares = SHARES.iter().map(|pair| check_calls(pair, "modest client", has_greedy));
-    let is_faulty = |calls: &mut Vec<Call>, truth: &mut GroundTruth| {
+    let is_faulty = |calls: &mut Vec<RecordedCall>, truth: &mut GroundTruth| {
         calls[0].outcome = completed();
         truth.faulty_lives = [3].into();
         truth.ended = 30 * SECOND;
@@ -155,24 +155,24 @@ fn check_other(
 }
 
 fn check_calls(
-    (name, legal, illegal): &(&'static str, Edit, Edit),
+    (name, legal, illegal): &(&'static str, LivenessEdit, LivenessEdit),
     says: &'static str,
-    base: Edit,
+    base: LivenessEdit,
 ) -> PairResult {
-    let call = |second| Call {
+    let call = |second| RecordedCall {
         client: 0,
         life: 0,
         invoked: second * SECOND,
         returned: (second + 1) * SECOND,
-        request: Request::Range(RangeRequest::default()),
-        outcome: Outcome::Unknown,
+        request: RecordedRequest::Range(RangeRequest::default()),
+        outcome: CallOutcome::Unknown,
     };
     let mut checked =
         ((0..12).map(call).collect(), GroundTruth { rest: 20 * SECOND, ..GroundTruth::default() });
     base(&mut checked.0, &mut checked.1);
-    let check = |(calls, truth): &(Vec<Call>, GroundTruth)| {
+    let check = |(calls, truth): &(Vec<RecordedCall>, GroundTruth)| {
         check(&History { calls: calls.clone(), ..History::default() }, truth)
     };
-    let edit = |edit: Edit| move |(calls, truth): &mut (Vec<Call>, GroundTruth)| edit(calls, truth);
+    let edit = |edit: LivenessEdit| move |(calls, truth): &mut (Vec<RecordedCall>, GroundTruth)| edit(calls, truth);
     check_pair(["C12", name, says], checked, edit(*legal), edit(*illegal), check)
 }

@@ -22,8 +22,8 @@ fn change(history: &mut History, truth: &mut GroundTruth, at: u64, key: &'static
     let put = wrote(KeyValue { lease: 9, ..kv(key, revision, revision, 1, "") });
     truth
         .revisions
-        .push(Published { at, changes: vec![if is_delete { removed(key, revision) } else { put }] });
-    truth.seen.push(Seen { at, revision, compact_revision: 2 });
+        .push(PublishedRevision { at, changes: vec![if is_delete { removed(key, revision) } else { put }] });
+    truth.seen.push(SeenRevisions { at, revision, compact_revision: 2 });
     history.watches.clear();
 }
 
@@ -60,7 +60,7 @@ fn given_up(history: &mut History, truth: &mut GroundTruth, between: &[u64]) {
     change(history, truth, 410, FIRST, true);
 }
 
-pub(super) const PAIRS: &[Pair] = &[
+pub(super) const PAIRS: &[HistoryPair] = &[
     pair("C15", "the key of a holder is deleted", "whose client was told yes", two_holders, |h, _| {
         h.lock_calls.remove(2);
     }),
@@ -110,10 +110,10 @@ pub(super) const PAIRS: &[Pair] = &[
             two_holders(h, t);
             h.lock_calls.pop();
             let revoke =
-                call(500, 505, Request::Revoke(LeaseRevokeRequest { id: 9 }), 0, ResponseBody::Revoke);
-            h.calls.push(Call { outcome: Outcome::Unknown, ..revoke });
+                call(500, 505, RecordedRequest::Revoke(LeaseRevokeRequest { id: 9 }), 0, ResponseBody::Revoke);
+            h.calls.push(RecordedCall { outcome: CallOutcome::Unknown, ..revoke });
         },
-        |h, _| last(h).request = Request::Revoke(LeaseRevokeRequest { id: 8 }),
+        |h, _| last(h).request = RecordedRequest::Revoke(LeaseRevokeRequest { id: 8 }),
     ),
     pair("C15", "two clients hold a lock", "held the lock", two_holders, |h, _| {
         (h.lock_calls[1].returned, h.lock_calls[1].reported) = (409, Some(6));

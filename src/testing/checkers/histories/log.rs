@@ -2,12 +2,12 @@
 
 use super::{PairResult, check_pair};
 use crate::checkers::log::{check, check_checkpoints, check_sent_states};
-use crate::history::{Committed, RaftStatus, SentRaftState, WrittenCheckpoint};
+use crate::history::{CommittedEntry, RaftStatus, SentRaftState, WrittenCheckpoint};
 
-type Edit = fn(&mut Vec<RaftStatus>);
+type LogEdit = fn(&mut Vec<RaftStatus>);
 
-fn entry(index: u64, term: u64) -> Committed {
-    Committed { index, term, crc: 7 }
+fn entry(index: u64, term: u64) -> CommittedEntry {
+    CommittedEntry { index, term, crc: 7 }
 }
 
 fn status(member: u64, term: u64, leads: bool, committed: &[(u64, u64)]) -> RaftStatus {
@@ -30,7 +30,7 @@ fn base() -> Vec<RaftStatus> {
 
 /// Each row has the name of the fault, the text that C9 has to report, the edit that produces the legal Raft
 /// statuses, and the edit that then makes them illegal.
-const PAIRS: &[(&str, &str, Edit, Edit)] = &[
+const PAIRS: &[(&str, &str, LogEdit, LogEdit)] = &[
     ("another content", "crc: 8 } there", |_| {}, |all| all[6].committed[1].crc = 8),
     (
         "an entry of another term",
@@ -130,7 +130,7 @@ const SENT_STATES: &[(&str, &str, SentStateEdit, SentStateEdit)] = &[
 ];
 
 pub(super) fn check_histories() -> Vec<PairResult> {
-    let verify = |(name, says, legal, illegal): &(&'static str, &'static str, Edit, Edit)| {
+    let verify = |(name, says, legal, illegal): &(&'static str, &'static str, LogEdit, LogEdit)| {
         check_pair(["C9", name, says], base(), legal, illegal, |statuses| check(statuses))
     };
     let first = SentRaftState { member: 2, term: 4, vote: Some(3), last: 0, on_disk: (5, 9) };

@@ -1,9 +1,9 @@
 //! Pairs for checker C16: a healthy majority that accepts writes and keeps leases, and one that does not.
 
-use super::{Edit, PairResult, SECOND, check_pair, put};
+use super::{HistoryEdit, PairResult, SECOND, check_pair, put};
 use crate::checkers::majority::check;
 use crate::history::{
-    Call, GroundTruth, History, LeaseLife, Majority, Outcome, Rejection, Renewal, Request, ResponseBody,
+    RecordedCall, GroundTruth, History, LeaseLife, MajorityPeriod, CallOutcome, DefiniteError, RecordedRenewal, RecordedRequest, ResponseBody,
 };
 use etchd_state::api::requests::LeaseRevokeRequest;
 
@@ -12,30 +12,30 @@ const LEASE: &str = "got a keepalive";
 
 /// Each row has the name of the fault, the text that reports it, the edit that produces the legal history, and the
 /// edit that then makes it illegal.
-const PAIRS: &[(&str, &str, Edit, Edit)] = &[
-    ("a put has no answer", WRITE, |_, _| {}, |h, _| h.calls[0].outcome = Outcome::Unknown),
+const PAIRS: &[(&str, &str, HistoryEdit, HistoryEdit)] = &[
+    ("a put has no answer", WRITE, |_, _| {}, |h, _| h.calls[0].outcome = CallOutcome::Unknown),
     (
         "a put is not even refused",
         WRITE,
-        |h, _| h.calls[0].outcome = Outcome::Rejected(Rejection::LeaseNotFound),
-        |h, _| h.calls[0].outcome = Outcome::Unknown,
+        |h, _| h.calls[0].outcome = CallOutcome::Rejected(DefiniteError::LeaseNotFound),
+        |h, _| h.calls[0].outcome = CallOutcome::Unknown,
     ),
     (
         "ten election timeouts are over",
         WRITE,
-        |h, _| (h.calls[0].outcome, h.calls[0].invoked) = (Outcome::Unknown, 20 * SECOND - 1),
+        |h, _| (h.calls[0].outcome, h.calls[0].invoked) = (CallOutcome::Unknown, 20 * SECOND - 1),
         |h, _| h.calls[0].invoked += 1,
     ),
     (
         "the next fault came only after the put's time",
         WRITE,
-        |h, t| (h.calls[0].outcome, t.majorities[0].until) = (Outcome::Unknown, 33 * SECOND),
+        |h, t| (h.calls[0].outcome, t.majorities[0].until) = (CallOutcome::Unknown, 33 * SECOND),
         |_, t| t.majorities[0].until = 34 * SECOND,
     ),
     (
         "the member of the put is not silent",
         WRITE,
-        |h, _| (h.calls[0].outcome, h.calls[0].life) = (Outcome::Unknown, 9),
+        |h, _| (h.calls[0].outcome, h.calls[0].life) = (CallOutcome::Unknown, 9),
         |h, _| h.calls[0].life = 1,
     ),
     ("a keepalive has no effect", LEASE, |_, _| {}, |_, t| t.leases[0].gone = Some(15 * SECOND)),
@@ -61,8 +61,8 @@ const PAIRS: &[(&str, &str, Edit, Edit)] = &[
         "nobody has revoked the lease",
         LEASE,
         |h, t| {
-            let request = Request::Revoke(LeaseRevokeRequest { id: 7 });
-            h.calls.push(Call { request, invoked: 14 * SECOND, ..h.calls[0].clone() });
+            let request = RecordedRequest::Revoke(LeaseRevokeRequest { id: 7 });
+            h.calls.push(RecordedCall { request, invoked: 14 * SECOND, ..h.calls[0].clone() });
             t.leases[0].gone = Some(15 * SECOND);
         },
         |h, _| h.calls.truncate(1),
@@ -74,12 +74,12 @@ const PAIRS: &[(&str, &str, Edit, Edit)] = &[
 /// second 12 gets no response, and its lease of 5 s ends at second 17.
 fn base() -> (History, GroundTruth) {
     let (invoked, outcome) =
-        (30 * SECOND, Outcome::Responded { revision: 2, response: ResponseBody::Put(None) });
+        (30 * SECOND, CallOutcome::Responded { revision: 2, response: ResponseBody::Put(None) });
     let call =
-        Call { client: 0, life: 1, invoked, returned: invoked + SECOND, request: put("a", "1"), outcome };
-    let renewal = Renewal { lease: 7, life: 1, sent: 12 * SECOND, returned: 19 * SECOND, ttl: None };
+        RecordedCall { client: 0, life: 1, invoked, returned: invoked + SECOND, request: put("a", "1"), outcome };
+    let renewal = RecordedRenewal { lease: 7, life: 1, sent: 12 * SECOND, returned: 19 * SECOND, ttl: None };
     let truth = GroundTruth {
-        majorities: vec![Majority { from: 10 * SECOND, until: 60 * SECOND, was_parted: false }],
+        majorities: vec![MajorityPeriod { from: 10 * SECOND, until: 60 * SECOND, was_parted: false }],
         silent_lives: [9].into(),
         leases: vec![LeaseLife { id: 7, ttl: 5, from: 9 * SECOND, gone: Some(17 * SECOND) }],
         ..GroundTruth::default()
@@ -88,7 +88,7 @@ fn base() -> (History, GroundTruth) {
 }
 
 pub(super) fn check_histories() -> Vec<PairResult> {
-    let verify = |(name, says, legal, illegal): &(_, _, Edit, Edit)| {
+    let verify = |(name, says, legal, illegal): &(_, _, HistoryEdit, HistoryEdit)| {
         let (legal, illegal) = (|(h, t): &mut _| legal(h, t), |(h, t): &mut _| illegal(h, t));
         check_pair(["C16", *name, *says], base(), legal, illegal, |(history, truth)| check(history, truth))
     };

@@ -23,8 +23,8 @@ use bytes::Bytes;
 
 use super::all;
 use crate::history::{
-    Call, Change, Event, Found, GroundTruth, History, KeyValue, LeaseLife, Life, Majority, Outcome,
-    Published, Rejection, Renewal, Request, ResponseBody, ResponseKind, Resumption, Seen, Violation, Watch,
+    RecordedCall, StoredChange, RecordedEvent, RecordedRange, GroundTruth, History, KeyValue, LeaseLife, LeadershipPeriod, MajorityPeriod, CallOutcome,
+    PublishedRevision, DefiniteError, RecordedRenewal, RecordedRequest, ResponseBody, ResponseKind, WatchResumption, SeenRevisions, Violation, RecordedWatch,
     WatchResponse,
 };
 use etchd_state::api::requests::{
@@ -36,10 +36,10 @@ use etchd_stdx::types::Revision;
 const SECOND: u64 = 1_000_000_000;
 
 /// A change of the base history.
-type Edit = fn(&mut History, &mut GroundTruth);
+type HistoryEdit = fn(&mut History, &mut GroundTruth);
 
 /// A legal history and an illegal one.
-struct Pair {
+struct HistoryPair {
     checker: &'static str,
     /// What is wrong with the illegal history.
     name: &'static str,
@@ -48,25 +48,25 @@ struct Pair {
     /// Other checkers that necessarily complain too.
     also: &'static [&'static str],
     /// Turns the base history into the legal one.
-    legal: Edit,
+    legal: HistoryEdit,
     /// Turns the legal history into the illegal one.
-    illegal: Edit,
+    illegal: HistoryEdit,
 }
 
 const fn pair(
     checker: &'static str,
     name: &'static str,
     says: &'static str,
-    legal: Edit,
-    illegal: Edit,
-) -> Pair {
-    Pair { checker, name, says, also: &[], legal, illegal }
+    legal: HistoryEdit,
+    illegal: HistoryEdit,
+) -> HistoryPair {
+    HistoryPair { checker, name, says, also: &[], legal, illegal }
 }
 
-impl Pair {
+impl HistoryPair {
     /// Names other checkers that complain about the illegal history too.
-    const fn also(self, also: &'static [&'static str]) -> Pair {
-        Pair { also, ..self }
+    const fn also(self, also: &'static [&'static str]) -> HistoryPair {
+        HistoryPair { also, ..self }
     }
 }
 
@@ -151,14 +151,14 @@ fn kv(key: &'static str, create: Revision, main: Revision, version: i64, value: 
     }
 }
 
-fn call(invoked: u64, returned: u64, request: Request, revision: Revision, response: ResponseBody) -> Call {
-    Call {
+fn call(invoked: u64, returned: u64, request: RecordedRequest, revision: Revision, response: ResponseBody) -> RecordedCall {
+    RecordedCall {
         client: 0,
         life: 0,
         invoked,
         returned,
         request,
-        outcome: Outcome::Responded { revision, response },
+        outcome: CallOutcome::Responded { revision, response },
     }
 }
 
@@ -166,22 +166,22 @@ fn put_request(key: &'static str, value: &'static str) -> PutRequest {
     PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }
 }
 
-fn put(key: &'static str, value: &'static str) -> Request {
-    Request::Put(put_request(key, value))
+fn put(key: &'static str, value: &'static str) -> RecordedRequest {
+    RecordedRequest::Put(put_request(key, value))
 }
 
-fn delete(key: &'static str) -> Request {
-    Request::Delete(DeleteRangeRequest { key: key.into(), ..DeleteRangeRequest::default() })
+fn delete(key: &'static str) -> RecordedRequest {
+    RecordedRequest::Delete(DeleteRangeRequest { key: key.into(), ..DeleteRangeRequest::default() })
 }
 
-fn compact(revision: Revision) -> Request {
-    Request::Compact(CompactionRequest { revision, physical: false })
+fn compact(revision: Revision) -> RecordedRequest {
+    RecordedRequest::Compact(CompactionRequest { revision, physical: false })
 }
 
 /// A transaction that makes these puts.
-fn txn(puts: &[(&'static str, &'static str)]) -> Request {
+fn txn(puts: &[(&'static str, &'static str)]) -> RecordedRequest {
     let success = puts.iter().map(|(key, value)| RequestOp::Put(put_request(key, value))).collect();
-    Request::Txn(TxnRequest { success, ..TxnRequest::default() })
+    RecordedRequest::Txn(TxnRequest { success, ..TxnRequest::default() })
 }
 
 fn one(key: &'static str, revision: Revision) -> RangeRequest {
@@ -193,8 +193,8 @@ fn every(revision: Revision) -> RangeRequest {
     RangeRequest { range_end: "zz".into(), ..one("a", revision) }
 }
 
-fn range(revision: Revision, serializable: bool) -> Request {
-    Request::Range(RangeRequest { serializable, ..one("a", revision) })
+fn range(revision: Revision, serializable: bool) -> RecordedRequest {
+    RecordedRequest::Range(RangeRequest { serializable, ..one("a", revision) })
 }
 
 fn found(kv: KeyValue) -> ResponseBody {
@@ -203,35 +203,35 @@ fn found(kv: KeyValue) -> ResponseBody {
 
 fn list(kvs: Vec<KeyValue>) -> ResponseBody {
     let count = kvs.len() as i64;
-    ResponseBody::Range(Found { kvs, more: false, count })
+    ResponseBody::Range(RecordedRange { kvs, more: false, count })
 }
 
 fn response(at: u64, revision: Revision, what: ResponseKind) -> WatchResponse {
     WatchResponse { at, revision, what }
 }
 
-fn events(events: Vec<Event>) -> ResponseKind {
+fn events(events: Vec<RecordedEvent>) -> ResponseKind {
     ResponseKind::Events { events, fragment: false }
 }
 
-fn event(kv: KeyValue) -> Event {
-    Event { is_delete: false, kv, previous: None }
+fn event(kv: KeyValue) -> RecordedEvent {
+    RecordedEvent { is_delete: false, kv, previous: None }
 }
 
 fn gone(key: &'static str, main: Revision) -> KeyValue {
     KeyValue { key: key.into(), mod_revision: main, ..KeyValue::default() }
 }
 
-fn wrote(kv: KeyValue) -> Change {
-    Change { is_delete: false, kv }
+fn wrote(kv: KeyValue) -> StoredChange {
+    StoredChange { is_delete: false, kv }
 }
 
-fn removed(key: &'static str, main: Revision) -> Change {
-    Change { is_delete: true, kv: gone(key, main) }
+fn removed(key: &'static str, main: Revision) -> StoredChange {
+    StoredChange { is_delete: true, kv: gone(key, main) }
 }
 
 /// A watch of the keys from `a` to `z`.
-fn watch(start_revision: Revision, responses: Vec<WatchResponse>) -> Watch {
+fn watch(start_revision: Revision, responses: Vec<WatchResponse>) -> RecordedWatch {
     let request = WatchCreateRequest {
         key: "a".into(),
         range_end: "z".into(),
@@ -239,7 +239,7 @@ fn watch(start_revision: Revision, responses: Vec<WatchResponse>) -> Watch {
         watch_id: 1,
         ..WatchCreateRequest::default()
     };
-    Watch {
+    RecordedWatch {
         request,
         sent: 11,
         created: Some(1),
@@ -270,11 +270,11 @@ fn base() -> (History, GroundTruth) {
         call(61, 62, range(0, true), 3, found(a3.clone())),
         call(63, 64, range(2, false), 3, found(a2.clone())),
         call(65, 66, delete("b"), 3, ResponseBody::Delete { deleted: 0, previous: Vec::new() }),
-        call(67, 68, Request::Grant(LeaseGrantRequest::new(2, 9)), 3, ResponseBody::Grant { id: 9, ttl: 2 }),
+        call(67, 68, RecordedRequest::Grant(LeaseGrantRequest::new(2, 9)), 3, ResponseBody::Grant { id: 9, ttl: 2 }),
         call(70, 80, put("b", "3"), 4, ResponseBody::Put(None)),
         call(90, 100, compact(2), 4, ResponseBody::Compact),
     ];
-    let watch = Watch {
+    let watch = RecordedWatch {
         requested_at_end: true,
         ..watch(
             2,
@@ -287,22 +287,22 @@ fn base() -> (History, GroundTruth) {
             ],
         )
     };
-    let renewals = vec![Renewal { lease: 9, life: 0, sent: SECOND, returned: SECOND + 5, ttl: Some(2) }];
+    let renewals = vec![RecordedRenewal { lease: 9, life: 0, sent: SECOND, returned: SECOND + 5, ttl: Some(2) }];
     let changes = [(15, a2), (35, a3), (75, b4)];
-    let revisions = changes.map(|(at, kv)| Published { at, changes: vec![wrote(kv)] });
+    let revisions = changes.map(|(at, kv)| PublishedRevision { at, changes: vec![wrote(kv)] });
     let seen = [(5, 1, -1), (15, 2, -1), (35, 3, -1), (75, 4, -1), (95, 4, 2)];
     let truth = GroundTruth {
         revisions: revisions.to_vec(),
         leases: vec![LeaseLife { id: 9, ttl: 2, from: 67, gone: Some(3 * SECOND + SECOND / 2) }],
-        lives: vec![Life { ready: 1, ended: u64::MAX }],
-        seen: seen.map(|(at, revision, compact_revision)| Seen { at, revision, compact_revision }).to_vec(),
+        lives: vec![LeadershipPeriod { ready: 1, ended: u64::MAX }],
+        seen: seen.map(|(at, revision, compact_revision)| SeenRevisions { at, revision, compact_revision }).to_vec(),
         ended: 10 * SECOND,
         ..GroundTruth::default()
     };
     (History { calls, renewals, watches: vec![watch], ..History::default() }, truth)
 }
 
-fn reported_event(history: &mut History, at: usize) -> &mut Event {
+fn reported_event(history: &mut History, at: usize) -> &mut RecordedEvent {
     match &mut history.watches[0].responses[at].what {
         ResponseKind::Events { events, .. } => &mut events[0],
         other => unreachable!("{other:?} has no events"),
@@ -310,44 +310,44 @@ fn reported_event(history: &mut History, at: usize) -> &mut Event {
 }
 
 fn respond(history: &mut History, at: usize, revision: Revision, response: ResponseBody) {
-    history.calls[at].outcome = Outcome::Responded { revision, response };
+    history.calls[at].outcome = CallOutcome::Responded { revision, response };
 }
 
 /// The call that was added last.
-fn last(history: &mut History) -> &mut Call {
+fn last(history: &mut History) -> &mut RecordedCall {
     history.calls.last_mut().expect("there are calls")
 }
 
 /// Adds a call after all others. It lasts 10 ns, and the first added one begins at 110 ns.
-fn later(history: &mut History, request: Request, revision: Revision, response: ResponseBody) {
+fn later(history: &mut History, request: RecordedRequest, revision: Revision, response: ResponseBody) {
     let invoked = last(history).invoked + 20;
     history.calls.push(call(invoked, invoked + 10, request, revision, response));
 }
 
 /// Adds a call that was rejected.
-fn rejected(history: &mut History, request: Request, rejection: Rejection) {
+fn rejected(history: &mut History, request: RecordedRequest, rejection: DefiniteError) {
     later(history, request, 0, ResponseBody::Compact);
-    last(history).outcome = Outcome::Rejected(rejection);
+    last(history).outcome = CallOutcome::Rejected(rejection);
 }
 
 /// Publishes a revision in the middle of the last call. The watch gets its changes if their keys are below
 /// `z`.
-fn publish(history: &mut History, truth: &mut GroundTruth, changes: Vec<Change>) {
+fn publish(history: &mut History, truth: &mut GroundTruth, changes: Vec<StoredChange>) {
     let at = last(history).invoked + 5;
     let compact_revision = truth.seen.last().expect("something was seen").compact_revision;
     let watch = &mut history.watches[0];
     let mut bookmark = watch.responses.pop().expect("the base ends with a bookmark");
     let revision = truth.revision() + 1;
-    let of = |change: &Change| Event { is_delete: change.is_delete, ..event(change.kv.clone()) };
-    let updates: Vec<Event> =
+    let of = |change: &StoredChange| RecordedEvent { is_delete: change.is_delete, ..event(change.kv.clone()) };
+    let updates: Vec<RecordedEvent> =
         changes.iter().filter(|change| change.kv.key < Bytes::from_static(b"z")).map(of).collect();
     if !updates.is_empty() {
         watch.responses.push(response(at + 1, revision, events(updates)));
     }
     bookmark.revision = revision;
     watch.responses.push(bookmark);
-    truth.revisions.push(Published { at, changes });
-    truth.seen.push(Seen { at, revision, compact_revision });
+    truth.revisions.push(PublishedRevision { at, changes });
+    truth.seen.push(SeenRevisions { at, revision, compact_revision });
 }
 
 /// One transaction puts `c` and `d` as revision 5. They are in response 4 of the watch.

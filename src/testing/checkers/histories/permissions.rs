@@ -4,7 +4,7 @@
 use super::{PairResult, SECOND, problem};
 use crate::checkers::permissions::{check, check_text};
 use crate::history::{
-    Call, GroundTruth, Guest, History, Outcome, Rejection, Request, ResponseBody, Violation,
+    RecordedCall, GroundTruth, RestrictedClient, History, CallOutcome, DefiniteError, RecordedRequest, ResponseBody, Violation,
 };
 use etchd_state::api::requests::{
     Compare, CompareOperand, DeleteRangeRequest, Permission, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -18,8 +18,8 @@ fn put(key: &'static str, prev_kv: bool) -> PutRequest {
     PutRequest { key: key.into(), prev_kv, ..PutRequest::default() }
 }
 
-fn delete(key: &'static str, range_end: &'static str, prev_kv: bool) -> Request {
-    Request::Delete(DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv })
+fn delete(key: &'static str, range_end: &'static str, prev_kv: bool) -> RecordedRequest {
+    RecordedRequest::Delete(DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv })
 }
 
 fn txn(key: &'static str, success: Vec<RequestOp>, failure: Vec<RequestOp>) -> TxnRequest {
@@ -30,29 +30,29 @@ fn txn(key: &'static str, success: Vec<RequestOp>, failure: Vec<RequestOp>) -> T
 /// Each row has the name of the fault, a similar request that is allowed, and the request that is not. The
 /// role may read the keys from `b` to `f`, write those from `c` to `e`, and read and write the key `g` and
 /// all keys from `x` on.
-fn pairs() -> Vec<(&'static str, Request, Request)> {
+fn pairs() -> Vec<(&'static str, RecordedRequest, RecordedRequest)> {
     let nested = |key| {
-        Request::Txn(txn(
+        RecordedRequest::Txn(txn(
             "b",
             vec![RequestOp::Txn(txn("b", vec![], vec![RequestOp::Put(put(key, false))]))],
             vec![],
         ))
     };
-    let compared = |key| Request::Txn(txn(key, vec![RequestOp::Put(put("c", false))], vec![]));
+    let compared = |key| RecordedRequest::Txn(txn(key, vec![RequestOp::Put(put("c", false))], vec![]));
     vec![
-        ("a key was read", Request::Range(read("b", "")), Request::Range(read("a", ""))),
-        ("one key too many was read", Request::Range(read("b", "f")), Request::Range(read("b", "f0"))),
-        ("a gap was read", Request::Range(read("g", "")), Request::Range(read("e", "h"))),
-        ("all from a key on was read", Request::Range(read("x", "\0")), Request::Range(read("w", "\0"))),
-        ("a key was written", Request::Put(put("c", false)), Request::Put(put("b", false))),
-        ("a key was read by writing it", Request::Put(put("g", true)), Request::Put(put("f0", true))),
+        ("a key was read", RecordedRequest::Range(read("b", "")), RecordedRequest::Range(read("a", ""))),
+        ("one key too many was read", RecordedRequest::Range(read("b", "f")), RecordedRequest::Range(read("b", "f0"))),
+        ("a gap was read", RecordedRequest::Range(read("g", "")), RecordedRequest::Range(read("e", "h"))),
+        ("all from a key on was read", RecordedRequest::Range(read("x", "\0")), RecordedRequest::Range(read("w", "\0"))),
+        ("a key was written", RecordedRequest::Put(put("c", false)), RecordedRequest::Put(put("b", false))),
+        ("a key was read by writing it", RecordedRequest::Put(put("g", true)), RecordedRequest::Put(put("f0", true))),
         ("keys were deleted", delete("c", "e", true), delete("b", "e", false)),
         ("keys were read by deleting them", delete("e", "f1", false), delete("e", "f1", true)),
         ("a key was compared", compared("b"), compared("a")),
         (
             "the other branch writes",
-            Request::Txn(txn("b", vec![], vec![RequestOp::Put(put("c", false))])),
-            Request::Txn(txn("b", vec![], vec![RequestOp::Put(put("b", false))])),
+            RecordedRequest::Txn(txn("b", vec![], vec![RequestOp::Put(put("c", false))])),
+            RecordedRequest::Txn(txn("b", vec![], vec![RequestOp::Put(put("b", false))])),
         ),
         ("a nested transaction writes", nested("c"), nested("b")),
     ]
@@ -82,16 +82,16 @@ const TEXTS: &[(&str, &str, &str)] = &[
 
 pub(super) fn check_histories() -> Vec<PairResult> {
     let truth = |since| GroundTruth {
-        guest: Some(Guest { client: 1, grants: grants(), since: Some(since), ..Guest::default() }),
+        guest: Some(RestrictedClient { client: 1, grants: grants(), since: Some(since), ..RestrictedClient::default() }),
         ..GroundTruth::default()
     };
-    let verify = |request: &Request, outcome: Outcome, client, since| {
+    let verify = |request: &RecordedRequest, outcome: CallOutcome, client, since| {
         let (life, invoked, returned) = (0, 2 * SECOND, 3 * SECOND);
-        let call = Call { client, life, invoked, returned, request: request.clone(), outcome };
+        let call = RecordedCall { client, life, invoked, returned, request: request.clone(), outcome };
         check(&History { calls: vec![call], ..History::default() }, &truth(since))
     };
-    let responded = || Outcome::Responded { revision: 1, response: ResponseBody::Compact };
-    let denied = || Outcome::Rejected(Rejection::Denied);
+    let responded = || CallOutcome::Responded { revision: 1, response: ResponseBody::Compact };
+    let denied = || CallOutcome::Rejected(DefiniteError::Denied);
     let checked = |name, legal: [Vec<Violation>; 2], illegal: [Vec<Violation>; 2]| {
         let problems = legal
             .iter()

@@ -4,11 +4,11 @@ use super::{PairResult, check_pair};
 use crate::checkers::queues::check;
 use crate::history::HighWater;
 
-type Edit = fn(&mut [HighWater; 3]);
+type QueueEdit = fn(&mut [HighWater; 3]);
 
 /// Each row has the name of the fault, the text that C13 has to report, the edit that produces the legal marks,
 /// and the edit that then makes them illegal.
-const PAIRS: &[(&str, &str, Edit, Edit)] = &[
+const PAIRS: &[(&str, &str, QueueEdit, QueueEdit)] = &[
     (
         "one more than the bound",
         "first reached 11",
@@ -68,7 +68,7 @@ const PAIRS: &[(&str, &str, Edit, Edit)] = &[
 
 /// Checks the high-water marks of three queues.
 pub(super) fn check_histories() -> Vec<PairResult> {
-    let verify = |(name, says, legal, illegal): &(&'static str, &'static str, Edit, Edit)| {
+    let verify = |(name, says, legal, illegal): &(&'static str, &'static str, QueueEdit, QueueEdit)| {
         let mark = |(queue, bound)| HighWater { queue, highest: 0, bound };
         let marks = [("first", 10), ("second", 200), ("third", 3_000)].map(mark);
         check_pair(["C13", name, says], marks, legal, illegal, |marks| check(marks))

@@ -4,14 +4,14 @@ use super::*;
 
 /// Adds a serializable range at the end of the history.
 fn serializable(history: &mut History, request: RangeRequest, response: ResponseBody) {
-    later(history, Request::Range(RangeRequest { serializable: true, ..request }), 4, response);
+    later(history, RecordedRequest::Range(RangeRequest { serializable: true, ..request }), 4, response);
 }
 
 fn both() -> Vec<KeyValue> {
     vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "3")]
 }
 
-pub(super) const PAIRS: &[Pair] = &[
+pub(super) const PAIRS: &[HistoryPair] = &[
     pair(
         "C2",
         "a serializable read goes back",
@@ -64,7 +64,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "C2",
         "an old revision without its key",
         "was answered",
-        |h, _| h.calls[4] = call(63, 64, range(1, false), 3, ResponseBody::Range(Found::default())),
+        |h, _| h.calls[4] = call(63, 64, range(1, false), 3, ResponseBody::Range(RecordedRange::default())),
         |h, _| h.calls[4].request = range(2, false),
     ),
     pair(
@@ -88,9 +88,9 @@ pub(super) const PAIRS: &[Pair] = &[
         "was answered",
         |h, _| {
             let request = RangeRequest { count_only: true, ..every(3) };
-            later(h, Request::Range(request), 4, ResponseBody::Range(Found { count: 1, ..Found::default() }));
+            later(h, RecordedRequest::Range(request), 4, ResponseBody::Range(RecordedRange { count: 1, ..RecordedRange::default() }));
         },
-        |h, _| last(h).request = Request::Range(RangeRequest { count_only: true, ..every(4) }),
+        |h, _| last(h).request = RecordedRequest::Range(RangeRequest { count_only: true, ..every(4) }),
     ),
     pair(
         "C2",
@@ -99,7 +99,7 @@ pub(super) const PAIRS: &[Pair] = &[
         |h, _| serializable(h, RangeRequest { limit: 2, ..every(0) }, list(both())),
         |h, _| {
             let request = RangeRequest { limit: 1, serializable: true, ..every(0) };
-            last(h).request = Request::Range(request);
+            last(h).request = RecordedRequest::Range(request);
         },
     ),
     pair(
@@ -109,7 +109,7 @@ pub(super) const PAIRS: &[Pair] = &[
         |h, _| serializable(h, one("b", 0), found(kv("b", 4, 4, 1, "3"))),
         |h, _| {
             let request = RangeRequest { keys_only: true, serializable: true, ..one("b", 0) };
-            last(h).request = Request::Range(request);
+            last(h).request = RecordedRequest::Range(request);
         },
     ),
     pair(
@@ -132,7 +132,7 @@ pub(super) const PAIRS: &[Pair] = &[
         },
         |h, _| {
             let request = RangeRequest { max_mod_revision: 3, serializable: true, ..every(0) };
-            last(h).request = Request::Range(request);
+            last(h).request = RecordedRequest::Range(request);
         },
     ),
 ];

@@ -7,11 +7,11 @@ use crate::checkers::states::{check, check_hashes};
 use crate::history::AppliedState;
 use etchd_store::mvcc::HistoryHash;
 
-type Edit = fn(&mut [AppliedState; 3]);
+type StateEdit = fn(&mut [AppliedState; 3]);
 
 /// Each row has the name of the fault, the text that C6 has to report, the edit that produces the legal states,
 /// and the edit that then makes them illegal. The last of the three states belongs to the same entry as the first.
-const PAIRS: &[(&str, &str, Edit, Edit)] = &[
+const PAIRS: &[(&str, &str, StateEdit, StateEdit)] = &[
     ("an entry was applied twice", "revision: 7", |_| {}, |states| states[2].revision = 7),
     ("an entry was left out", "revision: 5", |_| {}, |states| states[2].revision = 5),
     ("a compaction is forgotten", "compact_revision: -1", |_| {}, |states| states[2].compact_revision = -1),
@@ -45,7 +45,7 @@ const PAIRS: &[(&str, &str, Edit, Edit)] = &[
 ];
 
 pub(super) fn check_histories() -> Vec<PairResult> {
-    let verify = |(name, says, legal, illegal): &(&'static str, &'static str, Edit, Edit)| {
+    let verify = |(name, says, legal, illegal): &(&'static str, &'static str, StateEdit, StateEdit)| {
         let first = AppliedState {
             applied: 11,
             term: 2,

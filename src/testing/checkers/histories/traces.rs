@@ -2,9 +2,9 @@
 
 use super::{PairResult, problem};
 use crate::checkers::traces::compare;
-use crate::history::{Trace, TraceEvent};
+use crate::history::{TraceHash, TraceEvent};
 
-type Edit = fn(&mut Vec<TraceEvent>);
+type TraceEdit = fn(&mut Vec<TraceEvent>);
 
 fn event(at: u64, what: u64, bytes: u64, crc: u32) -> TraceEvent {
     TraceEvent { at, what, bytes, crc }
@@ -12,7 +12,7 @@ fn event(at: u64, what: u64, bytes: u64, crc: u32) -> TraceEvent {
 
 /// Each row has the name of the fault, the text that C14 has to report, the change that both traces get, and
 /// the change that only the second one gets.
-const PAIRS: &[(&str, &str, Edit, Edit)] = &[
+const PAIRS: &[(&str, &str, TraceEdit, TraceEdit)] = &[
     ("an event more at the end", "4 events and 5", |_| {}, |events| events.push(event(9, 3, 2, 7))),
     (
         "an event less at the end",
@@ -71,8 +71,8 @@ const PAIRS: &[(&str, &str, Edit, Edit)] = &[
     ),
 ];
 
-fn trace(events: &[TraceEvent], keep: bool) -> Trace {
-    let mut trace = Trace::new(keep);
+fn trace(events: &[TraceEvent], keep: bool) -> TraceHash {
+    let mut trace = TraceHash::new(keep);
     events.iter().for_each(|event| trace.push(*event));
     trace
 }
@@ -80,7 +80,7 @@ fn trace(events: &[TraceEvent], keep: bool) -> Trace {
 /// Checks each pair twice: with all events kept, where the checker has to name the first difference, and with
 /// hashes alone.
 pub(super) fn check_histories() -> Vec<PairResult> {
-    let check = |(name, says, both, other): &(&'static str, &str, Edit, Edit)| {
+    let check = |(name, says, both, other): &(&'static str, &str, TraceEdit, TraceEdit)| {
         let mut events =
             vec![event(1, 3, 10, 100), event(2, 4, 20, 200), event(3, 5, 30, 300), event(4, 6, 40, 400)];
         both(&mut events);

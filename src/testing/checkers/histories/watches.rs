@@ -45,7 +45,7 @@ fn compacted(history: &mut History, _: &mut GroundTruth) {
     history.watches.push(watch(1, vec![response(110, 4, ResponseKind::Canceled { compact_revision: 2 })]));
 }
 
-fn events_of(history: &mut History, at: usize) -> &mut Vec<Event> {
+fn events_of(history: &mut History, at: usize) -> &mut Vec<RecordedEvent> {
     match &mut history.watches[0].responses[at].what {
         ResponseKind::Events { events, .. } => events,
         other => unreachable!("{other:?} has no events"),
@@ -60,10 +60,10 @@ fn bookmarked(history: &mut History, start: Revision, revision: Revision) {
 
 /// The client of the last watch consumes `responses` responses, and resumes at `revision`.
 fn resume(history: &mut History, responses: usize, revision: Revision) {
-    history.watches.last_mut().expect("there is a watch").resumed = Some(Resumption { responses, revision });
+    history.watches.last_mut().expect("there is a watch").resumed = Some(WatchResumption { responses, revision });
 }
 
-pub(super) const PAIRS: &[Pair] = &[
+pub(super) const PAIRS: &[HistoryPair] = &[
     pair("C3", "an event twice", "an event of revision 3 after a response with 3", second, |h, _| {
         let again = h.watches[1].responses[0].clone();
         h.watches[1].responses.insert(1, again);
@@ -117,7 +117,7 @@ pub(super) const PAIRS: &[Pair] = &[
         |h, t| {
             later(
                 h,
-                Request::Put(PutRequest { lease: 9, ..put_request("c", "4") }),
+                RecordedRequest::Put(PutRequest { lease: 9, ..put_request("c", "4") }),
                 5,
                 ResponseBody::Put(None),
             );
@@ -160,7 +160,7 @@ pub(super) const PAIRS: &[Pair] = &[
             h.watches[0].request.filters.no_delete = true;
         },
         |h, _| {
-            let delete = Event { is_delete: true, ..event(gone("b", 5)) };
+            let delete = RecordedEvent { is_delete: true, ..event(gone("b", 5)) };
             h.watches[0].responses.insert(4, response(130, 5, events(vec![delete])));
         },
     ),
@@ -257,7 +257,7 @@ pub(super) const PAIRS: &[Pair] = &[
         "never created",
         "it was never created",
         |h, _| {
-            h.watches.push(Watch { created: None, closed: Some(60), ..watch(2, Vec::new()) });
+            h.watches.push(RecordedWatch { created: None, closed: Some(60), ..watch(2, Vec::new()) });
         },
         |h, _| h.watches[1].closed = None,
     ),

@@ -3,13 +3,13 @@
 use std::cell::RefCell;
 
 use super::*;
-use etchd_platform::os::signals::Signal;
+use etchd_platform::os::signals::StopSignal;
 
 fn run_line(
     line: &str,
     variables: &[(&str, &str)],
-    result: Result<Stop, StartError>,
-) -> (Exit, Option<Config>) {
+    result: Result<StopReason, StartError>,
+) -> (ProcessExit, Option<ServerConfig>) {
     let arguments = std::iter::once("etchd").chain(line.split_whitespace()).map(OsString::from).collect();
     let environment =
         variables.iter().map(|(name, value)| (OsString::from(name), OsString::from(value))).collect();
@@ -39,28 +39,28 @@ fn exit_codes_before_the_server() {
         ("--shards 1025", &[], 1),
     ];
     for (line, variables, code) in table {
-        let (exit, seen) = run_line(line, variables, Ok(Stop::Finished));
-        assert_eq!((exit, seen), (Exit::Code(*code), None), "{line:?} {variables:?}");
+        let (exit, seen) = run_line(line, variables, Ok(StopReason::Finished));
+        assert_eq!((exit, seen), (ProcessExit::Code(*code), None), "{line:?} {variables:?}");
     }
 }
 
 #[test]
 fn exit_codes_of_the_server() {
-    assert_eq!(run_line("", &[], Ok(Stop::Finished)).0, Exit::Code(0));
-    let failed = Stop::Failed { what: "cannot sync".to_owned(), advice: "replace the disk".to_owned() };
-    assert_eq!(run_line("", &[], Ok(failed)).0, Exit::Code(1));
-    let signal = Signal::Terminate;
-    assert_eq!(run_line("", &[], Ok(Stop::Signal(signal))).0, Exit::Signal(signal));
+    assert_eq!(run_line("", &[], Ok(StopReason::Finished)).0, ProcessExit::Code(0));
+    let failed = StopReason::Failed { what: "cannot sync".to_owned(), advice: "replace the disk".to_owned() };
+    assert_eq!(run_line("", &[], Ok(failed)).0, ProcessExit::Code(1));
+    let signal = StopSignal::Terminate;
+    assert_eq!(run_line("", &[], Ok(StopReason::Signal(signal))).0, ProcessExit::Signal(signal));
     let busy = StartError::AddressInUse {
         address: "127.0.0.1:2379".to_owned(),
         flags: crate::start::CLIENT_ADDRESS,
     };
-    assert_eq!(run_line("", &[], Err(busy)).0, Exit::Code(1));
+    assert_eq!(run_line("", &[], Err(busy)).0, ProcessExit::Code(1));
 }
 
 #[test]
 fn the_server_gets_flags_and_variables() {
-    let (_, config) = run_line("--data-dir d", &[("ETCD_NAME", "x")], Ok(Stop::Finished));
+    let (_, config) = run_line("--data-dir d", &[("ETCD_NAME", "x")], Ok(StopReason::Finished));
     let config = config.unwrap();
     assert_eq!((config.cluster.name.as_str(), config.storage.layout.data_dir.to_str()), ("x", Some("d")));
 }

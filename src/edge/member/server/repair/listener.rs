@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::config::Config;
-use crate::listeners::{self, Awake};
+use crate::config::ServerConfig;
+use crate::listeners::{self, NoopWaker};
 use crate::server::early_listener::bind_peers;
 use crate::start::{PEER_ADDRESS, StartError};
 use etchd_consensus::cluster::Member;
@@ -21,7 +21,7 @@ use etchd_platform::tls;
 use etchd_protocol::wire::http1::{Request, take_request};
 use etchd_stdx::limits::shard::UNREADY_CLIENTS_MAX;
 use etchd_stdx::limits::tls::MEMBER_THREADS;
-use etchd_stdx::slab::{Key, Slab};
+use etchd_stdx::slab::{SlabKey, Slab};
 
 /// The time between two polls of the sockets.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -33,13 +33,13 @@ pub(super) struct PeerListener {
     sockets: Vec<TcpListener>,
     /// Dropping these removes the files of Unix sockets.
     _listeners: Vec<Listener>,
-    secure: tls::Clients,
+    secure: tls::TlsClients,
     /// Each connection with the plaintext that it has sent.
     connections: Slab<(TcpStream, Vec<u8>)>,
 }
 
 impl PeerListener {
-    pub(super) fn bind(config: &Config, members: Option<&tls::Members>) -> Result<PeerListener, StartError> {
+    pub(super) fn bind(config: &ServerConfig, members: Option<&tls::PeerTls>) -> Result<PeerListener, StartError> {
         let targets = config.addresses.listen_peers(&config.security).map_err(StartError::Bootstrap)?;
         let listeners = bind_peers(config)?;
         let socket = |listener: &Listener| {
@@ -50,7 +50,7 @@ impl PeerListener {
         let spoken = targets.iter().map(|(_, spoken)| *spoken).collect();
         let secure =
             members.map(|members| listeners::handshakes("peer", members.server(), MEMBER_THREADS, 1, spoken));
-        let secure = secure.transpose()?.map(|secure| secure.clients(Waker::new(Arc::new(Awake))));
+        let secure = secure.transpose()?.map(|secure| secure.clients(Waker::new(Arc::new(NoopWaker))));
         Ok(PeerListener {
             sockets: listeners.iter().map(socket).collect::<Result<_, _>>()?,
             _listeners: listeners,
@@ -91,7 +91,7 @@ impl PeerListener {
     }
 
     /// Returns the connection's request once it is complete, or an error if it never will be.
-    fn receive(&mut self, key: Key) -> Result<Option<Request>, ()> {
+    fn receive(&mut self, key: SlabKey) -> Result<Option<Request>, ()> {
         let (stream, input) = self.connections.get_mut(key).ok_or(())?;
         let mut received = [0; 4_096];
         match stream.read(&mut received) {
@@ -107,25 +107,25 @@ impl PeerListener {
         self.secure.turn(Clock.now());
         while let Some(event) = self.secure.poll() {
             match event {
-                tls::Event::Received(key, plain) => {
+                tls::TlsEvent::Received(key, plain) => {
                     self.connections.get_mut(key).into_iter().for_each(|(_, input)| input.extend(&plain[..]));
                 }
                 // A handshake fits into the socket's buffer.
-                tls::Event::Send(key, records) => {
+                tls::TlsEvent::Send(key, records) => {
                     match self.connections.get_mut(key).map(|(stream, _)| stream.write_all(&records)) {
                         Some(Ok(())) => self.secure.sent(key),
                         _ => self.close(key),
                     }
                 }
-                tls::Event::Pause(key) | tls::Event::Ended(key, _) | tls::Event::Close(key) => {
+                tls::TlsEvent::Pause(key) | tls::TlsEvent::Ended(key, _) | tls::TlsEvent::Close(key) => {
                     self.close(key)
                 }
-                tls::Event::Accepted { .. } | tls::Event::Sent(_) | tls::Event::Resume(_) => {}
+                tls::TlsEvent::Accepted { .. } | tls::TlsEvent::Sent(_) | tls::TlsEvent::Resume(_) => {}
             }
         }
     }
 
-    fn close(&mut self, key: Key) {
+    fn close(&mut self, key: SlabKey) {
         self.secure.forget(key);
         self.connections.remove(key);
     }

@@ -14,16 +14,16 @@ use std::time::Duration;
 use self::listener::PeerListener;
 use super::early_listener::EarlyListener;
 use super::join::request_members;
-use crate::config::Config;
-use crate::listeners::{ClientListeners, Unready};
+use crate::config::ServerConfig;
+use crate::listeners::{ClientListeners, UnreadyReason};
 use crate::peer_client::SHORT_TIMEOUT;
-use crate::recovery::{self, Decision, Diagnosis, Log, RepairStore, data_error};
+use crate::recovery::{self, RepairDecision, RepairDiagnosis, RecoveredData, RepairStore, data_error};
 use crate::start::{CORRUPTION_ADVICE, StartError};
 use crate::status::http::REPAIRING;
 use etchd_consensus::cluster::Member;
-use etchd_consensus::repair::{Blocked, RepairMarker, RepairStage};
-use etchd_platform::disk::{DataDirectory, Note};
-use etchd_platform::log::progress::Waiting;
+use etchd_consensus::repair::{RepairBlocker, RepairMarker, RepairStage};
+use etchd_platform::disk::{DataDirectory, NoteKind};
+use etchd_platform::log::progress::StartupNotifier;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::{restart, system};
 use etchd_stdx::limits::import::FREE_SPACE_BYTES;
@@ -44,23 +44,23 @@ const POLL: Duration = Duration::from_millis(200);
 /// # Errors
 /// Why the data can neither be used nor repaired.
 pub(super) fn open(
-    config: &Config,
+    config: &ServerConfig,
     data: &DataDirectory,
     listeners: &mut ClientListeners,
     early: &mut Option<EarlyListener>,
-) -> Result<(Log, Option<RepairMarker>), StartError> {
+) -> Result<(RecoveredData, Option<RepairMarker>), StartError> {
     if config.cluster.force_new_cluster && data.evidence().has_marker() {
         return Err(recovery::under_repair(data));
     }
     let mut waiter =
-        Waiter { config, data, listeners, heard: Vec::new(), recheck: RECHECK_MIN, has_begun: false };
+        RepairWaiter { config, data, listeners, heard: Vec::new(), recheck: RECHECK_MIN, has_begun: false };
     let mut stop = None;
     let opened = recovery::open(config, data, |diagnosis| {
         // The waiter has to bind the peer addresses itself.
         drop(early.take().map(EarlyListener::finish));
         waiter.decide(diagnosis).unwrap_or_else(|error| {
             stop = Some(error);
-            Decision::Stop
+            RepairDecision::Stop
         })
     });
     let (log, marker) = opened.map_err(|error| stop.unwrap_or(error))?;
@@ -74,14 +74,14 @@ pub(super) fn open(
     if let Some(marker) = &marker {
         let evidence = data.evidence().directories().pop().unwrap_or_default();
         tracing::warn!(reason = marker.reason, evidence = %evidence.display(), "repairing this member from its peers");
-        listeners.reject_all(config, Unready::Repairing)?;
+        listeners.reject_all(config, UnreadyReason::Repairing)?;
     }
     Ok((log, marker))
 }
 
 /// True if corrupt data may be replaced from any peer with the same cluster ID. Not after a restore, when such
 /// peers may be the rest of the old cluster.
-pub(super) fn is_allowed(config: &Config, data: &DataDirectory) -> bool {
+pub(super) fn is_allowed(config: &ServerConfig, data: &DataDirectory) -> bool {
     let is_restored = config.cluster.force_new_cluster || data.restored_note().path().exists();
     data.evidence().has_marker() || config.sequencer.self_repair && !is_restored
 }
@@ -91,7 +91,7 @@ pub(super) fn is_allowed(config: &Config, data: &DataDirectory) -> bool {
 /// # Errors
 /// The repair must not begin.
 pub(super) fn request(
-    config: &Config,
+    config: &ServerConfig,
     data: &DataDirectory,
     marker: &RepairMarker,
 ) -> Result<(), StartError> {
@@ -99,7 +99,7 @@ pub(super) fn request(
     data.write_marker(marker).map_err(data_error)
 }
 
-fn check_disk(config: &Config, data: &DataDirectory, marker: &RepairMarker) -> Result<(), StartError> {
+fn check_disk(config: &ServerConfig, data: &DataDirectory, marker: &RepairMarker) -> Result<(), StartError> {
     check_disk_health(config, data)?;
     let directory = data.files().path();
     let available = File::open(directory).and_then(|directory| system::available_bytes(directory.as_fd()));
@@ -120,8 +120,8 @@ fn check_disk(config: &Config, data: &DataDirectory, marker: &RepairMarker) -> R
 }
 
 /// The Unix times of the repairs within the last day.
-fn recent_repairs(config: &Config) -> Vec<u64> {
-    let text = Note::Repairs.file(&config.storage.layout.data_dir).read().ok().flatten().unwrap_or_default();
+fn recent_repairs(config: &ServerConfig) -> Vec<u64> {
+    let text = NoteKind::Repairs.file(&config.storage.layout.data_dir).read().ok().flatten().unwrap_or_default();
     let now = Clock.unix_time().as_secs();
     text.lines()
         .filter_map(|line| line.parse().ok())
@@ -129,16 +129,16 @@ fn recent_repairs(config: &Config) -> Vec<u64> {
         .collect()
 }
 
-fn count_repair(config: &Config) {
+fn count_repair(config: &ServerConfig) {
     let times = recent_repairs(config).into_iter().chain([Clock.unix_time().as_secs()]);
     let text: String = times.map(|at| format!("{at}\n")).collect();
-    if let Err(error) = Note::Repairs.file(&config.storage.layout.data_dir).write(&text) {
+    if let Err(error) = NoteKind::Repairs.file(&config.storage.layout.data_dir).write(&text) {
         tracing::warn!(%error, "failed to record the repair");
     }
 }
 
 /// Fails if the disk has needed too many repairs for another one.
-pub(super) fn check_disk_health(config: &Config, data: &DataDirectory) -> Result<(), StartError> {
+pub(super) fn check_disk_health(config: &ServerConfig, data: &DataDirectory) -> Result<(), StartError> {
     if recent_repairs(config).len() < REPAIRS_MAX {
         return Ok(());
     }
@@ -150,14 +150,14 @@ pub(super) fn check_disk_health(config: &Config, data: &DataDirectory) -> Result
         ),
         advice: format!(
             "replace the disk and this member. To allow further repairs on this disk instead, delete {}",
-            Note::Repairs.file(&config.storage.layout.data_dir).path().display()
+            NoteKind::Repairs.file(&config.storage.layout.data_dir).path().display()
         ),
     })
 }
 
 /// Waits at startup for the peers to confirm a repair.
-struct Waiter<'a> {
-    config: &'a Config,
+struct RepairWaiter<'a> {
+    config: &'a ServerConfig,
     data: &'a DataDirectory,
     listeners: &'a mut ClientListeners,
     /// Peers that have connected to this member.
@@ -166,8 +166,8 @@ struct Waiter<'a> {
     has_begun: bool,
 }
 
-impl Waiter<'_> {
-    fn decide(&mut self, Diagnosis { marker, has_all_members }: &Diagnosis) -> Result<Decision, StartError> {
+impl RepairWaiter<'_> {
+    fn decide(&mut self, RepairDiagnosis { marker, has_all_members }: &RepairDiagnosis) -> Result<RepairDecision, StartError> {
         let (config, is_new) = (self.config, marker.stage == RepairStage::MovingData);
         if is_new && self.recheck == RECHECK_MIN {
             tracing::error!(error = marker.reason, "found corrupt data");
@@ -179,10 +179,10 @@ impl Waiter<'_> {
         // The flags may be outdated, so they justify waiting only if the data lists no members.
         let has_peers = marker.peers().next().is_some() || marker.members.is_empty() && !flags.is_empty();
         if !is_allowed(config, self.data) || *has_all_members && !has_peers {
-            return Ok(Decision::Stop);
+            return Ok(RepairDecision::Stop);
         }
-        self.listeners.reject_all(config, Unready::Repairing)?;
-        let _waiting = Waiting::begin(REPAIRING);
+        self.listeners.reject_all(config, UnreadyReason::Repairing)?;
+        let _waiting = StartupNotifier::begin(REPAIRING);
         let elections = if marker.members.is_empty() { LISTEN_ELECTIONS } else { 1 };
         let until =
             Clock.now() + if has_peers { self.recheck } else { config.sequencer.election * elections };
@@ -193,7 +193,7 @@ impl Waiter<'_> {
                 Ok(confirmed) => return self.begin(confirmed),
                 Err(blocked) => blocked,
             };
-            if blocked == Blocked::TooFewVoters || Clock.now() >= until {
+            if blocked == RepairBlocker::TooFewVoters || Clock.now() >= until {
                 break blocked;
             }
             let listener = match &mut listener {
@@ -203,21 +203,21 @@ impl Waiter<'_> {
             listener.collect(marker.identity.cluster_id, POLL, &mut self.heard);
         };
         let what_to_do = match blocked {
-            Blocked::NotListed => "if this member was removed, stop it and move its data aside".to_owned(),
+            RepairBlocker::NotListed => "if this member was removed, stop it and move its data aside".to_owned(),
             _ => format!("start those members. If they are lost or corrupt too: {CORRUPTION_ADVICE}"),
         };
         let waits_for = match blocked {
-            Blocked::NotListed => "a peer that lists this member".to_owned(),
-            Blocked::NoPeer if has_peers || !self.heard.is_empty() => "any peer with intact data".to_owned(),
-            Blocked::SilentVoters(voters) => {
+            RepairBlocker::NotListed => "a peer that lists this member".to_owned(),
+            RepairBlocker::NoPeer if has_peers || !self.heard.is_empty() => "any peer with intact data".to_owned(),
+            RepairBlocker::SilentVoters(voters) => {
                 voters.iter().flat_map(|voter| &voter.peer_urls).cloned().collect::<Vec<_>>().join(", ")
             }
-            Blocked::NoPeer => return Ok(Decision::Stop),
-            Blocked::TooFewVoters => {
+            RepairBlocker::NoPeer => return Ok(RepairDecision::Stop),
+            RepairBlocker::TooFewVoters => {
                 tracing::error!(
                     "cannot repair this member: the other voters cannot elect a leader without it"
                 );
-                return Ok(Decision::Stop);
+                return Ok(RepairDecision::Stop);
             }
         };
         tracing::warn!(
@@ -227,10 +227,10 @@ impl Waiter<'_> {
             "the repair of this member is waiting for its peers"
         );
         self.recheck = (self.recheck * 2).min(RECHECK_MAX);
-        Ok(Decision::Recheck)
+        Ok(RepairDecision::Recheck)
     }
 
-    fn confirm(&self, marker: &RepairMarker) -> Result<RepairMarker, Blocked> {
+    fn confirm(&self, marker: &RepairMarker) -> Result<RepairMarker, RepairBlocker> {
         marker.confirm(|url| {
             if self.config.addresses.advertise_peer_urls.iter().any(|own| own == url) {
                 return None;
@@ -241,11 +241,11 @@ impl Waiter<'_> {
         })
     }
 
-    fn begin(&mut self, marker: RepairMarker) -> Result<Decision, StartError> {
+    fn begin(&mut self, marker: RepairMarker) -> Result<RepairDecision, StartError> {
         if marker.stage == RepairStage::MovingData {
             check_disk(self.config, self.data, &marker)?;
             self.has_begun = true;
         }
-        Ok(Decision::Repair(marker))
+        Ok(RepairDecision::Repair(marker))
     }
 }

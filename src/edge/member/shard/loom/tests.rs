@@ -6,7 +6,7 @@ use ::loom::thread;
 
 use super::super::slot::{ShardSlot, mark_interested};
 use etchd_stdx::mesh::published;
-use etchd_stdx::sync::{AtomicI64, Life, Ordering, check};
+use etchd_stdx::sync::{AtomicI64, AccessTracker, Ordering, check};
 
 /// A shard that is about to sleep has either seen the new view, or is woken for it.
 #[test]
@@ -38,7 +38,7 @@ fn the_cleaner_sees_the_pinned_revisions_of_all_who_saw_an_older_view() {
     // The compact revision stands in for the view. The store has one record below it, which cleaning would free.
     check(3, || {
         let slot = ShardSlot::new();
-        let record = Arc::new(Life::new());
+        let record = Arc::new(AccessTracker::new());
         let (mut publisher, mut readers) = published::<i64, ()>(1, 1);
         let mut reader = readers.pop().expect("one was made");
         let thread = {

@@ -2,10 +2,10 @@
 
 use prometheus::proto::MetricType;
 
-use super::{Families, Sources, gauge, number};
+use super::{MetricFamilies, MetricSources, gauge, number};
 use etchd_platform::reactor::fetches::fetch_seconds;
 
-pub(super) fn add(families: &mut Families, now: &Sources) {
+pub(super) fn add(families: &mut MetricFamilies, now: &MetricSources) {
     if let Some(budget) = now.counters.memory_budget {
         families.gauge(
             "etchd_memory_budget_bytes",

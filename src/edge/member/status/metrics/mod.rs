@@ -1,7 +1,7 @@
 //! The text for `/metrics`, with etcd's names, types and labels.
 //!
 //! Owns: the names and descriptions of metrics, and the format of the text.
-//! Always true: all metric families are built anew for each scrape from [`Sources`], and nothing is
+//! Always true: all metric families are built anew for each scrape from [`MetricSources`], and nothing is
 //! registered or shared.
 //! Not here: counting, and how the text is requested (`status::http`).
 //!
@@ -21,18 +21,18 @@ use std::cmp::Ordering;
 use prometheus::proto::{Bucket, Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Encoder, TextEncoder};
 
-use super::http::{Alarm, HealthCounters};
+use super::http::{ActiveAlarm, HealthCounters};
 use crate::traces;
-use etchd_clients::front::{Durations, RpcCounts};
-use etchd_consensus::peers::Counts;
+use etchd_clients::front::{RpcDurations, RpcCounts};
+use etchd_consensus::peers::PeerCounts;
 use etchd_consensus::raft::RaftStatus;
-use etchd_protocol::session::Bound;
-use etchd_sequencer::node::{Applies, Counters, Disk, View};
-use etchd_state::api::rpcs::{Kind, Rpc};
+use etchd_protocol::session::ClientLimit;
+use etchd_sequencer::node::{ApplyStats, NodeCounters, FullDisk, View};
+use etchd_state::api::rpcs::{StreamingKind, Rpc};
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::histogram::Histogram;
 
-pub use process::Process;
+pub use process::ProcessStats;
 pub use shards::ShardCounts;
 pub use usage::render as render_usage;
 
@@ -62,18 +62,18 @@ pub const CODES: [&str; 17] = [
 
 /// A current or former member, other than this one.
 #[derive(Clone, Debug)]
-pub struct Peer {
+pub struct PeerMetrics {
     /// The id of the member.
     pub id: u64,
     /// True if the member is active now.
     pub is_active: bool,
     /// The counters about the member.
-    pub counts: Counts,
+    pub counts: PeerCounts,
 }
 
 /// A feature gate, as the metrics show it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Feature {
+pub struct FeatureMetric {
     /// The name of the gate.
     pub name: &'static str,
     /// The stage, either `ALPHA` or `BETA`.
@@ -83,11 +83,11 @@ pub struct Feature {
 }
 
 /// A copy of the data for a scrape, which any thread can render. Totals count from the start of the process.
-pub struct Sources {
+pub struct MetricSources {
     /// The id of this member.
     pub member_id: u64,
     /// The feature gates.
-    pub features: Vec<Feature>,
+    pub features: Vec<FeatureMetric>,
     /// Each certificate's flag, and its expiry as Unix time in seconds.
     pub certificate_ends: Vec<(String, u64)>,
     /// The sum of the counters of all shards.
@@ -97,7 +97,7 @@ pub struct Sources {
     /// The age of the data of a learner that serves.
     pub data_age: Option<std::time::Duration>,
     /// The counters of the sequencer.
-    pub counters: Counters,
+    pub counters: NodeCounters,
     /// True while a snapshot from the leader is being installed.
     pub is_installing: bool,
     /// The member's Raft status.
@@ -105,7 +105,7 @@ pub struct Sources {
     /// The measurements of the disk.
     pub disk: DiskCounts,
     /// The other members, including former ones.
-    pub peers: Vec<Peer>,
+    pub peers: Vec<PeerMetrics>,
 }
 
 /// The first core's disk measurements.
@@ -144,12 +144,12 @@ fn disk_histogram() -> Histogram {
 }
 
 /// Returns the text of a scrape. `process` is `None` if `/proc` cannot be read.
-pub fn render(now: &Sources, process: Option<&Process>) -> String {
+pub fn render(now: &MetricSources, process: Option<&ProcessStats>) -> String {
     collect(now, process).encode()
 }
 
-fn collect(now: &Sources, process: Option<&Process>) -> Families {
-    let mut families = Families::default();
+fn collect(now: &MetricSources, process: Option<&ProcessStats>) -> MetricFamilies {
+    let mut families = MetricFamilies::default();
     server(&mut families, now);
     peers::add(&mut families, now);
     storage(&mut families, now);
@@ -165,11 +165,11 @@ fn collect(now: &Sources, process: Option<&Process>) -> Families {
     families
 }
 
-fn has_leader(families: &mut Families, is_known: bool) {
+fn has_leader(families: &mut MetricFamilies, is_known: bool) {
     families.gauge("etcd_server_has_leader", "1 if this member knows a leader.", flag(is_known));
 }
 
-fn repair_in_progress(families: &mut Families, is_repairing: bool) {
+fn repair_in_progress(families: &mut MetricFamilies, is_repairing: bool) {
     families.gauge(
         "etchd_repair_in_progress",
         "1 while this member waits for its peers, or gets their data, to replace corrupt data.",
@@ -177,7 +177,7 @@ fn repair_in_progress(families: &mut Families, is_repairing: bool) {
     );
 }
 
-fn corruption(families: &mut Families, now: &Sources) {
+fn corruption(families: &mut MetricFamilies, now: &MetricSources) {
     let counters = &now.counters;
     families.counter(
         "etchd_corrupt_files_total",
@@ -199,7 +199,7 @@ fn corruption(families: &mut Families, now: &Sources) {
     );
 }
 
-fn server(families: &mut Families, now: &Sources) {
+fn server(families: &mut MetricFamilies, now: &MetricSources) {
     corruption(families, now);
     let counters = &now.counters;
     let id = format!("{:x}", now.member_id);
@@ -318,7 +318,7 @@ fn server(families: &mut Families, now: &Sources) {
         "1 for each active alarm.",
         MetricType::GAUGE,
         now.view.shown_alarms(now.member_id, kind::NONE).iter().map(|alarm| {
-            let kind = Alarm::of(alarm.alarm).name();
+            let kind = ActiveAlarm::of(alarm.alarm).name();
             gauge(&[("alarm_type", kind), ("server_id", &format!("{:x}", alarm.member_id))], 1.0)
         }),
     );
@@ -349,7 +349,7 @@ fn server(families: &mut Families, now: &Sources) {
     );
 }
 
-fn applies(families: &mut Families, applies: &[Applies]) {
+fn applies(families: &mut MetricFamilies, applies: &[ApplyStats]) {
     families.add(
         "etcd_server_apply_duration_seconds",
         "Apply latency by operation.",
@@ -362,7 +362,7 @@ fn applies(families: &mut Families, applies: &[Applies]) {
     );
 }
 
-fn storage(families: &mut Families, now: &Sources) {
+fn storage(families: &mut MetricFamilies, now: &MetricSources) {
     let counters = &now.counters;
     families.histogram(
         "etcd_disk_wal_fsync_duration_seconds",
@@ -384,7 +384,7 @@ fn storage(families: &mut Families, now: &Sources) {
         "etchd_disk_full",
         "1 if the WAL disk (log) or the data disk (data) is full, so that writes that add data are rejected.",
         MetricType::GAUGE,
-        [(Disk::Log, "log"), (Disk::Data, "data")]
+        [(FullDisk::Log, "log"), (FullDisk::Data, "data")]
             .into_iter()
             .map(|(disk, name)| gauge(&[("disk", name)], flag(now.view.full_disk == Some(disk)))),
     );
@@ -394,7 +394,7 @@ fn storage(families: &mut Families, now: &Sources) {
         number(now.disk.log_bytes_written),
     );
     let succeeded = |rpc: Rpc| -> &Histogram {
-        let durations: &Durations = &now.shards.durations[rpc as usize];
+        let durations: &RpcDurations = &now.shards.durations[rpc as usize];
         &durations.succeeded
     };
     families.histogram(
@@ -448,7 +448,7 @@ fn storage(families: &mut Families, now: &Sources) {
     );
 }
 
-fn debugging(families: &mut Families, now: &Sources) {
+fn debugging(families: &mut MetricFamilies, now: &MetricSources) {
     let counters = &now.counters;
     let watch = now.shards.watch;
     families.gauge(
@@ -509,17 +509,17 @@ fn debugging(families: &mut Families, now: &Sources) {
 fn labels_of(rpc: Rpc) -> [(&'static str, &'static str); 3] {
     let row = rpc.row();
     let kind = match row.kind {
-        Kind::Unary => "unary",
-        Kind::ServerStream => "server_stream",
-        Kind::ClientStream => "client_stream",
-        Kind::Bidi => "bidi_stream",
+        StreamingKind::Unary => "unary",
+        StreamingKind::ServerStream => "server_stream",
+        StreamingKind::ClientStream => "client_stream",
+        StreamingKind::Bidi => "bidi_stream",
     };
     [("grpc_method", row.method), ("grpc_service", row.service), ("grpc_type", kind)]
 }
 
 /// Adds the metrics about RPCs. Every series exists from the start, because `rate()` would miss the first
 /// event of a series that begins at 1.
-fn calls(families: &mut Families, now: &Sources) {
+fn calls(families: &mut MetricFamilies, now: &MetricSources) {
     // These are most series of a scrape. Sorting their labels is much cheaper than sorting the series.
     let mut rpcs: Vec<_> = Rpc::ALL.iter().map(|rpc| labels_of(*rpc)).zip(&now.shards.calls).collect();
     rpcs.sort_unstable_by_key(|(labels, _)| *labels);
@@ -566,7 +566,7 @@ fn calls(families: &mut Families, now: &Sources) {
 }
 
 /// Adds the metrics that etcd does not have.
-fn clients(families: &mut Families, now: &Sources) {
+fn clients(families: &mut MetricFamilies, now: &MetricSources) {
     families.histogram(
         "etchd_loop_turn_duration_seconds",
         "Duration of event loop iterations. A new request waits for the current iteration to finish.",
@@ -588,7 +588,7 @@ fn clients(families: &mut Families, now: &Sources) {
         "etchd_client_bounds_reached_total",
         "Times that clients reached a built-in resource limit.",
         MetricType::COUNTER,
-        Bound::ALL
+        ClientLimit::ALL
             .iter()
             .zip(&now.shards.bounds_reached)
             .map(|((_, bound), count)| counter(&[("bound", bound)], *count)),
@@ -626,7 +626,7 @@ fn clients(families: &mut Families, now: &Sources) {
     );
 }
 
-fn health(families: &mut Families, counters: &HealthCounters) {
+fn health(families: &mut MetricFamilies, counters: &HealthCounters) {
     families.counter("etcd_server_health_success", "Successful /health checks.", counters.good);
     families.counter("etcd_server_health_failures", "Failed /health checks.", counters.bad);
     let done = || counters.checks().filter(|check| check.passed_count + check.failed_count > 0);
@@ -709,9 +709,9 @@ fn histogram(labels: &[(&str, &str)], values: &Histogram) -> Metric {
 }
 
 #[derive(Default)]
-struct Families(Vec<MetricFamily>);
+struct MetricFamilies(Vec<MetricFamily>);
 
-impl Families {
+impl MetricFamilies {
     fn counter(&mut self, name: &str, help: &str, value: u64) {
         self.add(name, help, MetricType::COUNTER, std::iter::once(counter(&[], value)));
     }
@@ -765,30 +765,30 @@ mod tests {
     use etchd_consensus::cluster::{Member, RemovedMembers};
     use etchd_consensus::raft::{self, Raft};
     use etchd_consensus::wal;
-    use etchd_sequencer::node::{self, Node};
+    use etchd_sequencer::node::{self, SequencerNode};
     use etchd_state::api::log_payload::RequestIds;
     use etchd_state::api::responses::AlarmMember;
     use etchd_state::apply::alarms::Alarms;
-    use etchd_state::checkpoint::Restored;
+    use etchd_state::checkpoint::RestoredState;
     use etchd_stdx::append::PageSource;
     use etchd_stdx::types::LogIndex;
 
     /// A single member, whose log is not written anywhere.
-    fn node() -> Node {
-        let config = wal::Config::standard();
+    fn node() -> SequencerNode {
+        let config = wal::WalConfig::standard();
         let (_, resume) =
-            wal::NoLog::EMPTY.create(&config, 1, wal::Identity { cluster_id: 1, member_id: OWN });
+            wal::NoLog::EMPTY.create(&config, 1, wal::WalIdentity { cluster_id: 1, member_id: OWN });
         let member = (raft::MemberId(OWN), Bytes::new());
-        let raft = Raft::bootstrap(raft::Config::standard(member.0, 1), vec![member]);
+        let raft = Raft::bootstrap(raft::RaftConfig::standard(member.0, 1), vec![member]);
         let config_of_node = {
-            let settings = node::Settings { quota_bytes: Some(53_248), ..node::Settings::STANDARD };
-            node::Config { settings, ..node::Config::standard(OWN) }
+            let settings = node::RuntimeSettings { quota_bytes: Some(53_248), ..node::RuntimeSettings::STANDARD };
+            node::NodeConfig { settings, ..node::NodeConfig::standard(OWN) }
         };
-        let restored = Restored::empty(1, PageSource::HEAP, &[]);
-        Node::new(
+        let restored = RestoredState::empty(1, PageSource::HEAP, &[]);
+        SequencerNode::new(
             config_of_node,
             raft,
-            wal::Writer::resume(config, resume),
+            wal::WalWriter::resume(config, resume),
             RequestIds::new(OWN, 0),
             restored,
         )
@@ -797,10 +797,10 @@ mod tests {
     const OWN: u64 = 0x03db_3ab4_d40c_c978;
 
     fn text() -> String {
-        render(&sources(), Some(&Process { open_descriptors: 9, ..Process::default() }))
+        render(&sources(), Some(&ProcessStats { open_descriptors: 9, ..ProcessStats::default() }))
     }
 
-    pub(super) fn sources() -> Sources {
+    pub(super) fn sources() -> MetricSources {
         let mut node = node();
         let mut view = node.view();
         view.cluster_version = Some("3.7.0".into());
@@ -819,10 +819,10 @@ mod tests {
         shards.turn_seconds.observe(0.0007);
         shards.watch.became_unsynced = 3;
         shards.watch.queued_bytes = 4_096;
-        let mut counts = Counts { sent_bytes: 700, send_failures: 2, disconnections: 1, ..Counts::default() };
+        let mut counts = PeerCounts { sent_bytes: 700, send_failures: 2, disconnections: 1, ..PeerCounts::default() };
         counts.round_trip_seconds.observe(0.0002);
-        let peers = [Peer { id: 0x7a, is_active: true, counts }];
-        Sources {
+        let peers = [PeerMetrics { id: 0x7a, is_active: true, counts }];
+        MetricSources {
             data_age: None,
             member_id: OWN,
             features: Vec::new(),
@@ -841,8 +841,8 @@ mod tests {
     fn times_of_applies() {
         let mut seconds = Histogram::doubling(0.0001, 20);
         seconds.observe(0.0001);
-        let mut families = Families::default();
-        applies(&mut families, &[Applies { operation: "Put", success: true, seconds }]);
+        let mut families = MetricFamilies::default();
+        applies(&mut families, &[ApplyStats { operation: "Put", success: true, seconds }]);
         let text = families.encode();
         assert!(text.contains("# TYPE etcd_server_apply_duration_seconds histogram\n"), "{text}");
         for bound in ["0.0001", "52.4288"] {

@@ -2,12 +2,12 @@
 
 use prometheus::proto::{Metric, MetricType};
 
-use super::{Families, Sources, counter, flag, gauge, histogram, number};
-use etchd_consensus::peers::{Counts, Transfers};
+use super::{MetricFamilies, MetricSources, counter, flag, gauge, histogram, number};
+use etchd_consensus::peers::{PeerCounts, TransferCounts};
 
 /// Adds the metrics. Each member has its series as soon as it is known, because `rate()` would miss the first
 /// event of a series that begins at 1.
-pub(super) fn add(families: &mut Families, now: &Sources) {
+pub(super) fn add(families: &mut MetricFamilies, now: &MetricSources) {
     let own = format!("{:x}", now.member_id);
     let known = |ids: &[u64], value: f64| -> Vec<Metric> {
         let known = |id: &u64| gauge(&[("Local", &own), ("Remote", &format!("{id:x}"))], value);
@@ -69,7 +69,7 @@ pub(super) fn add(families: &mut Families, now: &Sources) {
 }
 
 /// Adds the metrics about snapshots that are sent or received.
-fn snapshots(families: &mut Families, now: &Sources, verb: &str, label: &str, of: fn(&Counts) -> &Transfers) {
+fn snapshots(families: &mut MetricFamilies, now: &MetricSources, verb: &str, label: &str, of: fn(&PeerCounts) -> &TransferCounts) {
     let name = |end: &str| format!("etcd_network_snapshot_{verb}_{end}");
     let peers = || now.peers.iter().map(|peer| (format!("{:x}", peer.id), of(&peer.counts)));
     families.add(

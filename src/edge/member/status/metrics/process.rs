@@ -5,11 +5,11 @@ use std::io;
 
 use prometheus::proto::MetricType;
 
-use super::{Families, counter_value, number};
+use super::{MetricFamilies, counter_value, number};
 
 /// The kernel's statistics for this process.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Process {
+pub struct ProcessStats {
     /// The CPU time used.
     pub cpu_seconds: f64,
     /// The start of the process in Unix time.
@@ -37,16 +37,16 @@ pub struct Process {
 /// The ticks per second in `/proc`. It is the same on every Linux that etchd is built for.
 const PROC_TICKS_PER_SECOND: f64 = 100.0;
 
-impl Process {
+impl ProcessStats {
     /// Reads the numbers from `/proc`.
     ///
     /// # Errors
     ///
     /// Returns the kernel's error, for example in a container without `/proc`. The metrics are then sent
     /// without these numbers.
-    pub fn read() -> io::Result<Process> {
+    pub fn read() -> io::Result<ProcessStats> {
         let descriptors = fs::read_dir("/proc/self/fd")?.count();
-        Process::parse(
+        ProcessStats::parse(
             &fs::read_to_string("/proc/self/stat")?,
             &fs::read_to_string("/proc/self/status")?,
             &fs::read_to_string("/proc/self/limits")?,
@@ -61,10 +61,10 @@ impl Process {
 
     /// The metrics while the server starts: no leader is known, and nothing has been counted yet.
     pub fn text_at_start(is_repairing: bool) -> String {
-        let mut families = Families::default();
+        let mut families = MetricFamilies::default();
         super::has_leader(&mut families, false);
         super::repair_in_progress(&mut families, is_repairing);
-        if let Ok(process) = Process::read() {
+        if let Ok(process) = ProcessStats::read() {
             add(&mut families, &process);
         }
         families.encode()
@@ -77,7 +77,7 @@ impl Process {
         network: &str,
         machine: &str,
         open_descriptors: u64,
-    ) -> Option<Process> {
+    ) -> Option<ProcessStats> {
         // The program name may contain spaces and parentheses. The field after its closing parenthesis is number
         // 3.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
@@ -98,7 +98,7 @@ impl Process {
             "unlimited" => u64::MAX,
             number => number.parse().ok()?,
         };
-        Some(Process {
+        Some(ProcessStats {
             cpu_seconds: (field(14)? + field(15)?) as f64 / PROC_TICKS_PER_SECOND,
             start_time_seconds: boot + field(22)? as f64 / PROC_TICKS_PER_SECOND,
             resident_bytes: line(status, "VmRSS:")?.parse::<u64>().ok()? * 1024,
@@ -119,7 +119,7 @@ impl Process {
 }
 
 /// Adds the metrics.
-pub(super) fn add(families: &mut Families, process: &Process) {
+pub(super) fn add(families: &mut MetricFamilies, process: &ProcessStats) {
     families.add(
         "process_cpu_seconds_total",
         "CPU time used, in seconds.",
@@ -174,10 +174,10 @@ mod tests {
         let status = "Name:\tx\nVmRSS:\t    1000 kB\nRssAnon:\t    600 kB\n";
         let limits = "Limit   Soft Limit Hard Limit Units\nMax open files            20000   20000   files\n";
         let network = "TcpExt: A B\nTcpExt: 8 9\nIpExt: InNoRoutes InOctets OutOctets\nIpExt: 1 77 88\n";
-        let process = Process::parse(stat, status, limits, network, "cpu 1\nbtime 1000\n", 9).unwrap();
+        let process = ProcessStats::parse(stat, status, limits, network, "cpu 1\nbtime 1000\n", 9).unwrap();
         assert_eq!(
             process,
-            Process {
+            ProcessStats {
                 cpu_seconds: 2.0,
                 start_time_seconds: 1002.0,
                 resident_bytes: 1_024_000,
@@ -191,8 +191,8 @@ mod tests {
                 threads: 7,
             }
         );
-        assert_eq!(Process::parse("12 (a) S", status, limits, network, "btime 1\n", 9), None);
-        let own = Process::read().unwrap();
+        assert_eq!(ProcessStats::parse("12 (a) S", status, limits, network, "btime 1\n", 9), None);
+        let own = ProcessStats::read().unwrap();
         assert!(own.resident_bytes > 0 && own.open_descriptors > 2 && own.start_time_seconds > 1e9);
     }
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use prometheus::proto::MetricFamily;
 
-use super::{Feature, Process, applies, collect, tests, usage};
-use crate::status::http::{self, Status, Step};
-use etchd_sequencer::node::Applies;
+use super::{FeatureMetric, ProcessStats, applies, collect, tests, usage};
+use crate::status::http::{self, MemberStatus, HttpStep};
+use etchd_sequencer::node::ApplyStats;
 use etchd_state::api::rpcs::Rpc;
-use etchd_state::usage::{Period, UsageStats};
+use etchd_state::usage::{PeriodCounters, UsageStats};
 use etchd_stdx::generated_docs::{assert_current, cell};
 use etchd_stdx::histogram::Histogram;
 use etchd_stdx::time::Monotonic;
@@ -21,19 +21,19 @@ fn all_families() -> BTreeMap<String, MetricFamily> {
     let mut now = tests::sources();
     now.data_age = Some(Duration::ZERO);
     now.view.verdict = Some(Arc::default());
-    now.features.push(Feature { name: "", stage: "", is_on: true });
+    now.features.push(FeatureMetric { name: "", stage: "", is_on: true });
     now.counters.memory_budget = Some(1);
     now.counters.rejected_promotions.insert(String::new(), 1);
     now.shards.seconds.push(seconds.clone());
     now.shards.durations[Rpc::Put as usize].succeeded.observe(1.0);
-    let Step::Response(checked) = http::handle("GET", "/readyz/non_learner", &Status::default()) else {
+    let HttpStep::Response(checked) = http::handle("GET", "/readyz/non_learner", &MemberStatus::default()) else {
         panic!("this check needs no read")
     };
     now.shards.health.record(&checked);
-    let mut families = collect(&now, Some(&Process::default()));
-    applies(&mut families, &[Applies { operation: "Put", success: true, seconds }]);
+    let mut families = collect(&now, Some(&ProcessStats::default()));
+    applies(&mut families, &[ApplyStats { operation: "Put", success: true, seconds }]);
 
-    let (usage_stats, mut period) = (UsageStats::default(), Period::default());
+    let (usage_stats, mut period) = (UsageStats::default(), PeriodCounters::default());
     period.clients.add(b"client", &[1; 5]);
     period.prefixes.add(b"/prefix/", &[1; 5]);
     usage_stats.add(0, Duration::from_secs(1), period, &[], Monotonic(0));

@@ -2,9 +2,9 @@
 
 use prometheus::proto::MetricType;
 
-use super::{Families, Sources, counter, number};
+use super::{MetricFamilies, MetricSources, counter, number};
 
-pub(super) fn add(families: &mut Families, now: &Sources) {
+pub(super) fn add(families: &mut MetricFamilies, now: &MetricSources) {
     let Some(verdict) = &now.view.verdict else { return };
     let results = [("equal", verdict.equal), ("different", verdict.different), ("unknown", verdict.unknown)];
     families.add(

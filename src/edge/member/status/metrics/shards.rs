@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use crate::status::http::HealthCounters;
-use etchd_clients::front::{self, ClientCount, Durations, RpcCounts};
+use etchd_clients::front::{self, ClientCount, RpcDurations, RpcCounts};
 use etchd_clients::watch;
-use etchd_protocol::session::Bound;
+use etchd_protocol::session::ClientLimit;
 use etchd_state::api::rpcs::Rpc;
 use etchd_stdx::histogram::Histogram;
 
@@ -17,15 +17,15 @@ pub struct ShardCounts {
     /// The duration of requests by RPC. Empty if it is not measured.
     pub seconds: Vec<Histogram>,
     /// The duration of requests by RPC, in etcd's buckets.
-    pub durations: Vec<Durations>,
+    pub durations: Vec<RpcDurations>,
     /// The number of requests by kind of client.
     pub clients: Vec<ClientCount>,
     /// The bytes of messages from clients.
     pub received_bytes: u64,
     /// The bytes of messages to clients.
     pub sent_bytes: u64,
-    /// How often clients have reached each limit, in the order of [`Bound::ALL`].
-    pub bounds_reached: [u64; Bound::ALL.len()],
+    /// How often clients have reached each limit, in the order of [`ClientLimit::ALL`].
+    pub bounds_reached: [u64; ClientLimit::ALL.len()],
     /// The bytes held for clients: requests in progress, and unsent responses.
     pub held_bytes: usize,
     /// The number of proposals in flight.
@@ -37,7 +37,7 @@ pub struct ShardCounts {
     /// The total time for which greedy clients were throttled.
     pub paused: Duration,
     /// The counters of watches.
-    pub watch: watch::Counts,
+    pub watch: watch::WatchCounts,
     /// The results of health requests.
     pub health: HealthCounters,
     /// The durations of the event loop's turns.
@@ -52,17 +52,17 @@ impl ShardCounts {
         ShardCounts {
             calls: vec![RpcCounts::default(); Rpc::ALL.len()],
             seconds: Vec::new(),
-            durations: Rpc::ALL.iter().map(|rpc| Durations::of(*rpc)).collect(),
+            durations: Rpc::ALL.iter().map(|rpc| RpcDurations::of(*rpc)).collect(),
             clients: Vec::new(),
             received_bytes: 0,
             sent_bytes: 0,
-            bounds_reached: [0; Bound::ALL.len()],
+            bounds_reached: [0; ClientLimit::ALL.len()],
             held_bytes: 0,
             outstanding: 0,
             proposals_failed: 0,
             over_limits: 0,
             paused: Duration::ZERO,
-            watch: watch::Counts::default(),
+            watch: watch::WatchCounts::default(),
             health: HealthCounters::default(),
             // From 16 us to half a second.
             turn_seconds: Histogram::doubling(0.001 / 64.0, 16),

@@ -5,9 +5,9 @@
 
 use prometheus::proto::MetricType;
 
-use super::{Families, gauge};
+use super::{MetricFamilies, gauge};
 use etchd_state::usage::messages::UsageRow;
-use etchd_state::usage::{Measure, UsageStats, Window, prefixes, printable};
+use etchd_state::usage::{UsageMetric, UsageStats, ReportWindow, prefixes, printable};
 use etchd_stdx::limits::usage::NAMES_KEPT;
 use etchd_stdx::time::Monotonic;
 
@@ -15,13 +15,13 @@ use etchd_stdx::time::Monotonic;
 const NAMES_IN_METRICS: usize = 5;
 
 /// The name suffix and the description of a measure's families.
-fn describe(measure: Measure) -> (&'static str, &'static str) {
+fn describe(measure: UsageMetric) -> (&'static str, &'static str) {
     match measure {
-        Measure::Requests => ("requests_per_second", "Requests per second"),
-        Measure::Bytes => ("bytes_per_second", "Bytes received and sent per second"),
-        Measure::Time => ("cores", "Estimated CPU cores used"),
-        Measure::Watches => ("watches_per_second", "Watches created per second"),
-        Measure::Events => ("events_per_second", "Watch events sent per second"),
+        UsageMetric::Requests => ("requests_per_second", "Requests per second"),
+        UsageMetric::Bytes => ("bytes_per_second", "Bytes received and sent per second"),
+        UsageMetric::Time => ("cores", "Estimated CPU cores used"),
+        UsageMetric::Watches => ("watches_per_second", "Watches created per second"),
+        UsageMetric::Events => ("events_per_second", "Watch events sent per second"),
     }
 }
 
@@ -30,9 +30,9 @@ pub fn render(usage_stats: &UsageStats, has_names: bool, now: Monotonic) -> Stri
     collect(usage_stats, has_names, now).encode()
 }
 
-pub(super) fn collect(usage_stats: &UsageStats, has_names: bool, now: Monotonic) -> Families {
-    let (report, mut families) = (usage_stats.report(Window::Minute, NAMES_KEPT, now), Families::default());
-    for measure in Measure::ALL {
+pub(super) fn collect(usage_stats: &UsageStats, has_names: bool, now: Monotonic) -> MetricFamilies {
+    let (report, mut families) = (usage_stats.report(ReportWindow::Minute, NAMES_KEPT, now), MetricFamilies::default());
+    for measure in UsageMetric::ALL {
         let (name, what) = describe(measure);
         let weight = |row: &UsageRow| row.per_second(report.nanoseconds)[measure as usize];
         let clients = prefixes::most_informative(&report.clients, |_| b"", weight);
@@ -68,11 +68,11 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use etchd_state::usage::Period;
+    use etchd_state::usage::PeriodCounters;
 
     #[test]
     fn series_are_few_and_names_are_escaped_or_left_out() {
-        let (usage_stats, now, mut period) = (UsageStats::default(), Monotonic(0), Period::default());
+        let (usage_stats, now, mut period) = (UsageStats::default(), Monotonic(0), PeriodCounters::default());
         (1..50).for_each(|client| period.clients.add(format!("c{client}").as_bytes(), &[client, 0, 0, 0, 0]));
         period.prefixes.add(b"a\n\x1b\"/", &[7, 0, 0, 0, 0]);
         usage_stats.add(0, Duration::ZERO, period, &[], now);

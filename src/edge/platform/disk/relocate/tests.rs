@@ -7,7 +7,7 @@ use etchd_stdx::skip::skip;
 
 use super::*;
 use crate::disk::layout::{RECEIVED_MARK, own_directory};
-use crate::disk::{DataDirectory, DiskOptions, Scratch, Syncs};
+use crate::disk::{DataDirectory, DiskOptions, ScratchDir, SyncPolicy};
 
 const EARLIER_NOTE: &str = "The data here belongs to etchd and lies in the folder etchd, beside member.";
 const SEGMENT: &str = "log/0000000000000001.log";
@@ -37,9 +37,9 @@ fn whole() -> Option<[String; 2]> {
 }
 
 /// Runs the startup steps on the directory.
-fn start(data_dir: &Path) -> Result<Option<Relocated>, DiskError> {
+fn start(data_dir: &Path) -> Result<Option<RelocationOutcome>, DiskError> {
     let relocated = Relocation::begin(data_dir)?.map(Relocation::carry_out).transpose()?;
-    DataDirectory::open(&DiskOptions { data_dir: data_dir.to_owned(), wal_dir: None, syncs: Syncs::On })?;
+    DataDirectory::open(&DiskOptions { data_dir: data_dir.to_owned(), wal_dir: None, syncs: SyncPolicy::On })?;
     write_placeholder(data_dir, PlaceholderKind::Directory).expect("writes");
     Ok(relocated)
 }
@@ -62,7 +62,7 @@ fn assert_moved(data_dir: &Path) {
 fn kill_at_each_step(volume: Option<&Path>) -> Vec<&'static str> {
     let mut steps = Vec::new();
     loop {
-        let scratch = Scratch::new("move");
+        let scratch = ScratchDir::new("move");
         let data_dir = &scratch.0;
         if let Some(volume) = volume {
             let member = volume.join(steps.len().to_string());
@@ -101,14 +101,14 @@ fn a_copy_survives_a_kill_at_each_step() {
     if free < 2 * RESUME_SPACE_BYTES || device(memory).ok() == device(&temporary).ok() {
         return skip(&format!("{memory:?} is no second file system with room"));
     }
-    let volume = Scratch::below(memory, "volume");
+    let volume = ScratchDir::below(memory, "volume");
     let steps = kill_at_each_step(Some(&volume.0));
     assert!(steps.len() == 7 && steps.contains(&"the copy has its name"), "{steps:?}");
 }
 
 #[test]
 fn the_symlinks_of_earlier_releases_do_not_prevent_a_start() {
-    let scratch = Scratch::new("move");
+    let scratch = ScratchDir::new("move");
     let data_dir = &scratch.0;
     unmoved(data_dir);
     start(data_dir).expect("moves");
@@ -122,24 +122,24 @@ fn the_symlinks_of_earlier_releases_do_not_prevent_a_start() {
 
 #[test]
 fn the_move_excludes_a_server_of_an_earlier_release() {
-    let scratch = Scratch::new("move");
+    let scratch = ScratchDir::new("move");
     unmoved(&scratch.0);
     let earlier = || take_lock(&scratch.0.join("etchd/LOCK"), Duration::ZERO);
     let relocation = Relocation::begin(&scratch.0).expect("is free").expect("has the former layout");
     assert!(matches!(earlier(), Err(DiskError::Locked { .. })));
-    assert_eq!(relocation.carry_out().expect("moves"), Relocated::Moved);
+    assert_eq!(relocation.carry_out().expect("moves"), RelocationOutcome::Moved);
 }
 
 #[test]
 fn data_on_a_disk_of_its_own_stays_there() {
     for linked in [OWN, "etchd/log"] {
-        let scratch = Scratch::new("move");
+        let scratch = ScratchDir::new("move");
         let (data_dir, disk) = (scratch.0.join("data"), scratch.0.join("disk"));
         unmoved(&data_dir);
         fs::rename(data_dir.join(linked), &disk)
             .and_then(|()| symlink(&disk, data_dir.join(linked)))
             .expect("links");
-        let Ok(Some(Relocated::Stays(why))) = start(&data_dir) else { panic!("{linked} was moved") };
+        let Ok(Some(RelocationOutcome::Stays(why))) = start(&data_dir) else { panic!("{linked} was moved") };
         assert!(why.ends_with("is a symlink or a mount point"), "{why}");
         assert_eq!(served_from(&own_directory(&data_dir)), whole());
         assert!(!is_there(&data_dir.join("member/etchd")));
@@ -148,7 +148,7 @@ fn data_on_a_disk_of_its_own_stays_there() {
 
 #[test]
 fn data_in_both_places_is_distinguished() {
-    let scratch = Scratch::new("move");
+    let scratch = ScratchDir::new("move");
     let data_dir = &scratch.0;
     let (former, moved) = (data_dir.join(OWN), data_dir.join("member/etchd"));
     let duplicate = || copy(&moved, &former, &mut |_| ()).expect("copies");
@@ -179,7 +179,7 @@ fn data_in_both_places_is_distinguished() {
 
 #[test]
 fn a_state_that_an_earlier_release_has_received_goes_with_the_member() {
-    let scratch = Scratch::new("move");
+    let scratch = ScratchDir::new("move");
     let data_dir = &scratch.0;
     unmoved(data_dir);
     start(data_dir).expect("moves");

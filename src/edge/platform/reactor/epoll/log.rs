@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::thread::{self, Builder, JoinHandle};
 use std::time::Duration;
 
-use crate::disk::{DataDirectory, Durability, Left, LogWrites};
+use crate::disk::{DataDirectory, DurabilityMethod, HeldWriteAction, LogWrites};
 use crate::io::{Completion, SetupError, Waker};
-use crate::os::buffer::{AlignedBuffer, Block};
-use crate::reactor::host::{Fault, Operation};
-use etchd_stdx::mesh::{Receiver, Sender, mailbox};
+use crate::os::buffer::{AlignedBuffer, AlignedBlock};
+use crate::reactor::host::{OptionalFaultHook, IoOperation};
+use etchd_stdx::mesh::{MailboxReceiver, MailboxSender, mailbox};
 
 /// How many writes the thread may have at a time.
 const DEPTH: usize = 1;
@@ -26,28 +26,28 @@ const DEPTH: usize = 1;
 /// The writer of one WAL.
 pub(super) struct LogThread {
     writes: LogWrites,
-    requests: Sender<Request>,
-    results: Receiver<Written>,
+    requests: MailboxSender<WalThreadRequest>,
+    results: MailboxReceiver<WalWriteResult>,
     thread: Option<JoinHandle<()>>,
 }
 
-enum Request {
-    Write(Job),
+enum WalThreadRequest {
+    Write(WalWriteJob),
     End,
 }
 
-struct Job {
+struct WalWriteJob {
     number: u64,
     file: Arc<File>,
     offset: u64,
-    block: Block,
+    block: AlignedBlock,
     length: usize,
-    durability: Durability,
+    durability: DurabilityMethod,
 }
 
-struct Written {
+struct WalWriteResult {
     number: u64,
-    block: Block,
+    block: AlignedBlock,
     result: io::Result<usize>,
 }
 
@@ -59,12 +59,12 @@ impl LogThread {
         let work = move || {
             loop {
                 match job_receiver.receive() {
-                    Some(Request::Write(job)) => {
+                    Some(WalThreadRequest::Write(job)) => {
                         let full = response.send(job.carry_out()).is_err();
                         assert!(!full, "the loop takes a result before it asks again");
                         nudger.wake();
                     }
-                    Some(Request::End) => return,
+                    Some(WalThreadRequest::End) => return,
                     // If the thread was unparked before, this returns at once.
                     None => thread::park(),
                 }
@@ -112,14 +112,14 @@ impl LogThread {
     pub(super) fn begin_turn(
         &mut self,
         may_sleep: bool,
-        fault: &mut Fault,
+        fault: &mut OptionalFaultHook,
         out: &mut Vec<Completion<OwnedFd>>,
     ) {
         match self.writes.begin_turn(may_sleep) {
-            Left::Nothing => {}
-            Left::ToOthers => self.submit(),
-            Left::ToLoop => {
-                self.writes.write_alone(|result| fault.pass(Operation::LogWrite, result));
+            HeldWriteAction::Nothing => {}
+            HeldWriteAction::ToOthers => self.submit(),
+            HeldWriteAction::ToLoop => {
+                self.writes.write_alone(|result| fault.pass(IoOperation::LogWrite, result));
                 self.writes.give_out(out);
                 // A write that was interrupted has to be submitted again.
                 self.submit();
@@ -128,10 +128,10 @@ impl LogThread {
     }
 
     /// Handles the results of the WAL thread and of the file I/O threads.
-    pub(super) fn take_results(&mut self, fault: &mut Fault, out: &mut Vec<Completion<OwnedFd>>) {
-        while let Some(Written { number, block, result }) = self.results.receive() {
+    pub(super) fn take_results(&mut self, fault: &mut OptionalFaultHook, out: &mut Vec<Completion<OwnedFd>>) {
+        while let Some(WalWriteResult { number, block, result }) = self.results.receive() {
             self.writes.in_flight(number).1.give_back(block);
-            self.writes.completed(number, fault.pass(Operation::LogWrite, result));
+            self.writes.completed(number, fault.pass(IoOperation::LogWrite, result));
             self.writes.give_out(out);
             self.submit();
             // Writes that `submit` did not start because of a failure are returned as failed.
@@ -143,7 +143,7 @@ impl LogThread {
     fn submit(&mut self) {
         while let Some(next) = self.writes.submit() {
             let length = next.buffer.len();
-            let job = Job {
+            let job = WalWriteJob {
                 number: next.number,
                 file: Arc::clone(next.file),
                 offset: next.offset,
@@ -151,11 +151,11 @@ impl LogThread {
                 length,
                 durability: next.durability,
             };
-            self.send_job(Request::Write(job));
+            self.send_job(WalThreadRequest::Write(job));
         }
     }
 
-    fn send_job(&mut self, request: Request) {
+    fn send_job(&mut self, request: WalThreadRequest) {
         let full = self.requests.send(request).is_err();
         assert!(!full, "the thread has at most DEPTH writes");
         self.thread.as_ref().expect("ends in drop only").thread().unpark();
@@ -164,7 +164,7 @@ impl LogThread {
 
 impl Drop for LogThread {
     fn drop(&mut self) {
-        self.send_job(Request::End);
+        self.send_job(WalThreadRequest::End);
         if let Some(thread) = self.thread.take() {
             let ended = thread.join();
             if !thread::panicking() {
@@ -174,9 +174,9 @@ impl Drop for LogThread {
     }
 }
 
-impl Job {
-    fn carry_out(self) -> Written {
+impl WalWriteJob {
+    fn carry_out(self) -> WalWriteResult {
         let result = self.durability.write(&self.file, &self.block[..self.length], self.offset);
-        Written { number: self.number, block: self.block, result }
+        WalWriteResult { number: self.number, block: self.block, result }
     }
 }

@@ -19,20 +19,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::log::LogThread;
-use self::sockets::{Sockets, Source};
+use self::sockets::{EpollSockets, EventSource};
 use crate::io::{
     Completion, ConnId, CredentialIo, FileIo, Io, LogIo, SendPieces, SetupError, SocketIo, Waker,
 };
 use crate::net::{self, Acceptors, Dialler, Listener};
 use crate::os::buffer::AlignedBuffer;
 use crate::os::clock::Clock;
-use crate::os::system::{self, Readiness};
+use crate::os::system::{self, EpollReadiness};
 use crate::reactor::credentials::CredentialJobs;
-use crate::reactor::fetches::Fetches;
-use crate::reactor::host::{Fault, HostIo, HostOptions};
+use crate::reactor::fetches::FetchHandle;
+use crate::reactor::host::{OptionalFaultHook, HostIo, HostOptions};
 use crate::reactor::wake::LoopWake;
 use etchd_state::credentials::CredentialJob;
-use etchd_state::usage::ProcessorWaits;
+use etchd_state::usage::RunQueueWaits;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
@@ -41,47 +41,47 @@ use etchd_store::files::{FileJob, JobToken};
 const READINESS_PER_TURN: usize = 512;
 
 /// An implementation of [`Io`] with epoll. It belongs to the thread that created it.
-pub struct Epoll {
+pub struct EpollReactor {
     epoll: OwnedFd,
     /// The event buffer for `epoll_wait`. Its content has no meaning between waits.
-    readiness: Vec<Readiness>,
-    sockets: Sockets,
+    readiness: Vec<EpollReadiness>,
+    sockets: EpollSockets,
     log: Option<LogThread>,
     credentials: CredentialJobs,
-    fetches: Fetches,
+    fetches: FetchHandle,
     dialler: Dialler,
     wake: Arc<LoopWake>,
     now: Monotonic,
     /// Completions that did not come from a wait.
     ready: Vec<Completion<OwnedFd>>,
-    fault: Fault,
+    fault: OptionalFaultHook,
 }
 
-impl Epoll {
+impl EpollReactor {
     /// Sets everything up and starts accepting. Call it on the thread that will use it.
-    pub fn new(options: HostOptions) -> Result<Epoll, SetupError> {
+    pub fn new(options: HostOptions) -> Result<EpollReactor, SetupError> {
         let failed = |error| SetupError::of_step("set up epoll", error);
         let epoll = system::epoll().map_err(failed)?;
         let wake = LoopWake::new(None).map_err(failed)?;
         let (add, edges) = (libc::EPOLL_CTL_ADD, libc::EPOLLIN | libc::EPOLLET);
-        system::epoll_control(epoll.as_fd(), add, wake.event(), edges, Source::Wake.token())
+        system::epoll_control(epoll.as_fd(), add, wake.event(), edges, EventSource::Wake.token())
             .map_err(failed)?;
         let log = match options.data {
             None => None,
             Some(data) => Some(LogThread::start(data, wake.nudger())?),
         };
-        let mut edge = Epoll {
+        let mut edge = EpollReactor {
             epoll,
-            readiness: vec![Readiness { events: 0, u64: 0 }; READINESS_PER_TURN],
-            sockets: Sockets::new(options.receive_buffers, options.receive_buffer_bytes),
+            readiness: vec![EpollReadiness { events: 0, u64: 0 }; READINESS_PER_TURN],
+            sockets: EpollSockets::new(options.receive_buffers, options.receive_buffer_bytes),
             log,
             credentials: CredentialJobs::new(wake.nudger()),
-            fetches: Fetches::new(wake.waker()),
+            fetches: FetchHandle::new(wake.waker()),
             dialler: Dialler::new(wake.nudger()),
             wake,
             now: Clock.now(),
             ready: Vec::new(),
-            fault: Fault::default(),
+            fault: OptionalFaultHook::default(),
         };
         edge.listen(options.listeners);
         Ok(edge)
@@ -96,14 +96,14 @@ impl Epoll {
             Err(error) => panic!("epoll_wait failed, which only a bug explains: {error}"),
         };
         for event in &self.readiness[..count] {
-            self.sockets.note(Source::of(event.u64), event.events.cast_signed());
+            self.sockets.note(EventSource::of(event.u64), event.events.cast_signed());
         }
     }
 }
 
-impl HostIo for Epoll {
-    fn set_up(options: HostOptions) -> Result<Epoll, SetupError> {
-        Epoll::new(options)
+impl HostIo for EpollReactor {
+    fn set_up(options: HostOptions) -> Result<EpollReactor, SetupError> {
+        EpollReactor::new(options)
     }
 
     fn listen(&mut self, listeners: Vec<Listener>) {
@@ -127,13 +127,13 @@ impl HostIo for Epoll {
 }
 
 #[cfg(any(test, feature = "internals"))]
-impl crate::reactor::host::Faults for Epoll {
+impl crate::reactor::host::FaultInjection for EpollReactor {
     fn set_fault_hook(&mut self, hook: Option<super::host::FaultHook>) {
-        self.fault = Fault::new(hook);
+        self.fault = OptionalFaultHook::new(hook);
     }
 }
 
-impl Io for Epoll {
+impl Io for EpollReactor {
     fn now(&self) -> Monotonic {
         self.now
     }
@@ -142,8 +142,8 @@ impl Io for Epoll {
         system::thread_cpu_time()
     }
 
-    fn processor_waits(&self) -> ProcessorWaits {
-        system::processor_waits()
+    fn run_queue_waits(&self) -> RunQueueWaits {
+        system::run_queue_waits()
     }
 
     fn unix_time(&self) -> Duration {
@@ -201,7 +201,7 @@ impl Io for Epoll {
     }
 }
 
-impl SocketIo for Epoll {
+impl SocketIo for EpollReactor {
     type Socket = OwnedFd;
 
     fn dial(&mut self, token: u64, url: &str) {
@@ -263,7 +263,7 @@ impl SocketIo for Epoll {
     }
 }
 
-impl LogIo for Epoll {
+impl LogIo for EpollReactor {
     fn blocked(&self) -> Duration {
         self.log.as_ref().map_or(Duration::ZERO, LogThread::blocked)
     }
@@ -281,7 +281,7 @@ impl LogIo for Epoll {
     }
 }
 
-impl FileIo for Epoll {
+impl FileIo for EpollReactor {
     fn fetch(&mut self, fetch: Fetch) {
         self.fetches.submit(fetch);
     }
@@ -292,14 +292,14 @@ impl FileIo for Epoll {
     }
 }
 
-impl CredentialIo for Epoll {
+impl CredentialIo for EpollReactor {
     fn credential_job(&mut self, token: u64, job: CredentialJob) {
         self.credentials.submit(token, job);
     }
 }
 
 #[cfg(test)]
-impl crate::reactor::tests::Inside for Epoll {
+impl crate::reactor::tests::Inside for EpollReactor {
     fn socket(&self, conn: ConnId) -> OwnedFd {
         self.sockets.socket(conn).expect("is open").try_clone_to_owned().expect("has descriptors")
     }

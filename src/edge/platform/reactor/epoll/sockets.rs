@@ -15,13 +15,13 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use crate::io::{CloseCause, Completion, ConnId, SendPieces};
-use crate::log::repeats::Repeats;
+use crate::log::repeats::RepeatedWarnings;
 use crate::net::{Acceptors, Listener, SendProgress};
-use crate::os::buffer::{Pool, ReceivedBytes};
+use crate::os::buffer::{BufferPool, ReceivedBytes};
 use crate::os::system;
-use crate::reactor::host::{Fault, Operation};
+use crate::reactor::host::{OptionalFaultHook, IoOperation};
 use etchd_stdx::limits::shard::{COMPLETIONS_PER_TURN, SEND_PIECES_MAX};
-use etchd_stdx::slab::{Key, Slab};
+use etchd_stdx::slab::{SlabKey, Slab};
 use etchd_stdx::time::Monotonic;
 
 /// The most connections accepted from one listener in one turn. The others wait for the next turn.
@@ -29,7 +29,7 @@ const ACCEPTS_PER_TURN: usize = 64;
 
 /// The object that an epoll event refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum EventSource {
     /// The eventfd of the loop.
     Wake,
     /// A listener, named by its position.
@@ -42,41 +42,41 @@ pub(super) enum Source {
 /// bits.
 const LISTENER_BIT: u64 = 1 << 63;
 
-impl Source {
+impl EventSource {
     pub(super) fn token(self) -> u64 {
         match self {
-            Source::Wake => u64::MAX,
-            Source::Listener(index) => LISTENER_BIT | index as u64,
-            Source::Connection(conn) => conn.0.to_u64(),
+            EventSource::Wake => u64::MAX,
+            EventSource::Listener(index) => LISTENER_BIT | index as u64,
+            EventSource::Connection(conn) => conn.0.to_u64(),
         }
     }
 
-    pub(super) fn of(token: u64) -> Source {
+    pub(super) fn of(token: u64) -> EventSource {
         match token {
-            u64::MAX => Source::Wake,
+            u64::MAX => EventSource::Wake,
             token if token & LISTENER_BIT != 0 => {
-                Source::Listener(usize::try_from(token & !LISTENER_BIT).expect("a position in the table"))
+                EventSource::Listener(usize::try_from(token & !LISTENER_BIT).expect("a position in the table"))
             }
-            token => Source::Connection(ConnId(Key::from_u64(token))),
+            token => EventSource::Connection(ConnId(SlabKey::from_u64(token))),
         }
     }
 }
 
 /// All sockets of a loop.
-pub(super) struct Sockets {
+pub(super) struct EpollSockets {
     /// A listener is busy if clients may be waiting.
     listeners: Acceptors,
     /// The listeners that epoll does not watch yet.
     unregistered: Vec<usize>,
-    connections: Slab<Connection>,
-    pool: Pool,
+    connections: Slab<EpollConnection>,
+    pool: BufferPool,
     /// The connections that receive next, in order. It may contain closed ones.
     readable: VecDeque<ConnId>,
     /// The connections whose blocked send may continue. It may contain closed ones.
     writable: Vec<ConnId>,
 }
 
-struct Connection {
+struct EpollConnection {
     socket: OwnedFd,
     /// True from a readiness event until the next EAGAIN.
     may_receive: bool,
@@ -95,19 +95,19 @@ struct Connection {
 }
 
 /// The result of an attempt to send.
-enum Sent {
+enum SendResult {
     Wholly,
     Blocked,
     Failed(io::Error),
 }
 
-impl Sockets {
-    pub(super) fn new(receive_buffers: u16, receive_buffer_bytes: usize) -> Sockets {
-        Sockets {
+impl EpollSockets {
+    pub(super) fn new(receive_buffers: u16, receive_buffer_bytes: usize) -> EpollSockets {
+        EpollSockets {
             listeners: Acceptors::default(),
             unregistered: Vec::new(),
             connections: Slab::default(),
-            pool: Pool::new(receive_buffers, receive_buffer_bytes),
+            pool: BufferPool::new(receive_buffers, receive_buffer_bytes),
             readable: VecDeque::new(),
             writable: Vec::new(),
         }
@@ -132,12 +132,12 @@ impl Sockets {
     }
 
     /// Records an epoll event.
-    pub(super) fn note(&mut self, source: Source, events: i32) {
+    pub(super) fn note(&mut self, source: EventSource, events: i32) {
         match source {
             // `LoopWake` already holds the reason for the wake.
-            Source::Wake => {}
-            Source::Listener(index) => self.listeners.set_busy(index, true),
-            Source::Connection(conn) => {
+            EventSource::Wake => {}
+            EventSource::Listener(index) => self.listeners.set_busy(index, true),
+            EventSource::Connection(conn) => {
                 let Some(connection) = self.connections.get_mut(conn.0) else { return };
                 let over = events & (libc::EPOLLRDHUP | libc::EPOLLHUP | libc::EPOLLERR) != 0;
                 connection.hung_up |= over;
@@ -160,7 +160,7 @@ impl Sockets {
     }
 
     /// Handles the sockets that are ready, up to the limits of a turn.
-    pub(super) fn work(&mut self, now: Monotonic, fault: &mut Fault, out: &mut Vec<Completion<OwnedFd>>) {
+    pub(super) fn work(&mut self, now: Monotonic, fault: &mut OptionalFaultHook, out: &mut Vec<Completion<OwnedFd>>) {
         self.accept(now, fault, out);
         for conn in mem::take(&mut self.writable) {
             if self.connections.get(conn.0).is_some_and(|connection| connection.sending) {
@@ -175,7 +175,7 @@ impl Sockets {
 
     // Accepting.
 
-    /// Adds a listener, which [`Sockets::resume_accepting`] registers before the next wait.
+    /// Adds a listener, which [`EpollSockets::resume_accepting`] registers before the next wait.
     pub(super) fn listen(&mut self, listener: Listener) {
         listener.set_nonblocking().expect("FIONBIO cannot fail on an open socket");
         self.unregistered.push(self.listeners.add(listener));
@@ -190,7 +190,7 @@ impl Sockets {
         listeners.is_busy(index) && !listeners.is_paused(index) && !listeners.is_stopped(index)
     }
 
-    fn accept(&mut self, now: Monotonic, fault: &mut Fault, out: &mut Vec<Completion<OwnedFd>>) {
+    fn accept(&mut self, now: Monotonic, fault: &mut OptionalFaultHook, out: &mut Vec<Completion<OwnedFd>>) {
         for index in 0..self.listeners.len() {
             for _ in 0..ACCEPTS_PER_TURN {
                 let Some(socket) = self.listeners.socket(index).filter(|_| self.may_accept(index)) else {
@@ -212,12 +212,12 @@ impl Sockets {
     pub(super) fn resume_accepting(&mut self, epoll: BorrowedFd<'_>, now: Monotonic) -> Option<Duration> {
         self.unregistered.retain(|&index| {
             let Some(socket) = self.listeners.socket(index) else { return false };
-            let (edges, token) = (libc::EPOLLIN | libc::EPOLLET, Source::Listener(index).token());
+            let (edges, token) = (libc::EPOLLIN | libc::EPOLLET, EventSource::Listener(index).token());
             let Err(error) = system::epoll_control(epoll, libc::EPOLL_CTL_ADD, socket, edges, token) else {
                 return false;
             };
             // The kernel lacks memory or watches. The pause wakes the loop for another attempt.
-            static REPEATS: Repeats = Repeats::new();
+            static REPEATS: RepeatedWarnings = RepeatedWarnings::new();
             if REPEATS.count(error.to_string(), now).is_some() {
                 tracing::error!(%error, "cannot add a listener to epoll; retrying");
             }
@@ -245,7 +245,7 @@ impl Sockets {
         ready: &mut Vec<Completion<OwnedFd>>,
     ) -> ConnId {
         debug_assert!(system::is_nonblocking(socket.as_fd()), "a blocking socket on an event loop");
-        let conn = ConnId(self.connections.insert(Connection {
+        let conn = ConnId(self.connections.insert(EpollConnection {
             socket,
             may_receive: false,
             hung_up: false,
@@ -290,7 +290,7 @@ impl Sockets {
     }
 
     /// Receives into one buffer. The caller has checked that there is one.
-    fn receive(&mut self, conn: ConnId, fault: &mut Fault, out: &mut Vec<Completion<OwnedFd>>) {
+    fn receive(&mut self, conn: ConnId, fault: &mut OptionalFaultHook, out: &mut Vec<Completion<OwnedFd>>) {
         let Some(connection) = self.connections.get_mut(conn.0) else { return };
         connection.queued = false;
         if !connection.is_receivable() {
@@ -299,7 +299,7 @@ impl Sockets {
         let mut buffer = self.pool.take().expect("checked by the caller");
         let space = buffer.spare_capacity().len();
         let result = system::receive(connection.socket.as_fd(), buffer.spare_capacity());
-        match fault.pass(Operation::Receive, result) {
+        match fault.pass(IoOperation::Receive, result) {
             Ok(0) => {
                 connection.ended = true;
                 out.push(Completion::Closed { conn, cause: CloseCause::EndOfStream });
@@ -330,7 +330,7 @@ impl Sockets {
         conn: ConnId,
         pieces: &mut SendPieces,
         epoll: BorrowedFd<'_>,
-        fault: &mut Fault,
+        fault: &mut OptionalFaultHook,
         ready: &mut Vec<Completion<OwnedFd>>,
     ) {
         assert!(!pieces.is_empty(), "a send has bytes");
@@ -352,15 +352,15 @@ impl Sockets {
     }
 
     /// Sends until everything is sent, or until the socket is full. Returns false in the second case.
-    fn go_on_sending(&mut self, conn: ConnId, fault: &mut Fault, out: &mut Vec<Completion<OwnedFd>>) -> bool {
+    fn go_on_sending(&mut self, conn: ConnId, fault: &mut OptionalFaultHook, out: &mut Vec<Completion<OwnedFd>>) -> bool {
         let connection = self.connections.get_mut(conn.0).expect("checked by the caller");
         match connection.send_rest(fault) {
-            Sent::Blocked => return false,
-            Sent::Wholly => {
+            SendResult::Blocked => return false,
+            SendResult::Wholly => {
                 connection.sending = false;
                 out.push(Completion::Sent { conn });
             }
-            Sent::Failed(error) => {
+            SendResult::Failed(error) => {
                 connection.abandon_send();
                 out.push(Completion::Closed { conn, cause: CloseCause::SendFailed(error) });
             }
@@ -377,18 +377,18 @@ impl Sockets {
     }
 }
 
-impl Connection {
+impl EpollConnection {
     fn is_receivable(&self) -> bool {
         self.may_receive && self.wanted && !self.ended
     }
 
     fn watch(&self, conn: ConnId, epoll: BorrowedFd<'_>, control: i32, more: i32) -> io::Result<()> {
         let events = libc::EPOLLIN | libc::EPOLLRDHUP | libc::EPOLLET | more;
-        let token = Source::Connection(conn).token();
+        let token = EventSource::Connection(conn).token();
         system::epoll_control(epoll, control, self.socket.as_fd(), events, token)
     }
 
-    fn send_rest(&mut self, fault: &mut Fault) -> Sent {
+    fn send_rest(&mut self, fault: &mut OptionalFaultHook) -> SendResult {
         loop {
             let (first, others) = self.send.rest();
             let mut slices = [IoSlice::new(&[]); SEND_PIECES_MAX];
@@ -397,16 +397,16 @@ impl Connection {
                 *slice = IoSlice::new(piece);
             }
             let result = system::send(self.socket.as_fd(), &slices[..=others.len()]);
-            match fault.pass(Operation::Send, result) {
+            match fault.pass(IoOperation::Send, result) {
                 // A send of zero bytes would repeat forever, so it counts as a failure.
-                Ok(0) => return Sent::Failed(io::Error::from_raw_os_error(libc::EPIPE)),
-                Ok(count) if self.send.advance(count) => return Sent::Wholly,
+                Ok(0) => return SendResult::Failed(io::Error::from_raw_os_error(libc::EPIPE)),
+                Ok(count) if self.send.advance(count) => return SendResult::Wholly,
                 // After a short send, the next one usually reports that the socket is full.
                 Ok(_) => {}
                 Err(error) => match error.kind() {
-                    io::ErrorKind::WouldBlock => return Sent::Blocked,
+                    io::ErrorKind::WouldBlock => return SendResult::Blocked,
                     io::ErrorKind::Interrupted => {}
-                    _ => return Sent::Failed(error),
+                    _ => return SendResult::Failed(error),
                 },
             }
         }
@@ -420,10 +420,10 @@ impl Connection {
 }
 
 /// Accepts one connection. If the hook turns the result into an error, the connection is closed.
-fn accept(listener: BorrowedFd<'_>, fault: &mut Fault) -> io::Result<OwnedFd> {
+fn accept(listener: BorrowedFd<'_>, fault: &mut OptionalFaultHook) -> io::Result<OwnedFd> {
     let socket = system::accept(listener);
     match socket {
-        Ok(socket) => fault.pass(Operation::Accept, Ok(0)).map(|_| socket),
+        Ok(socket) => fault.pass(IoOperation::Accept, Ok(0)).map(|_| socket),
         Err(error) => Err(error),
     }
 }
@@ -434,7 +434,7 @@ mod tests {
 
     #[test]
     fn a_failed_registration_of_a_listener_is_retried() {
-        let (mut sockets, now) = (Sockets::new(1, 4_096), Monotonic(0));
+        let (mut sockets, now) = (EpollSockets::new(1, 4_096), Monotonic(0));
         sockets.listen(crate::reactor::tests::loopback());
         let [broken, epoll] = [system::event(), system::epoll()].map(|made| made.expect("has descriptors"));
         let pause = sockets.resume_accepting(broken.as_fd(), now).expect("schedules a retry");
@@ -445,11 +445,11 @@ mod tests {
     #[test]
     fn a_token_comes_back_whole() {
         for key in [0, 1, 0x00ff_ffff, 0x7fff_ffff_0000_0000, 0x7fff_ffff_ffff_ffff, 5 << 32 | 77] {
-            let source = Source::Connection(ConnId(Key::from_u64(key)));
-            assert_eq!(Source::of(source.token()), source);
+            let source = EventSource::Connection(ConnId(SlabKey::from_u64(key)));
+            assert_eq!(EventSource::of(source.token()), source);
         }
-        for source in [Source::Wake, Source::Listener(0), Source::Listener(77)] {
-            assert_eq!(Source::of(source.token()), source);
+        for source in [EventSource::Wake, EventSource::Listener(0), EventSource::Listener(77)] {
+            assert_eq!(EventSource::of(source.token()), source);
         }
     }
 }

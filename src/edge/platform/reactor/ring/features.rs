@@ -2,7 +2,7 @@
 //!
 //! Owns: nothing.
 //! Takes: a kernel to try, or the values of a test.
-//! Gives: [`Features`].
+//! Gives: [`RingFeatures`].
 //! Always true: a feature counts as present if it was seen to work; the kernel's version does not matter.
 //! Not here: what is done without a feature (`platform::reactor::pick` decides that for the first two, the
 //! ring for the others).
@@ -13,16 +13,16 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use super::error_of;
-use super::queue::{Plain, Queue, Reaped, Wait};
+use super::queue::{PlainOperation, RingQueue, ReapedCompletion, WaitMode};
 use super::receive::{self, ReceivePool};
-use super::token::Token;
+use super::token::OperationToken;
 use crate::io::SetupError;
 use crate::os::system;
-use crate::reactor::host::Operation;
+use crate::reactor::host::IoOperation;
 
 /// The features that a kernel has, or that a ring shall use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Features {
+pub struct RingFeatures {
     /// One receive operation can fill many buffers (Linux 6.0). Without this feature,
     /// `platform::reactor::epoll` is used.
     pub multishot_receive: bool,
@@ -37,26 +37,26 @@ pub struct Features {
     pub deferred_task_work: bool,
 }
 
-impl Features {
+impl RingFeatures {
     /// All features.
-    pub const ALL: Features =
-        Features { multishot_receive: true, buffer_rings: true, messages: true, deferred_task_work: true };
+    pub const ALL: RingFeatures =
+        RingFeatures { multishot_receive: true, buffer_rings: true, messages: true, deferred_task_work: true };
 
     /// The features that every ring needs.
     #[cfg(any(test, feature = "internals"))]
-    pub const LEAST: Features = Features { messages: false, deferred_task_work: false, ..Features::ALL };
+    pub const LEAST: RingFeatures = RingFeatures { messages: false, deferred_task_work: false, ..RingFeatures::ALL };
 
     /// Tries the features that every ring needs, and looks up the others. Leaves nothing behind.
     ///
     /// # Errors
     /// No ring can be created at all.
-    pub fn probe() -> Result<Features, SetupError> {
+    pub fn probe() -> Result<RingFeatures, SetupError> {
         let calls = [libc::SYS_io_uring_setup, libc::SYS_io_uring_register, libc::SYS_io_uring_enter];
         if system::may_call(&calls) == Some(false) {
             return Err(SetupError::Forbidden("use io_uring", system::call_is_deadly()));
         }
-        let mut queue = Queue::new(true)?;
-        let mut features = Features {
+        let mut queue = RingQueue::new(true)?;
+        let mut features = RingFeatures {
             messages: queue.has_messages(),
             deferred_task_work: queue.defers_task_work(),
             multishot_receive: false,
@@ -93,8 +93,8 @@ impl Features {
     /// The feature that is missing.
     pub fn suffice(&self) -> Result<(), SetupError> {
         match self {
-            Features { buffer_rings: false, .. } => Err(SetupError::Lacks("buffer rings")),
-            Features { multishot_receive: false, .. } => Err(SetupError::Lacks("multishot receive")),
+            RingFeatures { buffer_rings: false, .. } => Err(SetupError::Lacks("buffer rings")),
+            RingFeatures { multishot_receive: false, .. } => Err(SetupError::Lacks("multishot receive")),
             _ => Ok(()),
         }
     }
@@ -102,11 +102,11 @@ impl Features {
 
 /// Receives one byte with a multishot receive and checks that the operation continues after that. Closing the
 /// peer ends it.
-fn receive_once(queue: &mut Queue, pool: &mut ReceivePool) -> io::Result<bool> {
+fn receive_once(queue: &mut RingQueue, pool: &mut ReceivePool) -> io::Result<bool> {
     let (socket, peer) = UnixStream::pair()?;
     io::Write::write_all(&mut &peer, b"?")?;
-    let token = Token::of(Operation::Receive, 0);
-    queue.push_plain(Plain::Receive(socket.as_raw_fd(), receive::GROUP), token);
+    let token = OperationToken::of(IoOperation::Receive, 0);
+    queue.push_plain(PlainOperation::Receive(socket.as_raw_fd(), receive::GROUP), token);
     let first = next(queue)?;
     let taken = first.buffer.map(|number| pool.take(number, 1));
     let multishot = first.more && taken.is_some_and(|bytes| *bytes == *b"?");
@@ -118,10 +118,10 @@ fn receive_once(queue: &mut Queue, pool: &mut ReceivePool) -> io::Result<bool> {
     if first.result < 0 { Err(error_of(first.result)) } else { Ok(multishot) }
 }
 
-fn next(queue: &mut Queue) -> io::Result<Reaped> {
+fn next(queue: &mut RingQueue) -> io::Result<ReapedCompletion> {
     const TURNS: u32 = 100;
     for _ in 0..TURNS {
-        queue.try_enter(Wait::AtMost(Duration::from_millis(50)))?;
+        queue.try_enter(WaitMode::AtMost(Duration::from_millis(50)))?;
         if let Some(reaped) = queue.next() {
             return Ok(reaped);
         }
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn this_kernel_is_seen_to_have_what_is_needed_again_and_again() {
         for _ in 0..3 {
-            let features = Features::probe().expect("io_uring works here");
+            let features = RingFeatures::probe().expect("io_uring works here");
             assert!(features.multishot_receive && features.buffer_rings, "{features:?}");
             features.suffice().expect("is enough");
         }
@@ -144,11 +144,11 @@ mod tests {
 
     #[test]
     fn what_is_missing_is_named() {
-        Features::LEAST.suffice().expect("is enough");
-        let without = Features { multishot_receive: false, ..Features::ALL };
+        RingFeatures::LEAST.suffice().expect("is enough");
+        let without = RingFeatures { multishot_receive: false, ..RingFeatures::ALL };
         let text = without.suffice().expect_err("is needed").to_string();
         assert!(text.contains("lacks multishot receive: run on Linux 6.1"), "{text}");
-        let without = Features { buffer_rings: false, ..Features::ALL };
+        let without = RingFeatures { buffer_rings: false, ..RingFeatures::ALL };
         let text = without.suffice().expect_err("is needed").to_string();
         assert!(text.contains("lacks buffer rings"), "{text}");
     }

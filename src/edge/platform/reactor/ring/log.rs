@@ -12,12 +12,12 @@ use std::time::Duration;
 use io_uring::{opcode, types};
 
 use super::error_of;
-use super::queue::{Queue, Reaped, Wait};
-use super::token::Token;
-use crate::disk::{DataDirectory, Durability, Left, LogWrites};
+use super::queue::{RingQueue, ReapedCompletion, WaitMode};
+use super::token::OperationToken;
+use crate::disk::{DataDirectory, DurabilityMethod, HeldWriteAction, LogWrites};
 use crate::io::{Completion, SetupError, Waker};
 use crate::os::buffer::AlignedBuffer;
-use crate::reactor::host::Operation;
+use crate::reactor::host::IoOperation;
 
 /// The writer of one WAL.
 pub(super) struct LogWriter {
@@ -25,7 +25,7 @@ pub(super) struct LogWriter {
 }
 
 impl LogWriter {
-    pub(super) fn new(data: DataDirectory, queue: &Queue, nudger: Waker) -> Result<LogWriter, SetupError> {
+    pub(super) fn new(data: DataDirectory, queue: &RingQueue, nudger: Waker) -> Result<LogWriter, SetupError> {
         // If the process is killed, the kernel destroys the ring only after its last write has reached the disk,
         // and holds the registered locks until then.
         queue
@@ -52,7 +52,7 @@ impl LogWriter {
         segment: u64,
         offset: u64,
         buffer: AlignedBuffer,
-        queue: &mut Queue,
+        queue: &mut RingQueue,
         out: &mut Vec<Completion<OwnedFd>>,
     ) {
         self.writes.push(token, segment, offset, buffer);
@@ -67,18 +67,18 @@ impl LogWriter {
     pub(super) fn begin_turn(
         &mut self,
         may_sleep: bool,
-        queue: &mut Queue,
+        queue: &mut RingQueue,
         out: &mut Vec<Completion<OwnedFd>>,
     ) {
         self.writes.note_turn(may_sleep);
         match self.writes.begin_turn(may_sleep) {
-            Left::Nothing => {}
-            Left::ToOthers => self.submit(queue),
-            Left::ToLoop => {
+            HeldWriteAction::Nothing => {}
+            HeldWriteAction::ToOthers => self.submit(queue),
+            HeldWriteAction::ToLoop => {
                 if queue.has_submissions() {
-                    queue.enter(Wait::Submit);
+                    queue.enter(WaitMode::Submit);
                 }
-                self.writes.write_alone(|result| queue.fault().pass(Operation::LogWrite, result));
+                self.writes.write_alone(|result| queue.fault().pass(IoOperation::LogWrite, result));
                 self.writes.give_out(out);
                 // A write that was interrupted has to be submitted again.
                 self.submit(queue);
@@ -87,24 +87,24 @@ impl LogWriter {
     }
 
     /// Handles the completion of a write, or of the sync that follows one.
-    pub(super) fn written(&mut self, reaped: Reaped, queue: &mut Queue, out: &mut Vec<Completion<OwnedFd>>) {
+    pub(super) fn written(&mut self, reaped: ReapedCompletion, queue: &mut RingQueue, out: &mut Vec<Completion<OwnedFd>>) {
         let number = reaped.token.number;
         let mut result = match usize::try_from(reaped.result) {
             Ok(count) => Ok(count),
             Err(_) => Err(error_of(reaped.result)),
         };
         let (file, buffer, durability) = self.writes.in_flight(number);
-        if reaped.token.operation == Operation::LogSync {
+        if reaped.token.operation == IoOperation::LogSync {
             // The write before the sync was complete.
             result = result.map(|_| buffer.len());
-        } else if durability == Durability::Sync && result.as_ref().is_ok_and(|count| *count == buffer.len())
+        } else if durability == DurabilityMethod::Sync && result.as_ref().is_ok_and(|count| *count == buffer.len())
         {
             let flags = types::FsyncFlags::DATASYNC;
             let entry = opcode::Fsync::new(types::Fd(file.as_raw_fd())).flags(flags).build();
             // SAFETY: a sync refers to no memory.
-            unsafe { queue.push(entry, Token::of(Operation::LogSync, number)) }
+            unsafe { queue.push(entry, OperationToken::of(IoOperation::LogSync, number)) }
             // Otherwise the disk would be idle until the end of the turn.
-            return queue.enter(Wait::Submit);
+            return queue.enter(WaitMode::Submit);
         }
         self.writes.completed(number, result);
         self.writes.give_out(out);
@@ -113,7 +113,7 @@ impl LogWriter {
         self.writes.give_out(out);
     }
 
-    fn submit(&mut self, queue: &mut Queue) {
+    fn submit(&mut self, queue: &mut RingQueue) {
         while let Some(next) = self.writes.submit() {
             let file = types::Fd(next.file.as_raw_fd());
             let (address, buffer) = (next.buffer.address(), &next.buffer);
@@ -122,7 +122,7 @@ impl LogWriter {
             let entry = opcode::Write::new(file, address, length).offset(next.offset).rw_flags(flags).build();
             // SAFETY: the buffer's block does not move when the list of writes does, and nothing else uses it
             // until the completion was handled in `written`.
-            unsafe { queue.push(entry, Token::of(Operation::LogWrite, next.number)) }
+            unsafe { queue.push(entry, OperationToken::of(IoOperation::LogWrite, next.number)) }
         }
     }
 }

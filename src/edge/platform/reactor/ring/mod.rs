@@ -30,48 +30,48 @@ use std::time::Duration;
 
 use io_uring::{opcode, types};
 
-pub use features::Features;
+pub use features::RingFeatures;
 
 use self::log::LogWriter;
-use self::queue::{Plain, Queue, Reaped, Wait};
+use self::queue::{PlainOperation, RingQueue, ReapedCompletion, WaitMode};
 use self::receive::ReceivePool;
-use self::sockets::Sockets;
-use self::token::Token;
+use self::sockets::RingSockets;
+use self::token::OperationToken;
 use crate::io::{
     Completion, ConnId, CredentialIo, FileIo, Io, LogIo, SendPieces, SetupError, SocketIo, Waker,
 };
 use crate::net::{self, Acceptors, Dialler, Listener};
-use crate::os::buffer::{AlignedBuffer, Block};
+use crate::os::buffer::{AlignedBuffer, AlignedBlock};
 use crate::os::clock::Clock;
 use crate::os::system;
 use crate::reactor::credentials::CredentialJobs;
-use crate::reactor::fetches::Fetches;
-use crate::reactor::host::{HostIo, HostOptions, Operation};
+use crate::reactor::fetches::FetchHandle;
+use crate::reactor::host::{HostIo, HostOptions, IoOperation};
 use crate::reactor::wake::LoopWake;
 use etchd_state::credentials::CredentialJob;
-use etchd_state::usage::ProcessorWaits;
+use etchd_state::usage::RunQueueWaits;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
 
 /// The standard implementation of [`Io`]. It belongs to the thread that created it.
-pub struct Ring {
-    queue: Queue,
+pub struct RingReactor {
+    queue: RingQueue,
     pool: ReceivePool,
-    sockets: Sockets,
+    sockets: RingSockets,
     log: Option<LogWriter>,
     credentials: CredentialJobs,
-    fetches: Fetches,
+    fetches: FetchHandle,
     dialler: Dialler,
     wake: Arc<LoopWake>,
     /// The kernel writes the eventfd's count here. Nothing reads it.
-    wake_count: Block,
+    wake_count: AlignedBlock,
     /// The other rings that were sent messages, with their loops. The token of a message is a position in
     /// this list.
     targets: Vec<(RawFd, Waker)>,
     /// The optional features that are in use.
-    features: Features,
+    features: RingFeatures,
     now: Monotonic,
     /// True if the last wait did not try to sleep.
     stayed_awake: bool,
@@ -79,16 +79,16 @@ pub struct Ring {
     ready: Vec<Completion<OwnedFd>>,
 }
 
-impl Ring {
+impl RingReactor {
     /// Sets up the ring and starts accepting. Call it on the thread that will use the ring.
-    pub fn new(options: HostOptions) -> Result<Ring, SetupError> {
-        Ring::with_features(options, Features::ALL)
+    pub fn new(options: HostOptions) -> Result<RingReactor, SetupError> {
+        RingReactor::with_features(options, RingFeatures::ALL)
     }
 
-    /// Like [`Ring::new`], but uses at most the `wanted` features.
-    pub fn with_features(options: HostOptions, wanted: Features) -> Result<Ring, SetupError> {
+    /// Like [`RingReactor::new`], but uses at most the `wanted` features.
+    pub fn with_features(options: HostOptions, wanted: RingFeatures) -> Result<RingReactor, SetupError> {
         wanted.suffice()?;
-        let mut queue = Queue::new(wanted.deferred_task_work)?;
+        let mut queue = RingQueue::new(wanted.deferred_task_work)?;
         let (count, bytes) = (options.receive_buffers, options.receive_buffer_bytes);
         let pool = ReceivePool::register(&queue, count, bytes)
             .map_err(|error| SetupError::of_uring("register receive buffers with io_uring", error))?;
@@ -99,18 +99,18 @@ impl Ring {
             None => None,
             Some(data) => Some(LogWriter::new(data, &queue, wake.nudger())?),
         };
-        let features = Features { deferred_task_work: queue.defers_task_work(), messages, ..wanted };
-        let sockets = Sockets::new(options.listeners, &mut queue);
-        let mut ring = Ring {
+        let features = RingFeatures { deferred_task_work: queue.defers_task_work(), messages, ..wanted };
+        let sockets = RingSockets::new(options.listeners, &mut queue);
+        let mut ring = RingReactor {
             queue,
             pool,
             sockets,
             log,
             credentials: CredentialJobs::new(wake.nudger()),
-            fetches: Fetches::new(wake.waker()),
+            fetches: FetchHandle::new(wake.waker()),
             dialler: Dialler::new(wake.nudger()),
             wake,
-            wake_count: Block::new(1),
+            wake_count: AlignedBlock::new(1),
             targets: Vec::new(),
             features,
             now: Clock.now(),
@@ -127,7 +127,7 @@ impl Ring {
         let entry = opcode::Read::new(event, target, size_of::<u64>() as u32).build();
         // SAFETY: the ring keeps the block for its whole lifetime, and never reads it. `drop` waits for the read
         // to complete. The next read is started only at the completion of this one.
-        unsafe { self.queue.push(entry, Token::of(Operation::WakeRead, 0)) }
+        unsafe { self.queue.push(entry, OperationToken::of(IoOperation::WakeRead, 0)) }
     }
 
     /// Returns the position of a loop in `targets`.
@@ -138,32 +138,32 @@ impl Ring {
         })
     }
 
-    fn handle(&mut self, reaped: Reaped, out: &mut Vec<Completion<OwnedFd>>) {
+    fn handle(&mut self, reaped: ReapedCompletion, out: &mut Vec<Completion<OwnedFd>>) {
         match reaped.token.operation {
-            Operation::Accept => self.sockets.accepted(reaped, &mut self.queue, self.now, out),
-            Operation::Receive => self.sockets.received(reaped, &mut self.queue, &mut self.pool, out),
-            Operation::Send => self.sockets.sent(reaped, &mut self.queue, out),
-            Operation::LogWrite | Operation::LogSync => {
+            IoOperation::Accept => self.sockets.accepted(reaped, &mut self.queue, self.now, out),
+            IoOperation::Receive => self.sockets.received(reaped, &mut self.queue, &mut self.pool, out),
+            IoOperation::Send => self.sockets.sent(reaped, &mut self.queue, out),
+            IoOperation::LogWrite | IoOperation::LogSync => {
                 let log = self.log.as_mut().expect("a log write comes of a log");
                 log.written(reaped, &mut self.queue, out);
             }
-            Operation::WakeRead => {
+            IoOperation::WakeRead => {
                 let is_normal = reaped.result > 0
                     || reaped.result == -libc::ENOMEM
                     || system::is_passing(&error_of(reaped.result));
                 assert!(is_normal, "reading the eventfd failed: {}", error_of(reaped.result));
                 self.read_wakes();
             }
-            Operation::MessageFailed => self.targets[reaped.token.number as usize].1.wake_now(),
+            IoOperation::MessageFailed => self.targets[reaped.token.number as usize].1.wake_now(),
             // `LoopWake` already holds the reason for the wake, and a cancelled operation has its own completion.
-            Operation::WakeMessage | Operation::Cancel => {}
+            IoOperation::WakeMessage | IoOperation::Cancel => {}
         }
     }
 }
 
-impl HostIo for Ring {
-    fn set_up(options: HostOptions) -> Result<Ring, SetupError> {
-        Ring::new(options)
+impl HostIo for RingReactor {
+    fn set_up(options: HostOptions) -> Result<RingReactor, SetupError> {
+        RingReactor::new(options)
     }
 
     fn listen(&mut self, listeners: Vec<Listener>) {
@@ -189,13 +189,13 @@ impl HostIo for Ring {
 }
 
 #[cfg(any(test, feature = "internals"))]
-impl crate::reactor::host::Faults for Ring {
+impl crate::reactor::host::FaultInjection for RingReactor {
     fn set_fault_hook(&mut self, hook: Option<super::host::FaultHook>) {
         self.queue.set_fault(hook);
     }
 }
 
-impl Io for Ring {
+impl Io for RingReactor {
     fn now(&self) -> Monotonic {
         self.now
     }
@@ -204,8 +204,8 @@ impl Io for Ring {
         system::thread_cpu_time()
     }
 
-    fn processor_waits(&self) -> ProcessorWaits {
-        system::processor_waits()
+    fn run_queue_waits(&self) -> RunQueueWaits {
+        system::run_queue_waits()
     }
 
     fn unix_time(&self) -> Duration {
@@ -214,7 +214,7 @@ impl Io for Ring {
 
     fn submit(&mut self) {
         if self.queue.has_submissions() {
-            self.queue.enter(Wait::Submit);
+            self.queue.enter(WaitMode::Submit);
         }
     }
 
@@ -236,15 +236,15 @@ impl Io for Ring {
         // This is the last step before sleeping. A wake from here on finds the loop asleep.
         if may_sleep && self.wake.try_sleep() {
             self.stayed_awake = false;
-            self.queue.enter(timeout.map_or(Wait::Forever, Wait::AtMost));
+            self.queue.enter(timeout.map_or(WaitMode::Forever, WaitMode::AtMost));
         } else {
-            self.queue.enter(Wait::Look);
+            self.queue.enter(WaitMode::Look);
             // A single further turn is usual after a send. A yield there would let other programs delay the
             // next request.
             let is_busy = mem::replace(&mut self.stayed_awake, true);
             if is_busy && self.log.as_mut().is_some_and(|log| log.writes().give_way()) {
                 // Collect the operations that completed during the yield.
-                self.queue.enter(Wait::Look);
+                self.queue.enter(WaitMode::Look);
             }
         }
         let woken = self.wake.awake();
@@ -277,13 +277,13 @@ impl Io for Ring {
         if !self.features.messages {
             target.wake();
         } else if let Some(ring) = target.wake_by_message() {
-            let failed = Token::of(Operation::MessageFailed, self.note_target(ring, target) as u64);
-            self.queue.push_plain(Plain::Message(ring, Token::of(Operation::WakeMessage, 0)), failed);
+            let failed = OperationToken::of(IoOperation::MessageFailed, self.note_target(ring, target) as u64);
+            self.queue.push_plain(PlainOperation::Message(ring, OperationToken::of(IoOperation::WakeMessage, 0)), failed);
         }
     }
 }
 
-impl SocketIo for Ring {
+impl SocketIo for RingReactor {
     type Socket = OwnedFd;
 
     fn dial(&mut self, token: u64, url: &str) {
@@ -345,7 +345,7 @@ impl SocketIo for Ring {
     }
 }
 
-impl LogIo for Ring {
+impl LogIo for RingReactor {
     fn blocked(&self) -> Duration {
         self.log.as_ref().map_or(Duration::ZERO, LogWriter::blocked)
     }
@@ -363,7 +363,7 @@ impl LogIo for Ring {
     }
 }
 
-impl FileIo for Ring {
+impl FileIo for RingReactor {
     fn fetch(&mut self, fetch: Fetch) {
         self.fetches.submit(fetch);
     }
@@ -374,26 +374,26 @@ impl FileIo for Ring {
     }
 }
 
-impl CredentialIo for Ring {
+impl CredentialIo for RingReactor {
     fn credential_job(&mut self, token: u64, job: CredentialJob) {
         self.credentials.submit(token, job);
     }
 }
 
-impl Drop for Ring {
+impl Drop for RingReactor {
     /// Ends all in-flight operations, so that no memory is freed while the kernel uses it. WAL writes run to
     /// completion.
     fn drop(&mut self) {
         const WAIT_MAX: u32 = 1_000;
         self.wake.ring_closed();
         self.queue.set_fault(None);
-        self.queue.push_plain(Plain::CancelAll, Token::of(Operation::Cancel, 0));
+        self.queue.push_plain(PlainOperation::CancelAll, OperationToken::of(IoOperation::Cancel, 0));
         for _ in 0..WAIT_MAX {
             while self.queue.next().is_some() {}
             if self.queue.in_flight() == 0 {
                 break;
             }
-            self.queue.enter(Wait::AtMost(Duration::from_millis(10)));
+            self.queue.enter(WaitMode::AtMost(Duration::from_millis(10)));
         }
         if self.queue.in_flight() == 0 && self.log.is_some() {
             // No write needs the lock any more, and it would keep the volume busy after the process has exited.
@@ -406,7 +406,7 @@ impl Drop for Ring {
         self.pool.leak();
         self.sockets.leak();
         mem::forget(self.log.take());
-        mem::forget(mem::replace(&mut self.wake_count, Block::new(1)));
+        mem::forget(mem::replace(&mut self.wake_count, AlignedBlock::new(1)));
     }
 }
 
@@ -416,7 +416,7 @@ fn error_of(result: i32) -> io::Error {
 }
 
 #[cfg(test)]
-impl crate::reactor::tests::Inside for Ring {
+impl crate::reactor::tests::Inside for RingReactor {
     fn socket(&self, conn: ConnId) -> OwnedFd {
         self.sockets.socket(conn).expect("is open").try_clone_to_owned().expect("has descriptors")
     }

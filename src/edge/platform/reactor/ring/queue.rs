@@ -2,7 +2,7 @@
 //!
 //! Owns: the ring, a backlog of completions that were reaped early, and the number of operations in flight.
 //! Takes: submissions.
-//! Gives: [`Reaped`] completions in the kernel's order.
+//! Gives: [`ReapedCompletion`] completions in the kernel's order.
 //! Always true: no completion is lost (the feature NODROP is required, and completions that overflow are
 //! fetched). `in_flight` counts the operations whose last completion was not returned yet, apart from
 //! messages.
@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use io_uring::{EnterFlags, IoUring, cqueue, squeue, types};
 
-use super::token::Token;
+use super::token::OperationToken;
 use crate::io::SetupError;
-use crate::reactor::host::{Fault, FaultHook, Operation};
+use crate::reactor::host::{OptionalFaultHook, FaultHook, IoOperation};
 use etchd_stdx::limits::shard::{COMPLETION_ENTRIES, SUBMISSION_ENTRIES};
 
 /// The longest wait that is requested from the kernel.
@@ -26,9 +26,9 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// The pause after `io_uring_enter` has failed with ENOMEM.
 const NO_MEMORY_PAUSE: Duration = Duration::from_millis(1);
 
-/// How long to wait in [`Queue::enter`].
+/// How long to wait in [`RingQueue::enter`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wait {
+pub(super) enum WaitMode {
     /// Only submit; do not wait.
     Submit,
     /// Do not wait, but run the work that the kernel has deferred.
@@ -41,8 +41,8 @@ pub(super) enum Wait {
 
 /// A completion.
 #[derive(Debug)]
-pub(super) struct Reaped {
-    pub(super) token: Token,
+pub(super) struct ReapedCompletion {
+    pub(super) token: OperationToken,
     /// A count or a descriptor, or a negated error number.
     pub(super) result: i32,
     /// True if the operation continues and will complete again.
@@ -54,21 +54,21 @@ pub(super) struct Reaped {
 }
 
 /// The ring.
-pub(super) struct Queue {
+pub(super) struct RingQueue {
     ring: IoUring,
     /// True if the ring uses deferred task work.
     deferred: bool,
-    backlog: VecDeque<Reaped>,
+    backlog: VecDeque<ReapedCompletion>,
     in_flight: usize,
-    fault: Fault,
+    fault: OptionalFaultHook,
     /// The errors that the next calls of `io_uring_enter` return.
     #[cfg(test)]
     pub(super) enter_errors: Vec<i32>,
 }
 
-impl Queue {
+impl RingQueue {
     /// Creates a ring for the calling thread. It uses deferred task work if that is `wanted` and available.
-    pub(super) fn new(wanted: bool) -> Result<Queue, SetupError> {
+    pub(super) fn new(wanted: bool) -> Result<RingQueue, SetupError> {
         let (ring, deferred) = match build(wanted) {
             // Deferred task work needs Linux 6.1, and some sandboxes support less than their kernel.
             Err(error) if wanted && error.raw_os_error() == Some(libc::EINVAL) => (build(false), false),
@@ -81,23 +81,23 @@ impl Queue {
         if !ring.params().is_feature_ext_arg() {
             return Err(SetupError::Lacks("IORING_FEAT_EXT_ARG"));
         }
-        Ok(Queue {
+        Ok(RingQueue {
             ring,
             deferred,
             backlog: VecDeque::new(),
             in_flight: 0,
-            fault: Fault::default(),
+            fault: OptionalFaultHook::default(),
             #[cfg(test)]
             enter_errors: Vec::new(),
         })
     }
 
     pub(super) fn set_fault(&mut self, hook: Option<FaultHook>) {
-        self.fault = Fault::new(hook);
+        self.fault = OptionalFaultHook::new(hook);
     }
 
     /// Returns the hook that changes results, for operations that do not go through the ring.
-    pub(super) fn fault(&mut self) -> &mut Fault {
+    pub(super) fn fault(&mut self) -> &mut OptionalFaultHook {
         &mut self.fault
     }
 
@@ -146,7 +146,7 @@ impl Queue {
     /// Registers a ring of provided buffers.
     ///
     /// # Safety
-    /// `address` holds `count` entries and is aligned to a page until [`Queue::unregister_buffer_ring`].
+    /// `address` holds `count` entries and is aligned to a page until [`RingQueue::unregister_buffer_ring`].
     pub(super) unsafe fn register_buffer_ring(&self, address: u64, count: u16, group: u16) -> io::Result<()> {
         // SAFETY: the caller guarantees this.
         unsafe { self.ring.submitter().register_buf_ring_with_flags(address, count, group, 0) }
@@ -159,25 +159,25 @@ impl Queue {
     /// Queues an operation. If there is no space, it submits the others first.
     ///
     /// # Safety
-    /// All memory that the entry points to stays allocated, and nothing else uses it, until [`Queue::next`]
+    /// All memory that the entry points to stays allocated, and nothing else uses it, until [`RingQueue::next`]
     /// has returned the operation's last completion.
-    pub(super) unsafe fn push(&mut self, entry: squeue::Entry, token: Token) {
+    pub(super) unsafe fn push(&mut self, entry: squeue::Entry, token: OperationToken) {
         let entry = entry.user_data(token.to_u64());
         // SAFETY: the caller guarantees this.
         while unsafe { self.ring.submission().push(&entry) }.is_err() {
-            self.enter(Wait::Look);
+            self.enter(WaitMode::Look);
         }
         self.in_flight += usize::from(always_completes(token.operation));
     }
 
     /// Queues an operation that refers to no memory.
-    pub(super) fn push_plain(&mut self, entry: Plain, token: Token) {
-        // SAFETY: a `Plain` operation has no pointers.
+    pub(super) fn push_plain(&mut self, entry: PlainOperation, token: OperationToken) {
+        // SAFETY: a `PlainOperation` operation has no pointers.
         unsafe { self.push(entry.build(), token) }
     }
 
     /// Submits all queued operations and waits.
-    pub(super) fn enter(&mut self, wait: Wait) {
+    pub(super) fn enter(&mut self, wait: WaitMode) {
         match self.try_enter(wait) {
             Ok(()) => {}
             // The operations stay queued for the next call. The pause keeps the loop from spinning.
@@ -191,30 +191,30 @@ impl Queue {
         }
     }
 
-    /// Like [`Queue::enter`], for when it is not yet known whether the system call is allowed.
+    /// Like [`RingQueue::enter`], for when it is not yet known whether the system call is allowed.
     ///
     /// # Errors
     /// The kernel or a seccomp filter rejected the call. Nothing was submitted.
-    pub(super) fn try_enter(&mut self, wait: Wait) -> io::Result<()> {
+    pub(super) fn try_enter(&mut self, wait: WaitMode) -> io::Result<()> {
         let result = match wait {
             #[cfg(test)]
             _ if !self.enter_errors.is_empty() => {
                 Err(io::Error::from_raw_os_error(self.enter_errors.remove(0)))
             }
-            Wait::Submit | Wait::Look => {
+            WaitMode::Submit | WaitMode::Look => {
                 let queued = self.ring.submission().len();
                 let queued = u32::try_from(queued).expect("bounded by the queue");
-                let flags = if wait == Wait::Look { EnterFlags::GETEVENTS.bits() } else { 0 };
+                let flags = if wait == WaitMode::Look { EnterFlags::GETEVENTS.bits() } else { 0 };
                 // SAFETY: all arguments are plain numbers, and no pointer is passed.
                 unsafe { self.ring.submitter().enter::<libc::sigset_t>(queued, 0, flags, None) }
             }
-            Wait::AtMost(timeout) => {
+            WaitMode::AtMost(timeout) => {
                 // The kernel rejects out-of-range timeouts, and a wait is allowed to end early.
                 let timeout = types::Timespec::from(timeout.min(TIMEOUT_MAX));
                 let arguments = types::SubmitArgs::new().timespec(&timeout);
                 self.ring.submitter().submit_with_args(1, &arguments)
             }
-            Wait::Forever => self.ring.submitter().submit_and_wait(1),
+            WaitMode::Forever => self.ring.submitter().submit_and_wait(1),
         };
         match result {
             Ok(_) => Ok(()),
@@ -233,10 +233,10 @@ impl Queue {
     }
 
     /// Returns the next completion, if there is one already.
-    pub(super) fn next(&mut self) -> Option<Reaped> {
+    pub(super) fn next(&mut self) -> Option<ReapedCompletion> {
         let mut reaped = match self.backlog.pop_front() {
             Some(reaped) => reaped,
-            None => Reaped::of(self.ring.completion().next()?),
+            None => ReapedCompletion::of(self.ring.completion().next()?),
         };
         if !reaped.more && always_completes(reaped.token.operation) {
             self.in_flight -= 1;
@@ -248,53 +248,53 @@ impl Queue {
     }
 
     fn make_space(&mut self) {
-        self.backlog.extend(self.ring.completion().map(Reaped::of));
+        self.backlog.extend(self.ring.completion().map(ReapedCompletion::of));
     }
 }
 
 /// False for ring messages: an incoming one was not submitted here, and an outgoing one completes only if it
 /// fails.
-fn always_completes(operation: Operation) -> bool {
-    !matches!(operation, Operation::WakeMessage | Operation::MessageFailed)
+fn always_completes(operation: IoOperation) -> bool {
+    !matches!(operation, IoOperation::WakeMessage | IoOperation::MessageFailed)
 }
 
-impl Reaped {
+impl ReapedCompletion {
     /// Consumes an entry that was just taken from the completion queue.
-    fn of(entry: cqueue::Entry) -> Reaped {
-        let (token, result, flags) = (Token::from_u64(entry.user_data()), entry.result(), entry.flags());
-        let is_socket = token.operation == Operation::Accept && result >= 0;
+    fn of(entry: cqueue::Entry) -> ReapedCompletion {
+        let (token, result, flags) = (OperationToken::from_u64(entry.user_data()), entry.result(), entry.flags());
+        let is_socket = token.operation == IoOperation::Accept && result >= 0;
         // SAFETY: an accept returns a new descriptor, and the queue yields each completion once.
         let socket = is_socket.then(|| unsafe { OwnedFd::from_raw_fd(result) });
-        Reaped { token, result, socket, more: cqueue::more(flags), buffer: cqueue::buffer_select(flags) }
+        ReapedCompletion { token, result, socket, more: cqueue::more(flags), buffer: cqueue::buffer_select(flags) }
     }
 }
 
 /// Operations that contain no pointers.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Plain {
+pub(super) enum PlainOperation {
     /// A multishot accept.
     Accept(RawFd),
     /// A multishot receive into buffers of this group.
     Receive(RawFd, u16),
     /// Cancels the operation with this token.
-    Cancel(Token),
+    Cancel(OperationToken),
     /// Cancels all operations.
     CancelAll,
     /// Adds a completion with this token to another ring. On this ring it completes only if it fails, so that
     /// the sender can sleep at once.
-    Message(RawFd, Token),
+    Message(RawFd, OperationToken),
 }
 
-impl Plain {
+impl PlainOperation {
     fn build(self) -> squeue::Entry {
         use io_uring::opcode::{AcceptMulti, AsyncCancel2, MsgRingData, RecvMulti};
         use types::{CancelBuilder, Fd};
         match self {
-            Plain::Accept(socket) => AcceptMulti::new(Fd(socket)).flags(libc::SOCK_CLOEXEC).build(),
-            Plain::Receive(socket, group) => RecvMulti::new(Fd(socket), group).build(),
-            Plain::Cancel(token) => AsyncCancel2::new(CancelBuilder::user_data(token.to_u64())).build(),
-            Plain::CancelAll => AsyncCancel2::new(CancelBuilder::any()).build(),
-            Plain::Message(ring, token) => {
+            PlainOperation::Accept(socket) => AcceptMulti::new(Fd(socket)).flags(libc::SOCK_CLOEXEC).build(),
+            PlainOperation::Receive(socket, group) => RecvMulti::new(Fd(socket), group).build(),
+            PlainOperation::Cancel(token) => AsyncCancel2::new(CancelBuilder::user_data(token.to_u64())).build(),
+            PlainOperation::CancelAll => AsyncCancel2::new(CancelBuilder::any()).build(),
+            PlainOperation::Message(ring, token) => {
                 MsgRingData::new(Fd(ring), 0, token.to_u64(), None).build().flags(squeue::Flags::SKIP_SUCCESS)
             }
         }
@@ -340,25 +340,25 @@ mod tests {
 
     #[test]
     fn the_reduced_mode_works_too() {
-        let queue = Queue::new(false).expect("coop task run without deferral");
+        let queue = RingQueue::new(false).expect("coop task run without deferral");
         assert!(queue.ring.params().is_setup_single_issuer() && !queue.defers_task_work());
     }
 
     #[test]
     fn more_operations_than_both_queues_hold_lose_no_completion() {
-        let mut queue = Queue::new(true).expect("io_uring works here");
+        let mut queue = RingQueue::new(true).expect("io_uring works here");
         let count = 3 * COMPLETION_ENTRIES;
         for number in 0..count {
-            let token = Token::of(Operation::Cancel, u64::from(number));
+            let token = OperationToken::of(IoOperation::Cancel, u64::from(number));
             // A cancel that finds nothing completes at once, so unreaped completions pile up.
-            queue.push_plain(Plain::Cancel(Token::of(Operation::Receive, 1)), token);
+            queue.push_plain(PlainOperation::Cancel(OperationToken::of(IoOperation::Receive, 1)), token);
         }
         let mut seen = vec![false; count as usize];
         let mut turns = 0;
         while queue.in_flight() > 0 {
             turns += 1;
             assert!(turns < 10_000, "{} completions are lost", queue.in_flight());
-            queue.enter(Wait::Look);
+            queue.enter(WaitMode::Look);
             while let Some(reaped) = queue.next() {
                 let number = reaped.token.number as usize;
                 assert!(!std::mem::replace(&mut seen[number], true));

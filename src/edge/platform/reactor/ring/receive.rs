@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use io_uring::types::BufRingEntry;
 
-use super::queue::Queue;
-use crate::os::buffer::{AlignedBuffer, Block, Home, ReceivedBytes};
+use super::queue::RingQueue;
+use crate::os::buffer::{AlignedBuffer, AlignedBlock, FreeList, ReceivedBytes};
 use crate::os::system;
 
 /// The number of the only buffer group.
@@ -21,30 +21,30 @@ pub(super) const GROUP: u16 = 0;
 
 /// The buffers for multishot receives.
 pub(super) struct ReceivePool {
-    entries: Block,
+    entries: AlignedBlock,
     /// Number of buffers, a power of two.
     count: u16,
     /// Number of entries that were ever added. The kernel uses it modulo `count`.
     tail: u16,
     /// The blocks by number. A block is here while the kernel has it, or has filled it and its completion was
     /// not handled yet. Otherwise its slot is `None`.
-    blocks: Vec<Option<Block>>,
+    blocks: Vec<Option<AlignedBlock>>,
     free: usize,
-    home: Home,
+    home: FreeList,
 }
 
 impl ReceivePool {
     /// Allocates and registers `count` buffers of `bytes` bytes each.
-    pub(super) fn register(queue: &Queue, count: u16, bytes: usize) -> io::Result<ReceivePool> {
+    pub(super) fn register(queue: &RingQueue, count: u16, bytes: usize) -> io::Result<ReceivePool> {
         assert!(count.is_power_of_two() && count <= 1 << 15);
-        let entries = Block::aligned(usize::from(count) * size_of::<BufRingEntry>(), system::page_bytes());
+        let entries = AlignedBlock::aligned(usize::from(count) * size_of::<BufRingEntry>(), system::page_bytes());
         let blocks = (0..count).map(|_| None).collect();
-        let mut pool = ReceivePool { entries, count, tail: 0, blocks, free: 0, home: Home::default() };
+        let mut pool = ReceivePool { entries, count, tail: 0, blocks, free: 0, home: FreeList::default() };
         // SAFETY: the block of the entries is aligned to pages and holds `count` entries. It lives in this
-        // pool, which `Ring::drop` keeps until the group is unregistered.
+        // pool, which `RingReactor::drop` keeps until the group is unregistered.
         unsafe { queue.register_buffer_ring(pool.entries.address() as u64, count, GROUP)? };
         for number in 0..count {
-            pool.provide(number, Block::untouched(bytes));
+            pool.provide(number, AlignedBlock::untouched(bytes));
         }
         pool.publish();
         Ok(pool)
@@ -77,10 +77,10 @@ impl ReceivePool {
     /// Leaks the memory, in case the kernel still uses it.
     pub(super) fn leak(&mut self) {
         std::mem::forget(std::mem::take(&mut self.blocks));
-        std::mem::forget(std::mem::replace(&mut self.entries, Block::new(1)));
+        std::mem::forget(std::mem::replace(&mut self.entries, AlignedBlock::new(1)));
     }
 
-    fn provide(&mut self, number: u16, block: Block) {
+    fn provide(&mut self, number: u16, block: AlignedBlock) {
         let slot = usize::from(self.tail & (self.count - 1));
         let length = u32::try_from(block.bytes()).expect("receive buffers are small");
         // SAFETY: `slot < count`, so the entry is inside the block, and the kernel reads this entry only after

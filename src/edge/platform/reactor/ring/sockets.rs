@@ -14,28 +14,28 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use super::error_of;
-use super::queue::{Plain, Queue, Reaped};
+use super::queue::{PlainOperation, RingQueue, ReapedCompletion};
 use super::receive::{GROUP, ReceivePool};
 use super::send::SendOperation;
-use super::token::Token;
+use super::token::OperationToken;
 use crate::io::{CloseCause, Completion, ConnId, SendPieces};
 use crate::net::{Acceptors, Listener};
 use crate::os::system;
-use crate::reactor::host::Operation;
+use crate::reactor::host::IoOperation;
 use etchd_stdx::slab::Slab;
 use etchd_stdx::time::Monotonic;
 
 /// All sockets of a shard.
-pub(super) struct Sockets {
+pub(super) struct RingSockets {
     listeners: Acceptors,
-    connections: Slab<Connection>,
+    connections: Slab<RingConnection>,
     /// Connections whose receive ended because there was no buffer, in the order in which they get one.
     starved: VecDeque<ConnId>,
 }
 
-struct Connection {
+struct RingConnection {
     socket: OwnedFd,
-    receive: Receive,
+    receive: ReceiveState,
     /// The loop wants to receive bytes.
     wanted: bool,
     /// The receive is being cancelled.
@@ -49,7 +49,7 @@ struct Connection {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Receive {
+enum ReceiveState {
     /// No receive is in progress.
     Idle,
     /// A multishot receive is in progress.
@@ -58,9 +58,9 @@ enum Receive {
     Starved,
 }
 
-impl Sockets {
-    pub(super) fn new(listeners: Vec<Listener>, queue: &mut Queue) -> Sockets {
-        let mut sockets = Sockets {
+impl RingSockets {
+    pub(super) fn new(listeners: Vec<Listener>, queue: &mut RingQueue) -> RingSockets {
+        let mut sockets = RingSockets {
             listeners: Acceptors::default(),
             connections: Slab::default(),
             starved: VecDeque::new(),
@@ -69,7 +69,7 @@ impl Sockets {
         sockets
     }
 
-    pub(super) fn listen(&mut self, listeners: Vec<Listener>, queue: &mut Queue) {
+    pub(super) fn listen(&mut self, listeners: Vec<Listener>, queue: &mut RingQueue) {
         for listener in listeners {
             let index = self.listeners.add(listener);
             self.arm_accept(index, queue);
@@ -92,8 +92,8 @@ impl Sockets {
 
     pub(super) fn accepted(
         &mut self,
-        reaped: Reaped,
-        queue: &mut Queue,
+        reaped: ReapedCompletion,
+        queue: &mut RingQueue,
         now: Monotonic,
         out: &mut Vec<Completion<OwnedFd>>,
     ) {
@@ -116,7 +116,7 @@ impl Sockets {
 
     /// Starts to accept again on paused listeners whose pause is over. Returns the time until the next pause
     /// ends.
-    pub(super) fn resume_accepting(&mut self, queue: &mut Queue, now: Monotonic) -> Option<Duration> {
+    pub(super) fn resume_accepting(&mut self, queue: &mut RingQueue, now: Monotonic) -> Option<Duration> {
         let mut resumed = Vec::new();
         let next = self.listeners.resume(now, |index| resumed.push(index));
         resumed.into_iter().for_each(|index| self.arm_accept(index, queue));
@@ -125,32 +125,32 @@ impl Sockets {
 
     /// Stops accepting. `stop` decides what happens to a listener, and returns false if it was stopped
     /// before.
-    pub(super) fn stop_accepting(&mut self, queue: &mut Queue, stop: fn(&mut Acceptors, usize) -> bool) {
+    pub(super) fn stop_accepting(&mut self, queue: &mut RingQueue, stop: fn(&mut Acceptors, usize) -> bool) {
         for index in 0..self.listeners.len() {
             if !stop(&mut self.listeners, index) {
                 continue;
             }
             if self.listeners.is_busy(index) {
-                let target = Token::of(Operation::Accept, index as u64);
-                queue.push_plain(Plain::Cancel(target), Token::of(Operation::Cancel, 0));
+                let target = OperationToken::of(IoOperation::Accept, index as u64);
+                queue.push_plain(PlainOperation::Cancel(target), OperationToken::of(IoOperation::Cancel, 0));
             } else {
                 self.listeners.close(index);
             }
         }
     }
 
-    fn arm_accept(&mut self, index: usize, queue: &mut Queue) {
+    fn arm_accept(&mut self, index: usize, queue: &mut RingQueue) {
         let Some(socket) = self.listeners.socket(index) else { return };
         assert!(!self.listeners.is_busy(index), "one accept for each listener");
-        let token = Token::of(Operation::Accept, index as u64);
-        queue.push_plain(Plain::Accept(socket.as_raw_fd()), token);
+        let token = OperationToken::of(IoOperation::Accept, index as u64);
+        queue.push_plain(PlainOperation::Accept(socket.as_raw_fd()), token);
         self.listeners.set_busy(index, true);
     }
 
-    pub(super) fn adopt(&mut self, socket: OwnedFd, queue: &mut Queue) -> ConnId {
-        let conn = ConnId(self.connections.insert(Connection {
+    pub(super) fn adopt(&mut self, socket: OwnedFd, queue: &mut RingQueue) -> ConnId {
+        let conn = ConnId(self.connections.insert(RingConnection {
             socket,
-            receive: Receive::Idle,
+            receive: ReceiveState::Idle,
             wanted: true,
             cancelling: false,
             ended: false,
@@ -166,8 +166,8 @@ impl Sockets {
 
     pub(super) fn received(
         &mut self,
-        reaped: Reaped,
-        queue: &mut Queue,
+        reaped: ReapedCompletion,
+        queue: &mut RingQueue,
         pool: &mut ReceivePool,
         out: &mut Vec<Completion<OwnedFd>>,
     ) {
@@ -177,7 +177,7 @@ impl Sockets {
         let bytes = reaped.buffer.map(|number| pool.take(number, length));
         let connection = self.connections.get_mut(conn.0).expect("lives until its receive has ended");
         if !reaped.more {
-            connection.receive = Receive::Idle;
+            connection.receive = ReceiveState::Idle;
             connection.cancelling = false;
         }
         if let Some(bytes) =
@@ -188,7 +188,7 @@ impl Sockets {
         match -reaped.result {
             libc::ENOBUFS if !connection.closing && !reaped.more => {
                 // Data is waiting, but there is no buffer. The connection has to wait for its turn.
-                connection.receive = Receive::Starved;
+                connection.receive = ReceiveState::Starved;
                 self.starved.push_back(conn);
                 return;
             }
@@ -199,30 +199,30 @@ impl Sockets {
         self.after_completion(conn, queue);
     }
 
-    pub(super) fn pause_receive(&mut self, conn: ConnId, queue: &mut Queue) {
+    pub(super) fn pause_receive(&mut self, conn: ConnId, queue: &mut RingQueue) {
         let Some(connection) = self.connections.get_mut(conn.0).filter(|c| !c.closing) else { return };
         connection.wanted = false;
         connection.cancel_receive(conn, queue);
     }
 
-    pub(super) fn resume_receive(&mut self, conn: ConnId, queue: &mut Queue) {
+    pub(super) fn resume_receive(&mut self, conn: ConnId, queue: &mut RingQueue) {
         let Some(connection) = self.connections.get_mut(conn.0).filter(|c| !c.closing) else { return };
         connection.wanted = true;
-        if connection.receive == Receive::Idle && !connection.ended {
+        if connection.receive == ReceiveState::Idle && !connection.ended {
             self.arm_receive(conn, queue);
         }
     }
 
     /// Re-arms starved receives in order, but only as many as there are buffers, because more would fail again.
-    pub(super) fn arm_starved(&mut self, queue: &mut Queue, buffers: usize) {
+    pub(super) fn arm_starved(&mut self, queue: &mut RingQueue, buffers: usize) {
         let mut left = buffers;
         while left > 0 {
             let Some(conn) = self.starved.pop_front() else { return };
             let Some(connection) = self.connections.get_mut(conn.0) else { continue };
-            if connection.receive != Receive::Starved {
+            if connection.receive != ReceiveState::Starved {
                 continue;
             }
-            connection.receive = Receive::Idle;
+            connection.receive = ReceiveState::Idle;
             if connection.wanted {
                 self.arm_receive(conn, queue);
                 left -= 1;
@@ -230,12 +230,12 @@ impl Sockets {
         }
     }
 
-    fn arm_receive(&mut self, conn: ConnId, queue: &mut Queue) {
+    fn arm_receive(&mut self, conn: ConnId, queue: &mut RingQueue) {
         let connection = self.connections.get_mut(conn.0).expect("armed while it lives");
-        assert_eq!(connection.receive, Receive::Idle, "one receive at a time");
-        connection.receive = Receive::Armed;
-        let token = Token::of_connection(Operation::Receive, conn);
-        queue.push_plain(Plain::Receive(connection.socket.as_raw_fd(), GROUP), token);
+        assert_eq!(connection.receive, ReceiveState::Idle, "one receive at a time");
+        connection.receive = ReceiveState::Armed;
+        let token = OperationToken::of_connection(IoOperation::Receive, conn);
+        queue.push_plain(PlainOperation::Receive(connection.socket.as_raw_fd(), GROUP), token);
     }
 
     fn receive_ended(&mut self, conn: ConnId, cause: CloseCause, out: &mut Vec<Completion<OwnedFd>>) {
@@ -248,7 +248,7 @@ impl Sockets {
 
     // Sending.
 
-    pub(super) fn send(&mut self, conn: ConnId, pieces: &mut SendPieces, queue: &mut Queue) {
+    pub(super) fn send(&mut self, conn: ConnId, pieces: &mut SendPieces, queue: &mut RingQueue) {
         assert!(!pieces.is_empty(), "a send has bytes");
         let Some(connection) = self.connections.get_mut(conn.0).filter(|c| !c.closing) else {
             pieces.clear();
@@ -259,7 +259,7 @@ impl Sockets {
         connection.submit_send(conn, queue);
     }
 
-    pub(super) fn sent(&mut self, reaped: Reaped, queue: &mut Queue, out: &mut Vec<Completion<OwnedFd>>) {
+    pub(super) fn sent(&mut self, reaped: ReapedCompletion, queue: &mut RingQueue, out: &mut Vec<Completion<OwnedFd>>) {
         let conn = reaped.token.connection();
         let connection = self.connections.get_mut(conn.0).expect("lives until its send has ended");
         match usize::try_from(reaped.result) {
@@ -295,27 +295,27 @@ impl Sockets {
 
     // Closing.
 
-    pub(super) fn close(&mut self, conn: ConnId, queue: &mut Queue) {
+    pub(super) fn close(&mut self, conn: ConnId, queue: &mut RingQueue) {
         let Some(connection) = self.connections.get_mut(conn.0).filter(|c| !c.closing) else { return };
         connection.closing = true;
         connection.wanted = false;
         connection.cancel_receive(conn, queue);
         if connection.sending {
-            let target = Token::of_connection(Operation::Send, conn);
-            queue.push_plain(Plain::Cancel(target), Token::of(Operation::Cancel, 0));
+            let target = OperationToken::of_connection(IoOperation::Send, conn);
+            queue.push_plain(PlainOperation::Cancel(target), OperationToken::of(IoOperation::Cancel, 0));
         }
         self.after_completion(conn, queue);
     }
 
     /// Closes the socket if that is due, or restarts the receive if it ended meanwhile.
-    fn after_completion(&mut self, conn: ConnId, queue: &mut Queue) {
+    fn after_completion(&mut self, conn: ConnId, queue: &mut RingQueue) {
         let Some(connection) = self.connections.get(conn.0) else { return };
-        let is_busy = connection.sending || connection.receive == Receive::Armed;
+        let is_busy = connection.sending || connection.receive == ReceiveState::Armed;
         if connection.closing {
             if !is_busy {
                 drop(self.connections.remove(conn.0));
             }
-        } else if connection.receive == Receive::Idle && connection.wanted && !connection.ended {
+        } else if connection.receive == ReceiveState::Idle && connection.wanted && !connection.ended {
             self.arm_receive(conn, queue);
         }
     }
@@ -326,18 +326,18 @@ impl Sockets {
     }
 }
 
-impl Connection {
-    fn submit_send(&mut self, conn: ConnId, queue: &mut Queue) {
+impl RingConnection {
+    fn submit_send(&mut self, conn: ConnId, queue: &mut RingQueue) {
         let entry = self.send.entry(self.socket.as_raw_fd());
         // SAFETY: the pieces, the vectors and the header are in the boxed operation, which does not change
         // until the completion. The connection is removed only after that.
-        unsafe { queue.push(entry, Token::of_connection(Operation::Send, conn)) }
+        unsafe { queue.push(entry, OperationToken::of_connection(IoOperation::Send, conn)) }
     }
 
-    fn cancel_receive(&mut self, conn: ConnId, queue: &mut Queue) {
-        if self.receive == Receive::Armed && !mem::replace(&mut self.cancelling, true) {
-            let target = Token::of_connection(Operation::Receive, conn);
-            queue.push_plain(Plain::Cancel(target), Token::of(Operation::Cancel, 0));
+    fn cancel_receive(&mut self, conn: ConnId, queue: &mut RingQueue) {
+        if self.receive == ReceiveState::Armed && !mem::replace(&mut self.cancelling, true) {
+            let target = OperationToken::of_connection(IoOperation::Receive, conn);
+            queue.push_plain(PlainOperation::Cancel(target), OperationToken::of(IoOperation::Cancel, 0));
         }
     }
 }

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use super::*;
-use crate::disk::{Scratch, Syncs};
-use crate::io::Wake;
-use crate::reactor::host::Faults as _;
-use crate::reactor::host::Operation;
+use crate::disk::{ScratchDir, SyncPolicy};
+use crate::io::WakeBackend;
+use crate::reactor::host::FaultInjection as _;
+use crate::reactor::host::IoOperation;
 use crate::reactor::tests::{
     WholeRing, client, echo, few_buffers, log_write, loopback, start_clients, tcp_address,
 };
@@ -22,7 +22,7 @@ fn starved_receives_do_not_fail_over_and_over() {
     let starved = Arc::new(AtomicU64::new(0));
     let counter = starved.clone();
     world.io.set_fault_hook(Some(Box::new(move |operation, result| {
-        if operation == Operation::Receive && result == -libc::ENOBUFS {
+        if operation == IoOperation::Receive && result == -libc::ENOBUFS {
             counter.fetch_add(1, Ordering::Relaxed);
         }
         result
@@ -64,8 +64,8 @@ fn as_many_starved_receives_are_armed_as_there_are_buffers() {
 
 #[test]
 fn an_accept_that_ended_is_armed_again() {
-    let reaped = Reaped {
-        token: Token::of(Operation::Accept, 0),
+    let reaped = ReapedCompletion {
+        token: OperationToken::of(IoOperation::Accept, 0),
         result: -libc::EMFILE,
         more: false,
         buffer: None,
@@ -73,8 +73,8 @@ fn an_accept_that_ended_is_armed_again() {
     };
     let listener = loopback();
     let address = tcp_address(&listener);
-    let mut queue = Queue::new(true).expect("io_uring works here");
-    let mut sockets = Sockets::new(vec![listener], &mut queue);
+    let mut queue = RingQueue::new(true).expect("io_uring works here");
+    let mut sockets = RingSockets::new(vec![listener], &mut queue);
     let now = Clock.now();
     sockets.accepted(reaped, &mut queue, now, &mut Vec::new());
     let left = sockets.resume_accepting(&mut queue, now).expect("is paused");
@@ -86,7 +86,7 @@ fn an_accept_that_ended_is_armed_again() {
 /// A fake loop that always sleeps in the ring with this descriptor, and counts the fallback wakes.
 struct Sleeper(RawFd, AtomicU64);
 
-impl Wake for Sleeper {
+impl WakeBackend for Sleeper {
     fn wake(&self) {
         self.1.fetch_add(1, Ordering::Relaxed);
     }
@@ -100,7 +100,7 @@ impl Wake for Sleeper {
 fn only_a_message_that_fails_completes_at_its_sender() {
     let mut world = World::new(HostOptions::new(Vec::new(), None));
     let (mut other, no_ring) =
-        (Queue::new(true).expect("io_uring works here"), system::event().expect("is made"));
+        (RingQueue::new(true).expect("io_uring works here"), system::event().expect("is made"));
     let sleepers =
         [other.descriptor(), no_ring.as_raw_fd()].map(|ring| Arc::new(Sleeper(ring, AtomicU64::new(0))));
     let [reached, missed] = sleepers.clone().map(|sleeper| Waker::new(sleeper));
@@ -109,9 +109,9 @@ fn only_a_message_that_fails_completes_at_its_sender() {
     for _ in 0..3 {
         world.io.wake(&reached);
         world.io.submit();
-        other.enter(Wait::AtMost(Duration::from_secs(10)));
-        assert_eq!(other.next().map(|reaped| reaped.token.operation), Some(Operation::WakeMessage));
-        world.io.queue.enter(Wait::Look);
+        other.enter(WaitMode::AtMost(Duration::from_secs(10)));
+        assert_eq!(other.next().map(|reaped| reaped.token.operation), Some(IoOperation::WakeMessage));
+        world.io.queue.enter(WaitMode::Look);
         assert!(!world.io.queue.has_completions(), "the sender may sleep");
         world.io.wake(&missed);
         world.quiet(Duration::from_millis(5));
@@ -122,8 +122,8 @@ fn only_a_message_that_fails_completes_at_its_sender() {
 
 #[test]
 fn pooled_wal_buffers_are_reused() {
-    let scratch = Scratch::new("buffers");
-    let (mut world, log) = World::with_log(&scratch, Syncs::On);
+    let scratch = ScratchDir::new("buffers");
+    let (mut world, log) = World::with_log(&scratch, SyncPolicy::On);
     log.create_segment(1, 1 << 20).expect("creates");
     let count = usize::from(limits::log::POOLED_BUFFERS);
     for _ in 0..3 {
@@ -143,8 +143,8 @@ fn pooled_wal_buffers_are_reused() {
 /// The ring holds the lock too, so that it still protects the in-flight writes of a killed process.
 #[test]
 fn the_lock_lasts_as_long_as_the_ring() {
-    let scratch = Scratch::new("held");
-    let (mut world, _) = World::with_log(&scratch, Syncs::On);
+    let scratch = ScratchDir::new("held");
+    let (mut world, _) = World::with_log(&scratch, SyncPolicy::On);
     drop(world.io.log.take());
     let waiting = {
         let options = scratch.options();

@@ -7,55 +7,55 @@
 //! Not here: what happens at a completion.
 
 use crate::io::ConnId;
-use crate::reactor::host::Operation;
-use etchd_stdx::slab::Key;
+use crate::reactor::host::IoOperation;
+use etchd_stdx::slab::SlabKey;
 
 /// Bits for the slot of a connection. The descriptors run out before the slots do.
 const SLOT_BITS: u32 = 24;
 
 /// An operation and its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Token {
-    pub(super) operation: Operation,
+pub(super) struct OperationToken {
+    pub(super) operation: IoOperation,
     pub(super) number: u64,
 }
 
-impl Token {
-    pub(super) fn of(operation: Operation, number: u64) -> Token {
+impl OperationToken {
+    pub(super) fn of(operation: IoOperation, number: u64) -> OperationToken {
         assert!(number < 1 << 56);
-        Token { operation, number }
+        OperationToken { operation, number }
     }
 
-    pub(super) fn of_connection(operation: Operation, conn: ConnId) -> Token {
+    pub(super) fn of_connection(operation: IoOperation, conn: ConnId) -> OperationToken {
         let (generation, slot) = (conn.0.to_u64() >> 32, conn.0.slot() as u64);
         assert!(slot < 1 << SLOT_BITS, "more connections than descriptors can be");
-        Token::of(operation, generation << SLOT_BITS | slot)
+        OperationToken::of(operation, generation << SLOT_BITS | slot)
     }
 
-    /// Reverses [`Token::of_connection`].
+    /// Reverses [`OperationToken::of_connection`].
     pub(super) fn connection(self) -> ConnId {
         let (generation, slot) = (self.number >> SLOT_BITS, self.number & ((1 << SLOT_BITS) - 1));
-        ConnId(Key::from_u64(generation << 32 | slot))
+        ConnId(SlabKey::from_u64(generation << 32 | slot))
     }
 
     pub(super) fn to_u64(self) -> u64 {
         (self.operation as u64) << 56 | self.number
     }
 
-    pub(super) fn from_u64(token: u64) -> Token {
+    pub(super) fn from_u64(token: u64) -> OperationToken {
         let operation = match token >> 56 {
-            1 => Operation::Accept,
-            2 => Operation::Receive,
-            3 => Operation::Send,
-            4 => Operation::Cancel,
-            5 => Operation::LogWrite,
-            6 => Operation::WakeRead,
-            7 => Operation::WakeMessage,
-            8 => Operation::MessageFailed,
-            9 => Operation::LogSync,
+            1 => IoOperation::Accept,
+            2 => IoOperation::Receive,
+            3 => IoOperation::Send,
+            4 => IoOperation::Cancel,
+            5 => IoOperation::LogWrite,
+            6 => IoOperation::WakeRead,
+            7 => IoOperation::WakeMessage,
+            8 => IoOperation::MessageFailed,
+            9 => IoOperation::LogSync,
             other => panic!("a completion of an operation that was never submitted: {other}"),
         };
-        Token { operation, number: token & ((1 << 56) - 1) }
+        OperationToken { operation, number: token & ((1 << 56) - 1) }
     }
 }
 
@@ -66,11 +66,11 @@ mod tests {
     #[test]
     fn a_token_comes_back_whole() {
         for key in [0, 1, 0x00ff_ffff, 0x7fff_ffff_0000_0000, 0x7fff_ffff_00ff_ffff, 5 << 32 | 77] {
-            let conn = ConnId(Key::from_u64(key));
+            let conn = ConnId(SlabKey::from_u64(key));
             for operation in
-                [Operation::Accept, Operation::Receive, Operation::Send, Operation::MessageFailed]
+                [IoOperation::Accept, IoOperation::Receive, IoOperation::Send, IoOperation::MessageFailed]
             {
-                let token = Token::from_u64(Token::of_connection(operation, conn).to_u64());
+                let token = OperationToken::from_u64(OperationToken::of_connection(operation, conn).to_u64());
                 assert_eq!((token.operation, token.connection()), (operation, conn));
             }
         }

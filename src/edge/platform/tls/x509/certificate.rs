@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
-use super::der::{self, Der, INTEGER, SEQUENCE, SET, constructed, primitive};
-use super::extensions::Extensions;
+use super::der::{self, DerReader, INTEGER, SEQUENCE, SET, constructed, primitive};
+use super::extensions::CertificateExtensions;
 use super::names;
-use super::signature::{Algorithm, KeyType};
+use super::signature::{SignatureAlgorithm, KeyType};
 
 /// Go's error for data that is not a certificate.
 pub(crate) const MALFORMED: &str = "x509: malformed certificate";
@@ -15,7 +15,7 @@ const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 
 /// The outer structure of a certificate. It suffices for presenting a member's own, even if Go would reject the
 /// contents.
-pub(crate) struct Fields<'a> {
+pub(crate) struct CertificateFields<'a> {
     pub(super) der: &'a [u8],
     /// The TBSCertificate, which the signature covers.
     pub(super) signed: &'a [u8],
@@ -34,23 +34,23 @@ pub(crate) struct Fields<'a> {
     /// The SubjectPublicKeyInfo.
     pub(crate) public_key: &'a [u8],
     /// The optional fields at the end of the TBSCertificate.
-    rest: Der<'a>,
+    rest: DerReader<'a>,
 }
 
-impl<'a> Fields<'a> {
-    pub(crate) fn parse(der: &'a [u8]) -> Option<Fields<'a>> {
-        let mut input = Der(der);
+impl<'a> CertificateFields<'a> {
+    pub(crate) fn parse(der: &'a [u8]) -> Option<CertificateFields<'a>> {
+        let mut input = DerReader(der);
         let mut outer = input.enter(SEQUENCE).filter(|_| input.is_empty())?;
         let (signed, outer_algorithm, (signature, unused_bits)) =
             (outer.whole()?, outer.whole()?, outer.bits()?);
-        let mut fields = Der(signed).enter(SEQUENCE)?;
+        let mut fields = DerReader(signed).enter(SEQUENCE)?;
         let version = fields.optional(constructed(0), |fields, tag| {
             let mut inner = fields.enter(tag)?;
             inner.int64(INTEGER).filter(|_| inner.is_empty())
         })?;
         let (serial, algorithm, issuer) = (fields.integer(INTEGER)?, fields.whole()?, fields.whole()?);
         let mut validity = fields.enter(SEQUENCE)?;
-        Some(Fields {
+        Some(CertificateFields {
             der,
             signed,
             signature: if unused_bits == 0 { signature } else { &[] },
@@ -72,34 +72,34 @@ impl<'a> Fields<'a> {
     }
 
     /// The list of extensions. Versions before 3 have none, whatever follows their key.
-    fn extensions(&self) -> Option<Der<'a>> {
+    fn extensions(&self) -> Option<DerReader<'a>> {
         let mut rest = self.rest;
         if self.version >= 1 {
-            rest.optional(primitive(1), Der::read)?;
-            rest.optional(primitive(2), Der::read)?;
+            rest.optional(primitive(1), DerReader::read)?;
+            rest.optional(primitive(2), DerReader::read)?;
         }
         if self.version == 2 && rest.next_is(constructed(3)) {
             return rest.enter(constructed(3))?.enter(SEQUENCE);
         }
-        Some(Der::default())
+        Some(DerReader::default())
     }
 }
 
 /// A certificate that Go would also parse.
 pub(crate) struct Certificate<'a> {
-    pub(super) fields: Fields<'a>,
+    pub(super) fields: CertificateFields<'a>,
     /// Empty if the subject has none. Of several, the last one counts.
     pub(crate) common_name: Cow<'a, str>,
-    pub(super) algorithm: Algorithm,
+    pub(super) algorithm: SignatureAlgorithm,
     pub(super) key_type: KeyType,
-    pub(super) extensions: Extensions<'a>,
+    pub(super) extensions: CertificateExtensions<'a>,
 }
 
 impl<'a> Certificate<'a> {
     /// # Errors
     /// The rule that the certificate breaks.
     pub(crate) fn parse(der: &'a [u8]) -> Result<Certificate<'a>, &'static str> {
-        let fields = Fields::parse(der).ok_or(MALFORMED)?;
+        let fields = CertificateFields::parse(der).ok_or(MALFORMED)?;
         if !(0..=2).contains(&fields.version) {
             return Err("x509: invalid version");
         }
@@ -112,11 +112,11 @@ impl<'a> Certificate<'a> {
         common_name(fields.issuer).ok_or("x509: invalid issuer name")?;
         Ok(Certificate {
             common_name: common_name(fields.subject).ok_or("x509: invalid subject name")?,
-            algorithm: Algorithm::parse(fields.algorithms[0])
+            algorithm: SignatureAlgorithm::parse(fields.algorithms[0])
                 .ok_or("x509: malformed algorithm identifier")?,
             key_type: KeyType::parse(fields.public_key)
                 .ok_or("x509: invalid public key or unsupported curve")?,
-            extensions: Extensions::parse(fields.extensions().ok_or("x509: malformed extensions")?)?,
+            extensions: CertificateExtensions::parse(fields.extensions().ok_or("x509: malformed extensions")?)?,
             fields,
         })
     }
@@ -141,7 +141,7 @@ impl<'a> Certificate<'a> {
 
 /// Validates all attributes of a distinguished name, and returns the last common name.
 fn common_name(name: &[u8]) -> Option<Cow<'_, str>> {
-    let (mut sets, mut found) = (Der(name).enter(SEQUENCE)?, Cow::Borrowed(""));
+    let (mut sets, mut found) = (DerReader(name).enter(SEQUENCE)?, Cow::Borrowed(""));
     while !sets.is_empty() {
         let mut set = sets.enter(SET)?;
         while !set.is_empty() {

@@ -5,23 +5,23 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::der::{Der, SEQUENCE, constructed};
+use super::der::{DerReader, SEQUENCE, constructed};
 use super::names::{self, AltNames, DNS, EMAIL, IP, URI, is_domain};
 
 pub(super) struct NameConstraints {
-    permitted: Subtrees,
-    excluded: Subtrees,
+    permitted: NameSubtrees,
+    excluded: NameSubtrees,
 }
 
 impl NameConstraints {
-    pub(super) fn parse(mut value: Der<'_>) -> Option<NameConstraints> {
+    pub(super) fn parse(mut value: DerReader<'_>) -> Option<NameConstraints> {
         let mut fields = value.enter(SEQUENCE)?;
-        let permitted = fields.optional(constructed(0), Der::enter)?.unwrap_or_default();
-        let excluded = fields.optional(constructed(1), Der::enter)?.unwrap_or_default();
+        let permitted = fields.optional(constructed(0), DerReader::enter)?.unwrap_or_default();
+        let excluded = fields.optional(constructed(1), DerReader::enter)?.unwrap_or_default();
         if !value.is_empty() || !fields.is_empty() || permitted.is_empty() && excluded.is_empty() {
             return None;
         }
-        Some(NameConstraints { permitted: Subtrees::parse(permitted)?, excluded: Subtrees::parse(excluded)? })
+        Some(NameConstraints { permitted: NameSubtrees::parse(permitted)?, excluded: NameSubtrees::parse(excluded)? })
     }
 
     /// True if a constraint has a form that is not enforced, such as a directory name.
@@ -37,7 +37,7 @@ impl NameConstraints {
             (permitted.networks.is_empty() || permitted.has_address(*address))
                 && !excluded.has_address(*address)
         };
-        let allows_domain = |permitted: &Domains, excluded: &Domains, name: &str| {
+        let allows_domain = |permitted: &DomainConstraints, excluded: &DomainConstraints, name: &str| {
             is_domain(name) && (permitted.is_empty() || permitted.contain(name)) && !excluded.overlap(name)
         };
         let allows_uri = |authority: &&str| {
@@ -64,18 +64,18 @@ impl NameConstraints {
 }
 
 #[derive(Default)]
-struct Subtrees {
-    dns: Domains,
-    uri_domains: Domains,
-    email_domains: Domains,
+struct NameSubtrees {
+    dns: DomainConstraints,
+    uri_domains: DomainConstraints,
+    email_domains: DomainConstraints,
     mailboxes: BTreeSet<(String, String)>,
-    networks: BTreeSet<Network>,
+    networks: BTreeSet<IpPrefix>,
     has_unknown_form: bool,
 }
 
-impl Subtrees {
-    fn parse(list: Der<'_>) -> Option<Subtrees> {
-        let mut subtrees = Subtrees::default();
+impl NameSubtrees {
+    fn parse(list: DerReader<'_>) -> Option<NameSubtrees> {
+        let mut subtrees = NameSubtrees::default();
         for (tag, base) in list.list(|list| list.enter(SEQUENCE)?.any())? {
             match tag {
                 DNS => subtrees.dns.insert(names::ascii(base)?)?,
@@ -91,7 +91,7 @@ impl Subtrees {
                     let (address, mask) = base.split_at(base.len() / 2);
                     let mask = left_aligned(names::address(mask)?);
                     (mask.leading_ones() == mask.count_ones()).then_some(())?;
-                    subtrees.networks.insert(Network::new(names::address(address)?, mask.leading_ones()));
+                    subtrees.networks.insert(IpPrefix::new(names::address(address)?, mask.leading_ones()));
                 }
                 _ => subtrees.has_unknown_form = true,
             }
@@ -102,23 +102,23 @@ impl Subtrees {
     fn has_address(&self, address: IpAddr) -> bool {
         let bits = if address.is_ipv4() { 32 } else { 128 };
         !self.networks.is_empty()
-            && (0..=bits).any(|length| self.networks.contains(&Network::new(address, length)))
+            && (0..=bits).any(|length| self.networks.contains(&IpPrefix::new(address, length)))
     }
 }
 
 /// An IP prefix. IPv4, IPv4-mapped IPv6 and other IPv6 addresses never match each other's prefixes.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Network {
+struct IpPrefix {
     is_v4: bool,
     is_mapped: bool,
     length: u32,
     prefix: u128,
 }
 
-impl Network {
-    fn new(address: IpAddr, length: u32) -> Network {
+impl IpPrefix {
+    fn new(address: IpAddr, length: u32) -> IpPrefix {
         let prefix = left_aligned(address).checked_shr(128 - length).unwrap_or(0);
-        Network { is_v4: address.is_ipv4(), is_mapped: address != address.to_canonical(), length, prefix }
+        IpPrefix { is_v4: address.is_ipv4(), is_mapped: address != address.to_canonical(), length, prefix }
     }
 }
 
@@ -132,13 +132,13 @@ fn left_aligned(address: IpAddr) -> u128 {
 /// Domain constraints in lower case. `example.com` covers itself and its subdomains, `.example.com` only the
 /// subdomains, and the empty constraint everything.
 #[derive(Default)]
-struct Domains {
+struct DomainConstraints {
     all: BTreeSet<String>,
     /// Each constraint from its first dot on.
     parents: BTreeSet<String>,
 }
 
-impl Domains {
+impl DomainConstraints {
     fn insert(&mut self, constraint: &str) -> Option<()> {
         (constraint != "." && is_domain(constraint.strip_prefix('.').unwrap_or(constraint))).then_some(())?;
         let constraint = constraint.to_ascii_lowercase();

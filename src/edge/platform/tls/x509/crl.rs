@@ -6,32 +6,32 @@ use std::collections::BTreeSet;
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use super::der::{self, Der, GENERALIZED_TIME, INTEGER, SEQUENCE, UTC_TIME, constructed};
+use super::der::{self, DerReader, GENERALIZED_TIME, INTEGER, SEQUENCE, UTC_TIME, constructed};
 
 /// The serial numbers of all CRLs in a DER or PEM file, as absolute values without leading zeros.
 /// Returns `None` if there is no CRL, or if a PEM block is incomplete.
 pub fn revoked_serials(file: &[u8]) -> Option<BTreeSet<Vec<u8>>> {
-    let mut input = Der(file);
+    let mut input = DerReader(file);
     let mut lists: Vec<_> = std::iter::from_fn(|| serials(&mut input)).collect();
     if lists.is_empty() {
         let blocks = CertificateRevocationListDer::pem_slice_iter(file);
-        lists = blocks.map(|block| serials(&mut Der(&block.ok()?))).collect::<Option<_>>()?;
+        lists = blocks.map(|block| serials(&mut DerReader(&block.ok()?))).collect::<Option<_>>()?;
     }
     (!lists.is_empty()).then(|| lists.into_iter().flatten().collect())
 }
 
 /// Reads one CRL of version 1 or 2.
-fn serials(input: &mut Der<'_>) -> Option<Vec<Vec<u8>>> {
+fn serials(input: &mut DerReader<'_>) -> Option<Vec<Vec<u8>>> {
     let mut outer = input.enter(SEQUENCE)?;
     let mut fields = outer.enter(SEQUENCE)?;
     let (_algorithm, _signature) = (outer.algorithm()?, outer.bits()?);
-    let _version = fields.optional(INTEGER, Der::int64)?;
+    let _version = fields.optional(INTEGER, DerReader::int64)?;
     let (_algorithm, _issuer, _this_update) = (fields.algorithm()?, fields.read(SEQUENCE)?, fields.time()?);
     if fields.next_is(UTC_TIME) || fields.next_is(GENERALIZED_TIME) {
         let _next_update = fields.time()?;
     }
-    let entries = fields.optional(SEQUENCE, Der::enter)?.unwrap_or_default();
+    let entries = fields.optional(SEQUENCE, DerReader::enter)?.unwrap_or_default();
     // A corrupt tag must not turn the entries into an unknown field.
-    fields.optional(constructed(0), Der::read).filter(|_| fields.is_empty())?;
+    fields.optional(constructed(0), DerReader::read).filter(|_| fields.is_empty())?;
     entries.list(|entries| entries.enter(SEQUENCE)?.integer(INTEGER).map(der::magnitude))
 }

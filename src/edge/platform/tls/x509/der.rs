@@ -26,9 +26,9 @@ pub(super) const fn constructed(number: u8) -> u8 {
 
 /// The unread input. Every method returns `None` if the next element is not what it expects.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Der<'a>(pub(super) &'a [u8]);
+pub(super) struct DerReader<'a>(pub(super) &'a [u8]);
 
-impl<'a> Der<'a> {
+impl<'a> DerReader<'a> {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -60,8 +60,8 @@ impl<'a> Der<'a> {
         self.any().filter(|(found, _)| *found == tag).map(|(_, contents)| contents)
     }
 
-    pub(super) fn enter(&mut self, tag: u8) -> Option<Der<'a>> {
-        self.read(tag).map(Der)
+    pub(super) fn enter(&mut self, tag: u8) -> Option<DerReader<'a>> {
+        self.read(tag).map(DerReader)
     }
 
     /// The next element with its header.
@@ -91,7 +91,7 @@ impl<'a> Der<'a> {
 
     /// A BOOLEAN that is false if it is absent.
     pub(super) fn flag(&mut self) -> Option<bool> {
-        match self.optional(BOOLEAN, Der::read)? {
+        match self.optional(BOOLEAN, DerReader::read)? {
             None | Some([0]) => Some(false),
             Some([0xff]) => Some(true),
             Some(_) => None,

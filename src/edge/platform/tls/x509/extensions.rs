@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use super::constraints::NameConstraints;
-use super::der::{Der, INTEGER, OCTET_STRING, OID, SEQUENCE, constructed, primitive};
+use super::der::{DerReader, INTEGER, OCTET_STRING, OID, SEQUENCE, constructed, primitive};
 use super::names::{AltNames, URI};
-use super::policies::Policies;
+use super::policies::CertificatePolicies;
 
 /// id-pe-authorityInfoAccess, 1.3.6.1.5.5.7.1.1.
 const AUTHORITY_INFO_ACCESS: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 1, 1];
@@ -26,7 +26,7 @@ const EXTENDED_KEY_USAGE: u8 = 37;
 const INHIBIT_ANY_POLICY: u8 = 54;
 
 #[derive(Default)]
-pub(super) struct Extensions<'a> {
+pub(super) struct CertificateExtensions<'a> {
     /// `None` without basic constraints.
     pub(super) is_ca: Option<bool>,
     /// The most intermediates that may follow this CA.
@@ -39,20 +39,20 @@ pub(super) struct Extensions<'a> {
     /// The encoded subject alternative names.
     pub(super) raw_names: Option<&'a [u8]>,
     pub(super) constraints: Option<NameConstraints>,
-    pub(super) policies: Policies<'a>,
+    pub(super) policies: CertificatePolicies<'a>,
     /// Key identifiers only order the search for an issuer. They are empty if absent.
     pub(super) subject_key_id: &'a [u8],
     pub(super) authority_key_id: &'a [u8],
     pub(super) has_unhandled_critical: bool,
 }
 
-impl<'a> Extensions<'a> {
-    pub(super) fn parse(list: Der<'a>) -> Result<Extensions<'a>, &'static str> {
+impl<'a> CertificateExtensions<'a> {
+    pub(super) fn parse(list: DerReader<'a>) -> Result<CertificateExtensions<'a>, &'static str> {
         let list = list.list(|list| {
             let mut extension = list.enter(SEQUENCE)?;
             Some((extension.oid()?, extension.flag()?, extension.enter(OCTET_STRING)?))
         });
-        let (mut extensions, mut seen) = (Extensions::default(), BTreeSet::new());
+        let (mut extensions, mut seen) = (CertificateExtensions::default(), BTreeSet::new());
         for (oid, is_critical, value) in list.ok_or("x509: malformed extension")? {
             if !seen.insert(oid) {
                 return Err("x509: certificate contains a duplicate extension");
@@ -75,12 +75,12 @@ impl<'a> Extensions<'a> {
     }
 
     /// Returns whether the extension is understood, or `None` if it is malformed.
-    fn add(&mut self, arc: u8, mut value: Der<'a>) -> Option<bool> {
+    fn add(&mut self, arc: u8, mut value: DerReader<'a>) -> Option<bool> {
         match arc {
             SUBJECT_KEY_ID => self.subject_key_id = value.read(OCTET_STRING)?,
             AUTHORITY_KEY_ID => {
                 self.authority_key_id =
-                    value.enter(SEQUENCE)?.optional(primitive(0), Der::read)?.unwrap_or(&[]);
+                    value.enter(SEQUENCE)?.optional(primitive(0), DerReader::read)?.unwrap_or(&[]);
             }
             KEY_USAGE => {
                 const KEY_CERT_SIGN: u8 = 0x04;
@@ -95,7 +95,7 @@ impl<'a> Extensions<'a> {
                 self.path_length =
                     fields.optional(INTEGER, |fields, tag| fields.int64(tag)?.try_into().ok())?;
             }
-            EXTENDED_KEY_USAGE => self.purposes = value.enter(SEQUENCE)?.list(Der::oid)?,
+            EXTENDED_KEY_USAGE => self.purposes = value.enter(SEQUENCE)?.list(DerReader::oid)?,
             SUBJECT_ALT_NAME => {
                 self.raw_names = Some(value.0);
                 self.names = AltNames::parse(value)?;
@@ -118,8 +118,8 @@ impl<'a> Extensions<'a> {
             }
             POLICY_CONSTRAINTS => {
                 let mut fields = value.enter(SEQUENCE)?;
-                self.policies.require_explicit = fields.optional(primitive(0), Der::int64)?;
-                self.policies.inhibit_mapping = fields.optional(primitive(1), Der::int64)?;
+                self.policies.require_explicit = fields.optional(primitive(0), DerReader::int64)?;
+                self.policies.inhibit_mapping = fields.optional(primitive(1), DerReader::int64)?;
             }
             INHIBIT_ANY_POLICY => self.policies.inhibit_any = Some(value.int64(INTEGER)?),
             _ => return Some(false),
@@ -141,19 +141,19 @@ fn invalid(arc: u8) -> &'static str {
     }
 }
 
-fn validate_distribution_point(list: &mut Der<'_>) -> Option<()> {
-    if let Some(mut name) = list.enter(SEQUENCE)?.optional(constructed(0), Der::enter)? {
+fn validate_distribution_point(list: &mut DerReader<'_>) -> Option<()> {
+    if let Some(mut name) = list.enter(SEQUENCE)?.optional(constructed(0), DerReader::enter)? {
         let mut full_name = name.enter(constructed(0))?;
-        while full_name.optional(URI, Der::read)?.is_some() {}
+        while full_name.optional(URI, DerReader::read)?.is_some() {}
     }
     Some(())
 }
 
-fn validate_info_access(mut value: Der<'_>) -> Option<()> {
+fn validate_info_access(mut value: DerReader<'_>) -> Option<()> {
     let descriptions = value.enter(SEQUENCE)?.list(|list| {
         let mut description = list.enter(SEQUENCE)?;
         description.oid()?;
-        description.optional(URI, Der::read)
+        description.optional(URI, DerReader::read)
     });
     descriptions.map(drop)
 }

@@ -16,6 +16,6 @@ mod path;
 mod policies;
 mod signature;
 
-pub(super) use certificate::{Certificate, Fields, MALFORMED};
+pub(super) use certificate::{Certificate, CertificateFields, MALFORMED};
 pub use crl::revoked_serials;
-pub(super) use path::{ChainError, Purpose, Roots};
+pub(super) use path::{ChainError, CertificatePurpose, TrustRoots};

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use super::der::{Der, SEQUENCE, primitive};
+use super::der::{DerReader, SEQUENCE, primitive};
 
 // The tags of the forms of GeneralName that Go understands.
 pub(super) const EMAIL: u8 = primitive(1);
@@ -20,9 +20,9 @@ pub(super) struct AltNames<'a> {
 }
 
 impl<'a> AltNames<'a> {
-    pub(super) fn parse(mut value: Der<'a>) -> Option<AltNames<'a>> {
+    pub(super) fn parse(mut value: DerReader<'a>) -> Option<AltNames<'a>> {
         let mut names = AltNames::default();
-        for (tag, name) in value.enter(SEQUENCE)?.list(Der::any)? {
+        for (tag, name) in value.enter(SEQUENCE)?.list(DerReader::any)? {
             match tag {
                 EMAIL => names.emails.push(ascii(name)?),
                 DNS => names.dns.push(ascii(name)?),

@@ -7,7 +7,7 @@ use std::fmt;
 
 use super::certificate::Certificate;
 use super::policies;
-use super::signature::{Algorithm, KeyType, PublicKey};
+use super::signature::{SignatureAlgorithm, KeyType, PublicKey};
 use etchd_stdx::limits::tls::{ISSUERS_TRIED_MAX, RSA_BITS_MAX};
 
 /// anyExtendedKeyUsage, 2.5.29.37.0.
@@ -15,18 +15,18 @@ const ANY_PURPOSE: &[u8] = &[0x55, 0x1d, 0x25, 0x00];
 
 /// What a certificate is presented for. Every certificate in the path that lists its purposes must allow it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum CertificatePurpose {
     Client,
     Server,
     Any,
 }
 
-impl Purpose {
+impl CertificatePurpose {
     pub(crate) fn is_allowed_by(self, certificate: &Certificate<'_>) -> bool {
         let oid: &[u8] = match self {
-            Purpose::Server => &[0x2b, 6, 1, 5, 5, 7, 3, 1],
-            Purpose::Client => &[0x2b, 6, 1, 5, 5, 7, 3, 2],
-            Purpose::Any => return true,
+            CertificatePurpose::Server => &[0x2b, 6, 1, 5, 5, 7, 3, 1],
+            CertificatePurpose::Client => &[0x2b, 6, 1, 5, 5, 7, 3, 2],
+            CertificatePurpose::Any => return true,
         };
         let listed = &certificate.extensions.purposes;
         listed.is_empty() || listed.contains(&oid) || listed.contains(&ANY_PURPOSE)
@@ -88,27 +88,27 @@ impl fmt::Display for ChainError {
 impl std::error::Error for ChainError {}
 
 /// Trusted certificates. They need not be self-signed, and a leaf that is one of them needs no issuer.
-pub(crate) struct Roots(Vec<Root>);
+pub(crate) struct TrustRoots(Vec<TrustRoot>);
 
-struct Root {
+struct TrustRoot {
     der: Vec<u8>,
     subject: Vec<u8>,
     key: Option<PublicKey>,
 }
 
-impl Roots {
+impl TrustRoots {
     /// Skips duplicates, and certificates that Go cannot parse.
-    pub(crate) fn new(certificates: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Roots {
-        let mut roots: Vec<Root> = Vec::new();
+    pub(crate) fn new(certificates: impl IntoIterator<Item = impl AsRef<[u8]>>) -> TrustRoots {
+        let mut roots: Vec<TrustRoot> = Vec::new();
         for der in certificates {
             let der = der.as_ref();
             if roots.iter().all(|root| root.der != der)
                 && let Ok((certificate, key)) = load(der)
             {
-                roots.push(Root { der: der.to_vec(), subject: certificate.fields.subject.to_vec(), key });
+                roots.push(TrustRoot { der: der.to_vec(), subject: certificate.fields.subject.to_vec(), key });
             }
         }
-        Roots(roots)
+        TrustRoots(roots)
     }
 
     /// Why this certificate could not verify any signature as a root, if its format or its key is the reason.
@@ -133,7 +133,7 @@ impl Roots {
         leaf: &'a [u8],
         others: &[impl AsRef<[u8]>],
         now: i64,
-        purpose: Purpose,
+        purpose: CertificatePurpose,
     ) -> Result<Certificate<'a>, ChainError> {
         let leaf = Certificate::parse(leaf).map_err(ChainError::Malformed)?;
         // These are the keys with which rustls verifies a handshake.
@@ -156,7 +156,7 @@ impl Roots {
             return Err(ChainError::UnsupportedKey);
         }
         let mut search =
-            Search { roots: self, intermediates: &intermediates, now, purpose, budget: ISSUERS_TRIED_MAX };
+            PathSearch { roots: self, intermediates: &intermediates, now, purpose, budget: ISSUERS_TRIED_MAX };
         search.check_certificate(&leaf)?;
         if self.0.iter().any(|root| root.der == leaf.fields.der) {
             search.check_path(&[&leaf])?;
@@ -181,16 +181,16 @@ fn load(der: &[u8]) -> Result<(Certificate<'_>, Option<PublicKey>), &'static str
 }
 
 /// Every path is a slice that begins with the leaf.
-struct Search<'a> {
-    roots: &'a Roots,
+struct PathSearch<'a> {
+    roots: &'a TrustRoots,
     intermediates: &'a [(Certificate<'a>, Option<PublicKey>)],
     now: i64,
-    purpose: Purpose,
+    purpose: CertificatePurpose,
     /// The number of issuers that may still be tried, which also bounds the recursion.
     budget: usize,
 }
 
-impl Search<'_> {
+impl PathSearch<'_> {
     /// Succeeds if some issuer of the last certificate leads to a valid path.
     fn extend(&mut self, path: &[&Certificate<'_>]) -> Result<(), ChainError> {
         let child = path[path.len() - 1];
@@ -239,7 +239,7 @@ impl Search<'_> {
         if path.iter().any(is_same_entity) {
             return Err(ChainError::UnknownIssuer);
         }
-        if child.algorithm == Algorithm::Unsupported {
+        if child.algorithm == SignatureAlgorithm::Unsupported {
             return Err(ChainError::UnsupportedSignature);
         }
         let key = key.filter(|_| issuer.key_type.verifies(child.algorithm));

@@ -12,7 +12,7 @@ const ANY: Oid<'static> = &[0x55, 0x1d, 0x20, 0x00];
 
 /// The policy extensions of a certificate. The numbers count certificates, and negative ones are ignored.
 #[derive(Default)]
-pub(super) struct Policies<'a> {
+pub(super) struct CertificatePolicies<'a> {
     pub(super) asserted: BTreeSet<Oid<'a>>,
     /// Pairs of the issuer's policy and the subject's equivalent.
     pub(super) mappings: Vec<(Oid<'a>, Oid<'a>)>,
@@ -22,16 +22,16 @@ pub(super) struct Policies<'a> {
 }
 
 /// The valid policies at one depth, each with the policies that continue it in the next certificate.
-type Level<'a> = BTreeMap<Oid<'a>, Vec<Oid<'a>>>;
+type PolicyLevel<'a> = BTreeMap<Oid<'a>, Vec<Oid<'a>>>;
 
 /// Validates a path from below the trust anchor down to the leaf. Each certificate comes with whether it is
 /// self-issued.
-pub(super) fn are_valid<'a>(path: impl ExactSizeIterator<Item = (&'a Policies<'a>, bool)>) -> bool {
+pub(super) fn are_valid<'a>(path: impl ExactSizeIterator<Item = (&'a CertificatePolicies<'a>, bool)>) -> bool {
     let length = path.len();
     // Each counts the certificates that may follow before its restriction begins.
     let [mut explicit, mut mapping, mut any] = [length + 1; 3];
     // `None` once a certificate has asserted no policy.
-    let mut level = Some(Level::from([(ANY, vec![ANY])]));
+    let mut level = Some(PolicyLevel::from([(ANY, vec![ANY])]));
     for (index, (policies, is_self_issued)) in path.enumerate() {
         let is_leaf = index + 1 == length;
         let allows_any = any > 0 || is_self_issued && !is_leaf;
@@ -60,7 +60,7 @@ pub(super) fn are_valid<'a>(path: impl ExactSizeIterator<Item = (&'a Policies<'a
     true
 }
 
-fn descend<'a>(above: &Level<'a>, policies: &Policies<'a>, allows_any: bool) -> Level<'a> {
+fn descend<'a>(above: &PolicyLevel<'a>, policies: &CertificatePolicies<'a>, allows_any: bool) -> PolicyLevel<'a> {
     let expected: BTreeSet<Oid<'a>> = above.values().flatten().copied().collect();
     let named = policies
         .asserted
@@ -70,8 +70,8 @@ fn descend<'a>(above: &Level<'a>, policies: &Policies<'a>, allows_any: bool) -> 
     named.chain(inherited).map(|policy| (*policy, vec![*policy])).collect()
 }
 
-fn apply_mappings<'a>(level: &mut Level<'a>, mappings: &[(Oid<'a>, Oid<'a>)]) {
-    let mut mapped = Level::new();
+fn apply_mappings<'a>(level: &mut PolicyLevel<'a>, mappings: &[(Oid<'a>, Oid<'a>)]) {
+    let mut mapped = PolicyLevel::new();
     for (from, to) in mappings.iter().filter(|(from, _)| level.contains_key(from) || level.contains_key(ANY))
     {
         mapped.entry(from).or_default().push(to);

@@ -7,7 +7,7 @@ use std::ptr::{self, NonNull};
 
 use aws_lc_sys as lc;
 
-use super::der::{self, Der, INTEGER, NULL, SEQUENCE, constructed};
+use super::der::{self, DerReader, INTEGER, NULL, SEQUENCE, constructed};
 
 /// id-Ed25519, 1.3.101.112, for both keys and signatures.
 const ED25519: &[u8] = &[0x2b, 0x65, 0x70];
@@ -21,57 +21,57 @@ const NIST_HASHES: &[u8] = &[0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2];
 const SEC_CURVES: &[u8] = &[0x2b, 0x81, 4, 0];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Hash {
+pub(super) enum HashAlgorithm {
     Sha256 = 32,
     Sha384 = 48,
     Sha512 = 64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Algorithm {
-    RsaPkcs1(Hash),
-    RsaPss(Hash),
-    Ecdsa(Hash),
+pub(super) enum SignatureAlgorithm {
+    RsaPkcs1(HashAlgorithm),
+    RsaPss(HashAlgorithm),
+    Ecdsa(HashAlgorithm),
     Ed25519,
     /// An insecure one, such as those with SHA-1, or one that Go does not know.
     Unsupported,
 }
 
-impl Algorithm {
+impl SignatureAlgorithm {
     /// Returns `None` if the AlgorithmIdentifier is malformed.
-    pub(super) fn parse(identifier: &[u8]) -> Option<Algorithm> {
-        let (oid, parameters) = Der(identifier).algorithm()?;
+    pub(super) fn parse(identifier: &[u8]) -> Option<SignatureAlgorithm> {
+        let (oid, parameters) = DerReader(identifier).algorithm()?;
         Some(match (oid.strip_prefix(PKCS1), oid.strip_prefix(X9_62)) {
-            (Some([10]), _) => pss_hash(parameters).map_or(Algorithm::Unsupported, Algorithm::RsaPss),
-            (Some([11]), _) => Algorithm::RsaPkcs1(Hash::Sha256),
-            (Some([12]), _) => Algorithm::RsaPkcs1(Hash::Sha384),
-            (Some([13]), _) => Algorithm::RsaPkcs1(Hash::Sha512),
-            (_, Some([4, 3, 2])) => Algorithm::Ecdsa(Hash::Sha256),
-            (_, Some([4, 3, 3])) => Algorithm::Ecdsa(Hash::Sha384),
-            (_, Some([4, 3, 4])) => Algorithm::Ecdsa(Hash::Sha512),
-            _ if oid == ED25519 && parameters.is_empty() => Algorithm::Ed25519,
-            _ => Algorithm::Unsupported,
+            (Some([10]), _) => pss_hash(parameters).map_or(SignatureAlgorithm::Unsupported, SignatureAlgorithm::RsaPss),
+            (Some([11]), _) => SignatureAlgorithm::RsaPkcs1(HashAlgorithm::Sha256),
+            (Some([12]), _) => SignatureAlgorithm::RsaPkcs1(HashAlgorithm::Sha384),
+            (Some([13]), _) => SignatureAlgorithm::RsaPkcs1(HashAlgorithm::Sha512),
+            (_, Some([4, 3, 2])) => SignatureAlgorithm::Ecdsa(HashAlgorithm::Sha256),
+            (_, Some([4, 3, 3])) => SignatureAlgorithm::Ecdsa(HashAlgorithm::Sha384),
+            (_, Some([4, 3, 4])) => SignatureAlgorithm::Ecdsa(HashAlgorithm::Sha512),
+            _ if oid == ED25519 && parameters.is_empty() => SignatureAlgorithm::Ed25519,
+            _ => SignatureAlgorithm::Unsupported,
         })
     }
 }
 
 /// Go accepts RSA-PSS only if MGF1 uses the message's hash, and the salt is as long as that hash.
-fn pss_hash(parameters: &[u8]) -> Option<Hash> {
-    let hash_of = |mut identifier: Der<'_>| {
+fn pss_hash(parameters: &[u8]) -> Option<HashAlgorithm> {
+    let hash_of = |mut identifier: DerReader<'_>| {
         let (oid, [] | NULL) = identifier.algorithm()? else { return None };
         match oid.strip_prefix(NIST_HASHES)? {
-            [1] => Some(Hash::Sha256),
-            [2] => Some(Hash::Sha384),
-            [3] => Some(Hash::Sha512),
+            [1] => Some(HashAlgorithm::Sha256),
+            [2] => Some(HashAlgorithm::Sha384),
+            [3] => Some(HashAlgorithm::Sha512),
             _ => None,
         }
     };
-    let mut fields = Der(parameters).enter(SEQUENCE)?;
+    let mut fields = DerReader(parameters).enter(SEQUENCE)?;
     let hash = hash_of(fields.enter(constructed(0))?)?;
     let (mask, mask_hash) = fields.enter(constructed(1))?.algorithm()?;
     let salt = fields.enter(constructed(2))?.int64(INTEGER)?;
     let trailer = fields.optional(constructed(3), |fields, tag| fields.enter(tag)?.int64(INTEGER))?;
-    let is_mgf1 = mask.strip_prefix(PKCS1) == Some(&[8]) && hash_of(Der(mask_hash)) == Some(hash);
+    let is_mgf1 = mask.strip_prefix(PKCS1) == Some(&[8]) && hash_of(DerReader(mask_hash)) == Some(hash);
     (is_mgf1 && salt == hash as i64 && trailer.unwrap_or(1) == 1).then_some(hash)
 }
 
@@ -92,16 +92,16 @@ pub(super) enum KeyType {
 impl KeyType {
     /// Returns `None` if Go rejects the SubjectPublicKeyInfo. Only [`PublicKey::new`] checks an EC point.
     pub(super) fn parse(public_key: &[u8]) -> Option<KeyType> {
-        let mut fields = Der(public_key).enter(SEQUENCE)?;
+        let mut fields = DerReader(public_key).enter(SEQUENCE)?;
         let ((oid, parameters), (key, unused_bits)) = (fields.algorithm()?, fields.bits()?);
         let (key_type, is_valid) = if oid.strip_prefix(PKCS1) == Some(&[1]) {
-            let mut numbers = Der(key).enter(SEQUENCE)?;
+            let mut numbers = DerReader(key).enter(SEQUENCE)?;
             let (modulus, exponent) = (numbers.integer(INTEGER)?, numbers.int64(INTEGER)?);
             let bits = modulus.len() * 8 - modulus[0].leading_zeros() as usize;
             let is_positive = !der::is_negative(modulus) && bits > 0 && exponent > 0;
             (KeyType::Rsa { bits, exponent }, parameters == NULL && is_positive)
         } else if oid.strip_prefix(X9_62) == Some(&[2, 1]) {
-            let curve = Der(parameters).oid()?;
+            let curve = DerReader(parameters).oid()?;
             let bits: usize = match (curve.strip_prefix(X9_62), curve.strip_prefix(SEC_CURVES)) {
                 (_, Some([33])) => 224,
                 (Some([3, 1, 7]), _) => 256,
@@ -120,12 +120,12 @@ impl KeyType {
     }
 
     /// True if Go verifies signatures of this algorithm with such a key.
-    pub(super) fn verifies(self, algorithm: Algorithm) -> bool {
+    pub(super) fn verifies(self, algorithm: SignatureAlgorithm) -> bool {
         match (self, algorithm) {
-            (KeyType::Rsa { bits, exponent }, Algorithm::RsaPkcs1(_) | Algorithm::RsaPss(_)) => {
+            (KeyType::Rsa { bits, exponent }, SignatureAlgorithm::RsaPkcs1(_) | SignatureAlgorithm::RsaPss(_)) => {
                 bits >= 1024 && (3..1 << 31).contains(&exponent)
             }
-            (KeyType::Ecdsa { .. }, Algorithm::Ecdsa(_)) | (KeyType::Ed25519, Algorithm::Ed25519) => true,
+            (KeyType::Ecdsa { .. }, SignatureAlgorithm::Ecdsa(_)) | (KeyType::Ed25519, SignatureAlgorithm::Ed25519) => true,
             _ => false,
         }
     }
@@ -151,18 +151,18 @@ impl PublicKey {
     }
 
     /// The caller has checked that the key's type [verifies](KeyType::verifies) this algorithm.
-    pub(super) fn verify(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
+    pub(super) fn verify(&self, algorithm: SignatureAlgorithm, message: &[u8], signature: &[u8]) -> bool {
         let digest = match algorithm {
             // SAFETY: each call returns a constant.
-            Algorithm::RsaPkcs1(hash) | Algorithm::RsaPss(hash) | Algorithm::Ecdsa(hash) => unsafe {
+            SignatureAlgorithm::RsaPkcs1(hash) | SignatureAlgorithm::RsaPss(hash) | SignatureAlgorithm::Ecdsa(hash) => unsafe {
                 match hash {
-                    Hash::Sha256 => lc::EVP_sha256(),
-                    Hash::Sha384 => lc::EVP_sha384(),
-                    Hash::Sha512 => lc::EVP_sha512(),
+                    HashAlgorithm::Sha256 => lc::EVP_sha256(),
+                    HashAlgorithm::Sha384 => lc::EVP_sha384(),
+                    HashAlgorithm::Sha512 => lc::EVP_sha512(),
                 }
             },
-            Algorithm::Ed25519 => ptr::null(),
-            Algorithm::Unsupported => return false,
+            SignatureAlgorithm::Ed25519 => ptr::null(),
+            SignatureAlgorithm::Unsupported => return false,
         };
         // SAFETY: the context is used only if it was allocated, and is freed once; freeing null does nothing. It
         // owns `options`, which a successful initialization sets. The key and the slices outlive the block.
@@ -177,7 +177,7 @@ impl PublicKey {
                     self.0.as_ptr(),
                 ) == 1
                 && match algorithm {
-                    Algorithm::RsaPss(hash) => {
+                    SignatureAlgorithm::RsaPss(hash) => {
                         lc::EVP_PKEY_CTX_set_rsa_padding(options, lc::RSA_PKCS1_PSS_PADDING) == 1
                             && lc::EVP_PKEY_CTX_set_rsa_pss_saltlen(options, hash as i32) == 1
                     }

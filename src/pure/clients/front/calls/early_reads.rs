@@ -7,19 +7,19 @@
 
 use std::collections::VecDeque;
 
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 /// The waiting calls, each with the deadline at which it runs regardless. Some may have ended.
 #[derive(Default)]
 pub(crate) struct EarlyReads {
-    waiting: VecDeque<(Monotonic, Key)>,
+    waiting: VecDeque<(Monotonic, SlabKey)>,
     /// While a ReadIndex is in flight, the number of waiting calls that arrived before it.
     covered: Option<usize>,
 }
 
 impl EarlyReads {
-    pub(crate) fn add(&mut self, call: Key, until: Monotonic) {
+    pub(crate) fn add(&mut self, call: SlabKey, until: Monotonic) {
         self.waiting.push_back((until, call));
     }
 
@@ -33,7 +33,7 @@ impl EarlyReads {
     }
 
     /// Handles the completion of the ReadIndex, and moves the calls that it covers to `ready`.
-    pub(crate) fn handle_read_index(&mut self, ready: &mut VecDeque<Key>) {
+    pub(crate) fn handle_read_index(&mut self, ready: &mut VecDeque<SlabKey>) {
         ready.extend(self.waiting.drain(..self.covered.take().unwrap_or(0)).map(|(_, call)| call));
     }
 
@@ -43,7 +43,7 @@ impl EarlyReads {
 
     /// Moves the calls whose deadline has passed to `ready`.
     #[inline]
-    pub(crate) fn handle_timeout(&mut self, now: Monotonic, ready: &mut VecDeque<Key>) {
+    pub(crate) fn handle_timeout(&mut self, now: Monotonic, ready: &mut VecDeque<SlabKey>) {
         while let Some((_, call)) = self.waiting.front().copied().filter(|(until, _)| *until <= now) {
             self.waiting.pop_front();
             self.covered = self.covered.map(|covered| covered.saturating_sub(1));

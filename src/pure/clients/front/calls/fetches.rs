@@ -5,29 +5,29 @@
 use std::collections::VecDeque;
 
 use crate::front::schedule::shares::ClientKey;
-use etchd_stdx::fetch::{Fetch, Wait};
+use etchd_stdx::fetch::{Fetch, FetchWait};
 use etchd_stdx::limits::fetch::{IN_FLIGHT_MAX, IN_FLIGHT_PER_CLIENT_MAX};
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::turns::RoundRobinQueue;
 
 /// The fetches of a shard's calls. Some of the calls may have ended.
 #[derive(Default)]
-pub(crate) struct Fetches {
-    waiting: RoundRobinQueue<ClientKey, VecDeque<(ClientKey, Key, Fetch)>>,
-    in_flight: Vec<(ClientKey, Key, Wait)>,
+pub(crate) struct CallFetches {
+    waiting: RoundRobinQueue<ClientKey, VecDeque<(ClientKey, SlabKey, Fetch)>>,
+    in_flight: Vec<(ClientKey, SlabKey, FetchWait)>,
     /// The subset of these calls that pin a revision. There are few.
-    pinning: Vec<Key>,
+    pinning: Vec<SlabKey>,
 }
 
-impl Fetches {
-    pub(crate) fn add(&mut self, client: ClientKey, call: Key, is_pinning: bool, fetch: Fetch) {
+impl CallFetches {
+    pub(crate) fn add(&mut self, client: ClientKey, call: SlabKey, is_pinning: bool, fetch: Fetch) {
         self.waiting.of(client).push_back((client, call, fetch));
         self.pinning.extend(is_pinning.then_some(call));
     }
 
     /// The next fetch that may begin. Those of calls that have ended are dropped.
     #[inline]
-    pub(crate) fn poll(&mut self, is_alive: impl Fn(Key) -> bool) -> Option<Fetch> {
+    pub(crate) fn poll(&mut self, is_alive: impl Fn(SlabKey) -> bool) -> Option<Fetch> {
         while self.in_flight.len() < IN_FLIGHT_MAX {
             let has_space = |client| {
                 self.in_flight.iter().filter(|(of, ..)| *of == client).count() < IN_FLIGHT_PER_CLIENT_MAX
@@ -44,14 +44,14 @@ impl Fetches {
 
     /// The next call whose fetch has completed.
     #[inline]
-    pub(crate) fn take_done(&mut self) -> Option<Key> {
+    pub(crate) fn take_done(&mut self) -> Option<SlabKey> {
         let (_, call, _) =
             self.in_flight.remove(self.in_flight.iter().position(|(.., wait)| wait.is_over())?);
         self.pinning.retain(|other| *other != call);
         Some(call)
     }
 
-    pub(crate) fn pinning(&self) -> impl Iterator<Item = &Key> {
+    pub(crate) fn pinning(&self) -> impl Iterator<Item = &SlabKey> {
         self.pinning.iter()
     }
 }

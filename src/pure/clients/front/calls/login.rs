@@ -5,17 +5,17 @@ use etchd_state::api::requests::{AuthOperation, AuthenticateRequest};
 use etchd_stdx::types::Revision;
 
 /// A login in progress.
-pub(crate) struct Login {
+pub(crate) struct LoginCall {
     pub admission: Admission,
     pub request: AuthenticateRequest,
     /// The auth revision at which the password was looked up. The password may have changed since.
     pub revision: u64,
-    pub phase: Phase,
+    pub phase: LoginPhase,
 }
 
 /// The current step of a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum LoginPhase {
     /// A worker thread is checking the password.
     Checking,
     /// The token is being replicated to all members.
@@ -31,10 +31,10 @@ pub(crate) struct NewPassword {
     pub operation: AuthOperation,
 }
 
-impl Login {
+impl LoginCall {
     /// True if a reply from the sequencer is pending.
     pub(crate) fn is_requested(&self) -> bool {
-        self.phase == Phase::Requested
+        self.phase == LoginPhase::Requested
     }
 
     /// Bytes of the name and the password.

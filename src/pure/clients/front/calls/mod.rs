@@ -20,34 +20,34 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use fetches::Fetches;
-use login::{Login, NewPassword};
+use fetches::CallFetches;
+use login::{LoginCall, NewPassword};
 use long_response::LongResponse;
 use range_stream::StreamRead;
-use snapshot::{Pins, SnapshotRead};
+use snapshot::{SnapshotPins, SnapshotRead};
 
 use super::sequencer::InFlightBytes;
 use crate::front::admission::Admission;
 use crate::front::connections::watch_holding::WatchHolding;
 use crate::front::identity::StreamUser;
-use crate::front::locks::contender::{self, Contender};
-use crate::front::locks::observer::{self, Observer};
-use crate::front::locks::withdrawal::Withdrawal;
+use crate::front::locks::contender::{self, LockContender};
+use crate::front::locks::observer::{self, ElectionObserver};
+use crate::front::locks::withdrawal::KeyWithdrawal;
 use crate::front::schedule::shares::ClientKey;
 use crate::watch::StreamKey;
-use etchd_protocol::session::{MemoryPurpose, Meta, StreamId};
+use etchd_protocol::session::{MemoryPurpose, RequestMetadata, StreamId};
 use etchd_state::api::responses::ResponseHeader;
-use etchd_state::api::responses::Values;
+use etchd_state::api::responses::ValueInclusion;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::apply::TxnRun;
 use etchd_state::usage::SizeWalk;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits::account::LONG_RESPONSES_MAX;
-use etchd_stdx::slab::{Key, Slab};
+use etchd_stdx::slab::{SlabKey, Slab};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::turns::RoundRobinQueue;
 use etchd_stdx::types::{LeaseId, Revision};
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 use etchd_store::mvcc::{HashWalk, RangeWalk};
 
 /// The memory of a call's table entries and its state, excluding what the state points to.
@@ -65,39 +65,39 @@ pub enum FetchBug {
 
 /// The calls of all clients of the shard.
 #[derive(Default)]
-pub(crate) struct Calls {
+pub(crate) struct CallTable {
     all: Slab<Call>,
     /// Long reads that wait for a slice, served round-robin. Each client has one queue for its lists of keys, and
     /// one for the rest.
-    reading: RoundRobinQueue<(ClientKey, bool), VecDeque<Key>>,
+    reading: RoundRobinQueue<(ClientKey, bool), VecDeque<SlabKey>>,
     /// Reads that wait for records in files.
-    fetches: Fetches,
+    fetches: CallFetches,
     #[cfg(any(test, feature = "testing"))]
     pub fetch_bug: Option<FetchBug>,
     /// The revisions pinned by snapshots, both running and waiting for their clients.
-    pub snapshot_pins: Pins,
+    pub snapshot_pins: SnapshotPins,
 }
 
-impl Calls {
+impl CallTable {
     #[inline]
-    pub(crate) fn insert(&mut self, call: Call) -> Key {
+    pub(crate) fn insert(&mut self, call: Call) -> SlabKey {
         self.all.insert(call)
     }
 
-    pub(crate) fn get(&self, key: Key) -> Option<&Call> {
+    pub(crate) fn get(&self, key: SlabKey) -> Option<&Call> {
         self.all.get(key)
     }
 
-    pub(crate) fn get_mut(&mut self, key: Key) -> Option<&mut Call> {
+    pub(crate) fn get_mut(&mut self, key: SlabKey) -> Option<&mut Call> {
         self.all.get_mut(key)
     }
 
     #[inline]
-    pub(crate) fn remove(&mut self, key: Key) -> Option<Call> {
+    pub(crate) fn remove(&mut self, key: SlabKey) -> Option<Call> {
         self.all.remove(key)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Key, &Call)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (SlabKey, &Call)> {
         self.all.iter()
     }
 
@@ -107,14 +107,14 @@ impl Calls {
     }
 
     /// Puts a read at the end of the queue for slices.
-    pub(crate) fn read_in_turn(&mut self, key: Key) {
+    pub(crate) fn read_in_turn(&mut self, key: SlabKey) {
         if let Some(Call { origin, .. }) = self.all.get(key) {
             self.reading.of((origin.client, origin.rpc.row().class.lists_keys())).push_back(key);
         }
     }
 
     /// Parks a read until its records have been fetched.
-    pub(crate) fn fetch_for(&mut self, key: Key, fetch: Fetch) {
+    pub(crate) fn fetch_for(&mut self, key: SlabKey, fetch: Fetch) {
         let call = self.all.get(key).expect("the call was just kept");
         let is_pinning = call.pinned().is_some();
         #[cfg(any(test, feature = "testing"))]
@@ -135,7 +135,7 @@ impl Calls {
             match self.all.get(key).map(|call| &call.state) {
                 #[cfg(any(test, feature = "testing"))]
                 _ if self.fetch_bug == Some(FetchBug::LostWake) => {}
-                Some(State::Responding(response)) if response.is_short() => return self.all.remove(key),
+                Some(CallState::Responding(response)) if response.is_short() => return self.all.remove(key),
                 _ => self.read_in_turn(key),
             }
         }
@@ -144,11 +144,11 @@ impl Calls {
 
     /// The read that gets the next slice, among those that `may_read` accepts. The predicate receives the client,
     /// and whether the read lists keys. The call may have ended.
-    pub(crate) fn next_to_read(&mut self, may_read: impl Fn((ClientKey, bool)) -> bool) -> Option<Key> {
+    pub(crate) fn next_to_read(&mut self, may_read: impl Fn((ClientKey, bool)) -> bool) -> Option<SlabKey> {
         self.reading.pop_of(may_read)
     }
 
-    /// True if [`Calls::next_to_read`] has a read.
+    /// True if [`CallTable::next_to_read`] has a read.
     pub(crate) fn is_reading(&self, may_read: impl Fn((ClientKey, bool)) -> bool) -> bool {
         self.reading.owners().any(may_read)
     }
@@ -160,11 +160,11 @@ impl Calls {
 
     /// Of the lists still collecting keys, the one that holds the most memory, if together they hold at least
     /// `bytes_min`.
-    pub(crate) fn largest_list(&self, bytes_min: usize) -> Option<Key> {
+    pub(crate) fn largest_list(&self, bytes_min: usize) -> Option<SlabKey> {
         let lists = || {
             let reads = self.reading.values().chain(self.fetches.pinning());
             let reads = reads.filter_map(|key| Some((*key, self.get(*key)?)));
-            reads.filter(|(_, call)| matches!(call.state, State::Range { .. } | State::Txn { .. }))
+            reads.filter(|(_, call)| matches!(call.state, CallState::Range { .. } | CallState::Txn { .. }))
         };
         if lists().map(|(_, call)| call.charged_bytes).sum::<usize>() < bytes_min {
             return None;
@@ -182,8 +182,8 @@ impl Calls {
 
 /// The request that a call belongs to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Origin {
-    pub connection: Key,
+pub(crate) struct CallOrigin {
+    pub connection: SlabKey,
     pub client: ClientKey,
     pub stream: StreamId,
     pub rpc: Rpc,
@@ -197,9 +197,9 @@ pub(crate) struct Origin {
 
 /// A pending request, with the destination of its response and its current state.
 pub(crate) struct Call {
-    pub origin: Origin,
-    pub state: State,
-    /// For a stream of requests, the number of messages that wait (see [`State::Message`]). Later messages
+    pub origin: CallOrigin,
+    pub state: CallState,
+    /// For a stream of requests, the number of messages that wait (see [`CallState::Message`]). Later messages
     /// wait behind them.
     pub messages_waiting: usize,
     /// The size of the call's request to the sequencer.
@@ -229,22 +229,22 @@ pub(crate) struct Call {
 /// ```
 ///
 /// Contenders and observers have stages of their own.
-pub(crate) enum State {
+pub(crate) enum CallState {
     /// The request waits for its turn among the long responses of its connection, or for the session's backlog to
     /// drain. It then restarts.
-    Waiting { message: Bytes, meta: Meta },
+    Waiting { message: Bytes, meta: RequestMetadata },
     /// A linearizable read that waits for ReadIndex. It starts once the view reflects everything that any client
     /// had observed before the request.
-    ReadIndex { message: Bytes, meta: Meta },
+    ReadIndex { message: Bytes, meta: RequestMetadata },
     /// A serializable read of a revision that this member may be about to apply (see [`early_reads`]).
-    Early { message: Bytes, meta: Meta },
+    Early { message: Bytes, meta: RequestMetadata },
     /// The call waits for the ReadIndex that early reads share. It has no client of its own.
     CatchUp,
     /// A message on a request stream waits for ReadIndex, because the member does not know its sender yet. `of` is
     /// the stream's call.
-    Message { message: Bytes, of: Key },
+    Message { message: Bytes, of: SlabKey },
     /// The request requires a leader, and begins when one is known.
-    NoLeader { message: Bytes, meta: Meta },
+    NoLeader { message: Bytes, meta: RequestMetadata },
     /// The client waits for a membership change that affects this member id.
     Members { changed: u64 },
     /// The client waits for a change of this member's settings.
@@ -252,16 +252,16 @@ pub(crate) enum State {
     /// The call waits for the sequencer, whose reply contains the whole response.
     Requested,
     /// The call waits for the password check, and then for the sequencer to assign a token.
-    Login(Box<Login>),
+    Login(Box<LoginCall>),
     /// The call waits for a new password to be hashed.
     Password(Box<NewPassword>),
     /// The call waits for the leader to report a lease's remaining TTL.
     TimeToLive { lease: LeaseId, admission: Admission },
     /// The call waits for one renewal on a keepalive stream. `of` is the stream's call. The response carries the
     /// header from before the renewal.
-    Renewal { lease: LeaseId, of: Key, header: ResponseHeader },
+    Renewal { lease: LeaseId, of: SlabKey, header: ResponseHeader },
     /// Walks a range.
-    Range { walk: Box<RangeWalk>, values: Values, revision: Revision },
+    Range { walk: Box<RangeWalk>, values: ValueInclusion, revision: Revision },
     /// The call sends a response that is long or has records in files. It pins no revision.
     Responding(Box<LongResponse>),
     /// Runs a read-only transaction at one revision.
@@ -275,25 +275,25 @@ pub(crate) enum State {
     /// Sends the database in chunks. It pins its revision itself.
     Snapshot(Box<SnapshotRead>),
     /// A watch stream, with what it counts towards its client's limits.
-    Watch { hub_stream: StreamKey, meta: Meta, watches: Box<WatchHolding> },
+    Watch { hub_stream: StreamKey, meta: RequestMetadata, watches: Box<WatchHolding> },
     /// A keepalive stream, with its number of outstanding renewals. `half_closed` is true if the client has
     /// finished sending. `user` is set once the stream's token has been accepted.
-    KeepAlive { outstanding: usize, half_closed: bool, meta: Meta, user: Option<Arc<StreamUser>> },
+    KeepAlive { outstanding: usize, half_closed: bool, meta: RequestMetadata, user: Option<Arc<StreamUser>> },
     /// A health watch: it has sent the state once and stays open.
     Health,
     /// The call waits for the transaction that implements a Lock or Election request. The response is only a
     /// header.
     InnerTxn,
     /// The client competes for a lock or in an election.
-    Contender(Box<Contender>),
+    Contender(Box<LockContender>),
     /// Deletes a key that a contender left behind. No client waits for the reply.
-    Withdrawal(Box<Withdrawal>),
+    Withdrawal(Box<KeyWithdrawal>),
     /// The client is querying or observing the leader of an election.
-    Observer(Box<Observer>),
+    Observer(Box<ElectionObserver>),
 }
 
 /// The result of a read's slice.
-pub(crate) enum Slice {
+pub(crate) enum SliceOutcome {
     /// The read needs another slice.
     More,
     /// The client must read what it has been sent before the read can continue.
@@ -306,23 +306,23 @@ pub(crate) enum Slice {
     Done,
 }
 
-impl Slice {
+impl SliceOutcome {
     /// Turns `More` into `Fetch` if the slice stopped for a fetch.
     #[inline]
-    pub(crate) fn or_fetch(self, work: &mut Work) -> Slice {
+    pub(crate) fn or_fetch(self, work: &mut WorkBudget) -> SliceOutcome {
         match self {
-            Slice::More => work.take_fetch().map_or(Slice::More, Slice::Fetch),
+            SliceOutcome::More => work.take_fetch().map_or(SliceOutcome::More, SliceOutcome::Fetch),
             other => other,
         }
     }
 }
 
-impl State {
+impl CallState {
     /// True for reads that have not passed any of their response to the session, and so can be restarted.
     pub(crate) fn is_unsent(&self) -> bool {
         match self {
-            State::Range { .. } | State::Txn { .. } | State::Hash { .. } | State::Size(_) => true,
-            State::Responding(response) => !response.announced,
+            CallState::Range { .. } | CallState::Txn { .. } | CallState::Hash { .. } | CallState::Size(_) => true,
+            CallState::Responding(response) => !response.announced,
             _ => false,
         }
     }
@@ -332,47 +332,47 @@ impl State {
     pub(crate) fn kept_bytes(&self, request: usize) -> usize {
         CALL_BYTES
             + match self {
-                State::Range { walk, .. } => request + walk.kept_bytes(),
-                State::Txn { run, .. } => request + run.kept_bytes(),
-                State::RangeStream(read) => request + read.kept_bytes(),
-                State::Snapshot(_) => SnapshotRead::KEPT_BYTES,
-                State::Size(_) => request + SizeWalk::KEPT_BYTES,
-                State::Responding(response) => response.kept_bytes(),
-                State::Waiting { message, .. }
-                | State::ReadIndex { message, .. }
-                | State::Early { message, .. }
-                | State::Message { message, .. }
-                | State::NoLeader { message, .. } => message.len(),
-                State::Login(login) => login.kept_bytes(),
-                State::Contender(contender) => contender.kept_bytes(),
-                State::Observer(observer) => observer.kept_bytes(),
-                State::Requested
-                | State::Settings
-                | State::TimeToLive { .. }
-                | State::Password(_)
-                | State::Renewal { .. }
-                | State::Members { .. }
-                | State::Hash { .. }
-                | State::Watch { .. }
-                | State::KeepAlive { .. }
-                | State::InnerTxn
-                | State::Withdrawal(_)
-                | State::CatchUp
-                | State::Health => 0,
+                CallState::Range { walk, .. } => request + walk.kept_bytes(),
+                CallState::Txn { run, .. } => request + run.kept_bytes(),
+                CallState::RangeStream(read) => request + read.kept_bytes(),
+                CallState::Snapshot(_) => SnapshotRead::KEPT_BYTES,
+                CallState::Size(_) => request + SizeWalk::KEPT_BYTES,
+                CallState::Responding(response) => response.kept_bytes(),
+                CallState::Waiting { message, .. }
+                | CallState::ReadIndex { message, .. }
+                | CallState::Early { message, .. }
+                | CallState::Message { message, .. }
+                | CallState::NoLeader { message, .. } => message.len(),
+                CallState::Login(login) => login.kept_bytes(),
+                CallState::Contender(contender) => contender.kept_bytes(),
+                CallState::Observer(observer) => observer.kept_bytes(),
+                CallState::Requested
+                | CallState::Settings
+                | CallState::TimeToLive { .. }
+                | CallState::Password(_)
+                | CallState::Renewal { .. }
+                | CallState::Members { .. }
+                | CallState::Hash { .. }
+                | CallState::Watch { .. }
+                | CallState::KeepAlive { .. }
+                | CallState::InnerTxn
+                | CallState::Withdrawal(_)
+                | CallState::CatchUp
+                | CallState::Health => 0,
             }
     }
 
-    /// The purpose under which [`State::kept_bytes`] is charged to the connection's account.
+    /// The purpose under which [`CallState::kept_bytes`] is charged to the connection's account.
     pub(crate) fn held_for(&self) -> MemoryPurpose {
         match self {
-            State::Waiting { .. }
-            | State::ReadIndex { .. }
-            | State::Early { .. }
-            | State::Message { .. }
-            | State::NoLeader { .. } => MemoryPurpose::LongRequests,
+            CallState::Waiting { .. }
+            | CallState::ReadIndex { .. }
+            | CallState::Early { .. }
+            | CallState::Message { .. }
+            | CallState::NoLeader { .. } => MemoryPurpose::LongRequests,
             // These may wait for hours, and must not block the connection's other requests. The limits on streams
             // and watches bound them.
-            State::Contender(_) | State::Observer(_) => MemoryPurpose::Watches,
+            CallState::Contender(_) | CallState::Observer(_) => MemoryPurpose::Watches,
             _ => MemoryPurpose::LongResponses,
         }
     }
@@ -380,18 +380,18 @@ impl State {
     /// The call's weight against the limit on concurrent long responses per connection.
     pub(crate) fn weight(&self) -> u32 {
         match self {
-            State::Range { .. } | State::Hash { .. } | State::Size(_) => 1,
-            State::Txn { .. } => LONG_RESPONSES_MAX,
+            CallState::Range { .. } | CallState::Hash { .. } | CallState::Size(_) => 1,
+            CallState::Txn { .. } => LONG_RESPONSES_MAX,
             // More streams start only once it is known how much memory these hold while waiting.
-            State::RangeStream(read) => u32::from(!read.is_waiting),
-            State::Snapshot(read) => u32::from(read.waiting_since.is_none()),
+            CallState::RangeStream(read) => u32::from(!read.is_waiting),
+            CallState::Snapshot(read) => u32::from(read.waiting_since.is_none()),
             _ => 0,
         }
     }
 }
 
 impl Call {
-    pub(crate) fn new(origin: Origin, state: State) -> Call {
+    pub(crate) fn new(origin: CallOrigin, state: CallState) -> Call {
         Call {
             origin,
             state,
@@ -409,18 +409,18 @@ impl Call {
     /// True while the sequencer will still send a reply for this call.
     pub(crate) fn waits_for_sequencer(&self) -> bool {
         match &self.state {
-            State::Requested
-            | State::Settings
-            | State::TimeToLive { .. }
-            | State::Renewal { .. }
-            | State::ReadIndex { .. }
-            | State::Message { .. }
-            | State::InnerTxn
-            | State::Withdrawal(_)
-            | State::CatchUp
-            | State::Members { .. } => true,
-            State::Login(login) => login.is_requested(),
-            State::Contender(contender) => contender.is_requested(),
+            CallState::Requested
+            | CallState::Settings
+            | CallState::TimeToLive { .. }
+            | CallState::Renewal { .. }
+            | CallState::ReadIndex { .. }
+            | CallState::Message { .. }
+            | CallState::InnerTxn
+            | CallState::Withdrawal(_)
+            | CallState::CatchUp
+            | CallState::Members { .. } => true,
+            CallState::Login(login) => login.is_requested(),
+            CallState::Contender(contender) => contender.is_requested(),
             _ => false,
         }
     }
@@ -428,8 +428,8 @@ impl Call {
     /// True for calls that end only through an action of their client or another one.
     pub(crate) fn is_endless(&self) -> bool {
         match &self.state {
-            State::Watch { .. } | State::KeepAlive { .. } | State::Health => true,
-            State::Contender(_) | State::Observer(_) => self.hub_stream().is_some(),
+            CallState::Watch { .. } | CallState::KeepAlive { .. } | CallState::Health => true,
+            CallState::Contender(_) | CallState::Observer(_) => self.hub_stream().is_some(),
             _ => false,
         }
     }
@@ -437,13 +437,13 @@ impl Call {
     /// The stream of the watch hub that the call gets events from.
     pub(crate) fn hub_stream(&self) -> Option<StreamKey> {
         match &self.state {
-            State::Watch { hub_stream, .. } => Some(*hub_stream),
-            State::Contender(contender) => match contender.stage {
-                contender::Stage::Waiting(hub_stream) => Some(hub_stream),
+            CallState::Watch { hub_stream, .. } => Some(*hub_stream),
+            CallState::Contender(contender) => match contender.stage {
+                contender::ContenderStage::Waiting(hub_stream) => Some(hub_stream),
                 _ => None,
             },
-            State::Observer(observer) => match observer.stage {
-                observer::Stage::Watching { hub_stream, .. } => Some(hub_stream),
+            CallState::Observer(observer) => match observer.stage {
+                observer::ObserverStage::Watching { hub_stream, .. } => Some(hub_stream),
                 _ => None,
             },
             _ => None,
@@ -453,18 +453,18 @@ impl Call {
     /// The lowest revision whose history the cleaner has to keep for this call.
     pub(crate) fn pinned(&self) -> Option<Revision> {
         match &self.state {
-            State::Range { walk, .. } => Some(walk.revision()),
-            State::Txn { revision, .. } => Some(*revision),
+            CallState::Range { walk, .. } => Some(walk.revision()),
+            CallState::Txn { revision, .. } => Some(*revision),
             // A hash reads all history from its compact revision on.
-            State::Hash { walk, .. } => Some(walk.compact_revision()),
+            CallState::Hash { walk, .. } => Some(walk.compact_revision()),
             // A stream needs its revision only inside a chunk.
-            State::RangeStream(read) => read.pinned(),
-            State::Contender(contender) => match &contender.stage {
-                contender::Stage::Searching(Some(walk)) => Some(walk.revision()),
+            CallState::RangeStream(read) => read.pinned(),
+            CallState::Contender(contender) => match &contender.stage {
+                contender::ContenderStage::Searching(Some(walk)) => Some(walk.revision()),
                 _ => None,
             },
-            State::Observer(observer) => match &observer.stage {
-                observer::Stage::Searching(Some(walk)) => Some(walk.revision()),
+            CallState::Observer(observer) => match &observer.stage {
+                observer::ObserverStage::Searching(Some(walk)) => Some(walk.revision()),
                 _ => None,
             },
             _ => None,

@@ -1,10 +1,10 @@
 //! A RangeStream in progress: a range that is sent in chunks, all at one revision.
 
 use etchd_state::api::requests::RangeRequest;
-use etchd_state::api::responses::{RangeResponse, ResponseHeader, Values};
+use etchd_state::api::responses::{RangeResponse, ResponseHeader, ValueInclusion};
 use etchd_state::apply::range_query;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{KvView, RangeResult, RangeWalk, RecordRef, SortTarget, require_some};
 
 /// The number of records in the first message of a RangeStream, as in etcd 3.7.
@@ -33,7 +33,7 @@ pub(crate) struct StreamRead {
 }
 
 /// One message of a RangeStream.
-pub(crate) struct Chunk {
+pub(crate) struct RangeChunk {
     pub response: RangeResponse,
     pub is_last: bool,
 }
@@ -93,23 +93,23 @@ impl StreamRead {
 
     /// Continues until a chunk is complete. After the chunk was encoded, [`StreamRead::adapt`] has to be
     /// called with its size.
-    pub(crate) fn step(&mut self, view: &KvView, header: ResponseHeader, work: &mut Work) -> Step<Chunk> {
+    pub(crate) fn step(&mut self, view: &KvView, header: ResponseHeader, work: &mut WorkBudget) -> SliceStep<RangeChunk> {
         let (found, mut required) = match self.found.take() {
             Some(found) => found,
             None => match self.walk(view).step(view, work) {
-                Step::Done(found) if !self.begin_in_key_order(&found) => (found, 0),
-                Step::Done(_) | Step::More => return Step::More,
+                SliceStep::Done(found) if !self.begin_in_key_order(&found) => (found, 0),
+                SliceStep::Done(_) | SliceStep::More => return SliceStep::More,
             },
         };
         while let Some(unread) = found.records[required..].iter().position(RecordRef::is_unread) {
             required += unread + require_some(found.records[required + unread..].iter(), work);
             if work.must_fetch() {
                 self.found = Some((found, required));
-                return Step::More;
+                return SliceStep::More;
             }
         }
         found.records.iter().for_each(RecordRef::check);
-        Step::Done(self.advance(found, header))
+        SliceStep::Done(self.advance(found, header))
     }
 
     fn walk(&mut self, view: &KvView) -> &mut RangeWalk {
@@ -149,7 +149,7 @@ impl StreamRead {
     }
 
     /// Builds a chunk from these records, and advances to the next one.
-    fn advance(&mut self, found: RangeResult, header: ResponseHeader) -> Chunk {
+    fn advance(&mut self, found: RangeResult, header: ResponseHeader) -> RangeChunk {
         self.walk = None;
         let before = self.sent;
         self.sent += i64::try_from(found.records.len()).expect("fewer than 2^63 records");
@@ -166,11 +166,11 @@ impl StreamRead {
         let response = RangeResponse {
             header: is_last.then_some(header),
             records: found.records,
-            values: Values::of(self.request.keys_only),
+            values: ValueInclusion::of(self.request.keys_only),
             more: is_last && found.more,
             count: if is_last { before + found.count } else { 0 },
         };
-        Chunk { response, is_last }
+        RangeChunk { response, is_last }
     }
 
     /// Doubles or halves the number of records of the next chunk, so that messages approach the request
@@ -208,12 +208,12 @@ mod tests {
         let mut read = StreamRead::new(request, revision, revision, max);
         let mut chunks = Vec::new();
         loop {
-            let step = read.step(&store.view(), ResponseHeader::default(), &mut Work::new(1_000));
-            let Chunk { response, is_last } = match step {
+            let step = read.step(&store.view(), ResponseHeader::default(), &mut WorkBudget::new(1_000));
+            let RangeChunk { response, is_last } = match step {
                 // The stream restarts in key order.
-                Step::More if chunks.is_empty() => continue,
-                Step::More => panic!("a slice is enough"),
-                Step::Done(chunk) => chunk,
+                SliceStep::More if chunks.is_empty() => continue,
+                SliceStep::More => panic!("a slice is enough"),
+                SliceStep::Done(chunk) => chunk,
             };
             read.adapt(0);
             let name = |record: &RecordRef| String::from_utf8(record.key().to_vec()).expect("a name");

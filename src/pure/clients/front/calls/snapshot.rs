@@ -8,15 +8,15 @@ use std::sync::{Arc, Weak};
 
 use aws_lc_rs::digest::{Context, SHA256};
 
-use super::snapshot_space::Space;
+use super::snapshot_space::FreeSpace;
 use etchd_protocol::session::StreamId;
-use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
+use etchd_sequencer::etcd::snapshot::{SnapshotParts, SnapshotGenerator};
 use etchd_sequencer::node::View;
 use etchd_stdx::limits::response::SNAPSHOT_BLOB_BYTES;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 use etchd_store::mvcc::KvView;
 
 /// The bytes that SHA-256 can hash per unit of work, on a CPU with SHA instructions.
@@ -24,21 +24,21 @@ const BYTES_HASHED_PER_UNIT: usize = 128;
 
 /// A snapshot that is being sent to a client.
 pub(crate) struct SnapshotRead {
-    pub parts: Parts,
+    pub parts: SnapshotParts,
     /// The etcd version whose tools and members can load the snapshot.
     pub version: String,
     /// The revision stays pinned as long as this reference lives.
-    _pin: Arc<Pin>,
+    _pin: Arc<SnapshotPin>,
     /// The checksum of everything produced so far.
     hash: Context,
     /// The most free space observed on the member since the snapshot began.
-    pub most_space: Space,
+    pub most_space: FreeSpace,
     /// The time since which the snapshot has been waiting for its client.
     pub waiting_since: Option<Monotonic>,
 }
 
 /// The result of a snapshot's step.
-pub(crate) enum Part {
+pub(crate) enum SnapshotPart {
     /// The slice ended before a message was complete.
     More,
     /// The blob of a message, and the number of bytes in the file that follow it.
@@ -55,49 +55,49 @@ impl SnapshotRead {
     pub(crate) fn new(
         view: &View,
         version: String,
-        origin: (Key, StreamId),
-        pins: &mut Pins,
+        origin: (SlabKey, StreamId),
+        pins: &mut SnapshotPins,
     ) -> SnapshotRead {
-        let snapshot = Snapshot::new(view);
+        let snapshot = SnapshotGenerator::new(view);
         SnapshotRead {
-            _pin: pins.add(Pin { revision: snapshot.pinned(), origin }),
-            parts: Parts::new(snapshot, SNAPSHOT_BLOB_BYTES),
+            _pin: pins.add(SnapshotPin { revision: snapshot.pinned(), origin }),
+            parts: SnapshotParts::new(snapshot, SNAPSHOT_BLOB_BYTES),
             version,
             hash: Context::new(&SHA256),
-            most_space: Space::of(view),
+            most_space: FreeSpace::of(view),
             waiting_since: None,
         }
     }
 
     /// Continues until a message is complete.
-    pub(crate) fn step(&mut self, view: &KvView, work: &mut Work) -> Part {
+    pub(crate) fn step(&mut self, view: &KvView, work: &mut WorkBudget) -> SnapshotPart {
         let hash = &mut self.hash;
-        let note = |new: &[u8], work: &mut Work| {
+        let note = |new: &[u8], work: &mut WorkBudget| {
             hash.update(new);
             work.charge((new.len() / BYTES_HASHED_PER_UNIT) as u32);
         };
         match self.parts.step(view, work, note) {
-            None => Part::More,
+            None => SnapshotPart::More,
             Some((blob, _)) if blob.is_empty() => {
-                Part::Checksum(self.hash.clone().finish().as_ref().to_vec())
+                SnapshotPart::Checksum(self.hash.clone().finish().as_ref().to_vec())
             }
-            Some((blob, remaining_bytes)) => Part::Blob { blob, remaining_bytes },
+            Some((blob, remaining_bytes)) => SnapshotPart::Blob { blob, remaining_bytes },
         }
     }
 }
 
 /// The revision that one snapshot pins.
-struct Pin {
+struct SnapshotPin {
     revision: Revision,
-    origin: (Key, StreamId),
+    origin: (SlabKey, StreamId),
 }
 
 /// The revisions that a shard's snapshots pin. Each pin lasts as long as its snapshot, however that ends.
 #[derive(Default)]
-pub(crate) struct Pins(Vec<Weak<Pin>>);
+pub(crate) struct SnapshotPins(Vec<Weak<SnapshotPin>>);
 
-impl Pins {
-    fn add(&mut self, pinned: Pin) -> Arc<Pin> {
+impl SnapshotPins {
+    fn add(&mut self, pinned: SnapshotPin) -> Arc<SnapshotPin> {
         let pinned = Arc::new(pinned);
         self.0.push(Arc::downgrade(&pinned));
         pinned
@@ -108,14 +108,14 @@ impl Pins {
         self.0.iter().filter_map(|pinned| pinned.upgrade()).map(|pinned| pinned.revision).min()
     }
 
-    /// True if there has been no snapshot since the last call of [`Pins::below`].
+    /// True if there has been no snapshot since the last call of [`SnapshotPins::below`].
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The connections and streams of the snapshots that hold back a compaction at this revision.
-    pub(crate) fn below(&mut self, compact_revision: Revision) -> Vec<(Key, StreamId)> {
+    pub(crate) fn below(&mut self, compact_revision: Revision) -> Vec<(SlabKey, StreamId)> {
         self.0.retain(|pinned| pinned.strong_count() > 0);
         let pins = self.0.iter().filter_map(Weak::upgrade);
         pins.filter(|pin| pin.revision < compact_revision).map(|pin| pin.origin).collect()

@@ -17,33 +17,33 @@ const FLOOR_PARTS: u64 = 16;
 
 /// The free space of a member.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Space {
+pub(crate) struct FreeSpace {
     /// The quota and the memory.
-    resources: [Resource; 2],
+    resources: [ResourceSpace; 2],
     /// True if puts are rejected for lack of memory, disk space or quota.
     is_full: bool,
 }
 
 /// In bytes.
 #[derive(Clone, Copy, Debug)]
-struct Resource {
+struct ResourceSpace {
     free: u64,
     limit: u64,
 }
 
-impl Space {
-    pub(crate) fn of(view: &View) -> Space {
+impl FreeSpace {
+    pub(crate) fn of(view: &View) -> FreeSpace {
         let quota = (view.settings.quota_bytes.unwrap_or(u64::MAX), view.db_bytes_in_use);
         let memory = view.memory.map_or((u64::MAX, 0), |memory| (memory.limit, memory.needed()));
-        Space {
+        FreeSpace {
             resources: [quota, memory]
-                .map(|(limit, used)| Resource { free: limit.saturating_sub(used), limit }),
+                .map(|(limit, used)| ResourceSpace { free: limit.saturating_sub(used), limit }),
             is_full: view.is_full() || view.alarms.growth_error().is_some(),
         }
     }
 
     /// Keeps the greater free space of each resource.
-    pub(crate) fn raise_to(&mut self, now: Space) {
+    pub(crate) fn raise_to(&mut self, now: FreeSpace) {
         self.is_full &= now.is_full;
         for (most, now) in self.resources.iter_mut().zip(now.resources) {
             most.free = most.free.max(now.free);
@@ -52,14 +52,14 @@ impl Space {
 }
 
 /// `most` is the peak free space during the download, and `waited` is how long its client has read nothing.
-pub(crate) fn must_abort(most: Space, now: Space, waited: Duration) -> bool {
+pub(crate) fn must_abort(most: FreeSpace, now: FreeSpace, waited: Duration) -> bool {
     let is_stalled = waited >= Duration::from_secs(SNAPSHOT_STALL_SECONDS);
     // Operators take a backup of a full member before they repair it.
     if most.is_full {
         return is_stalled;
     }
     let parts = if is_stalled { STALLED_PARTS } else { READING_PARTS };
-    let is_low = |(most, now): (Resource, Resource)| {
+    let is_low = |(most, now): (ResourceSpace, ResourceSpace)| {
         // A store that was already nearly full must still allow a backup.
         let floor = now.limit / FLOOR_PARTS;
         now.free < most.free / parts || now.free < floor && most.free >= floor
@@ -73,8 +73,8 @@ mod tests {
 
     #[test]
     fn a_download_is_aborted_before_it_stops_writes() {
-        let space = |quota, memory, is_full| Space {
-            resources: [quota, memory].map(|free| Resource { free, limit: 960 }),
+        let space = |quota, memory, is_full| FreeSpace {
+            resources: [quota, memory].map(|free| ResourceSpace { free, limit: 960 }),
             is_full,
         };
         let (roomy, full) = (space(800, 800, false), space(0, 800, true));

@@ -8,26 +8,26 @@ use hashbrown::HashMap;
 
 use super::long_responses::LongResponses;
 use crate::front::calls::Call;
-use crate::front::config::Serves;
+use crate::front::config::ListenerRole;
 use crate::front::identity::KnownToken;
-use crate::front::peer::Peer;
+use crate::front::peer::RemotePeer;
 use crate::front::schedule::shares::ClientKey;
 use crate::watch::StreamKey;
-use etchd_protocol::session::{self, Account, MemoryPurpose, Session, SharedMemory, StreamId};
-use etchd_state::usage::{ClientTotals, Held, Holding, Usage};
+use etchd_protocol::session::{self, MemoryAccount, MemoryPurpose, Session, SharedMemory, StreamId};
+use etchd_state::usage::{ClientTotals, HeldResource, ResourceHolding, UsageCounts};
 use etchd_stdx::limits::http2::{DRAIN_SECONDS, FROZEN_SECONDS, LINGER_SECONDS};
 use etchd_stdx::limits::request::UNREAD_RESPONSES_BYTES_MAX;
 use etchd_stdx::limits::shard::STALLED_SECONDS_UNDER_MEMORY_PRESSURE;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 /// A connection: its session, its calls, and its membership in the shard's queues.
-pub(crate) struct Connection {
-    pub key: Key,
+pub(crate) struct ClientConnection {
+    pub key: SlabKey,
     pub session: Session,
     /// What the connection's listener serves.
-    pub serves: Serves,
-    pub peer: Peer,
+    pub serves: ListenerRole,
+    pub peer: RemotePeer,
     pub known_token: Option<KnownToken>,
     /// The client that the connection is attributed to. `user` is set if that client is an authenticated user.
     pub client: ClientKey,
@@ -35,25 +35,25 @@ pub(crate) struct Connection {
     /// The stream and the user of the latest login, for the slow-request log.
     pub login: Option<Box<(StreamId, Arc<str>)>>,
     /// The connection's share of its client's memory.
-    pub memory: Holding,
+    pub memory: ResourceHolding,
     /// The connection's usage counters for the meter, except for bytes. `collected_bytes` is how many bytes the
     /// meter has already collected.
-    pub usage: Usage,
+    pub usage: UsageCounts,
     pub collected_bytes: u64,
     /// True if the meter knows that the connection may have uncollected usage.
     pub is_counting: bool,
     /// Calls that can receive more events, or that the client can cancel.
-    pub calls: HashMap<StreamId, Key, foldhash::fast::FixedState>,
+    pub calls: HashMap<StreamId, SlabKey, foldhash::fast::FixedState>,
     /// Requests that the client has abandoned while the sequencer's reply is pending.
     pub given_up: Vec<StreamId>,
     pub long_responses: LongResponses,
     /// Calls that wait for a leader, in arrival order. Some may have ended.
-    pub waiting_for_leader: VecDeque<Key>,
+    pub waiting_for_leader: VecDeque<SlabKey>,
     /// Calls that were accepted before the session became backlogged, and wait until the client has read enough of
     /// its responses. Some may have ended.
-    pub deferred: VecDeque<Key>,
+    pub deferred: VecDeque<SlabKey>,
     /// Calls whose watch streams have messages. Some may have ended.
-    pub ready_calls: VecDeque<Key>,
+    pub ready_calls: VecDeque<SlabKey>,
     /// Whether the connection is in each lane of the fan-out.
     pub is_in_lane: [bool; 2],
     /// True if its next send has already had its turn in the fan-out, and so bypasses the queue of large sends.
@@ -89,7 +89,7 @@ pub(crate) struct Connection {
     pub awaits_end: bool,
     /// When bytes were last received, or else when the connection was accepted.
     pub received_at: Monotonic,
-    /// This field and the next two cache what `Connections` last recorded: the connection's timer, whether it is
+    /// This field and the next two cache what `ConnectionTable` last recorded: the connection's timer, whether it is
     /// in its handshake, and since when it has been idle.
     pub timer: Option<Monotonic>,
     pub is_in_handshake: bool,
@@ -108,18 +108,18 @@ pub(crate) struct Connection {
     stalled_since: Option<Monotonic>,
 }
 
-impl Connection {
+impl ClientConnection {
     /// A connection that was just accepted.
     pub(crate) fn new(
-        key: Key,
-        serves: Serves,
-        peer: Peer,
+        key: SlabKey,
+        serves: ListenerRole,
+        peer: RemotePeer,
         (client, totals): (ClientKey, Arc<ClientTotals>),
-        config: session::Config,
+        config: session::SessionConfig,
         seed: u64,
         now: Monotonic,
-    ) -> Connection {
-        Connection {
+    ) -> ClientConnection {
+        ClientConnection {
             key,
             session: Session::new(serves.session(config, &peer), now),
             serves,
@@ -128,8 +128,8 @@ impl Connection {
             client,
             user: None,
             login: None,
-            memory: Holding::new(totals, Held::Bytes),
-            usage: Usage::default(),
+            memory: ResourceHolding::new(totals, HeldResource::Bytes),
+            usage: UsageCounts::default(),
             collected_bytes: 0,
             is_counting: false,
             calls: HashMap::with_hasher(foldhash::fast::FixedState::with_seed(seed)),
@@ -209,7 +209,7 @@ impl Connection {
         !self.deferred.is_empty() && !self.session.is_backlogged()
     }
 
-    fn account(&mut self) -> &mut Account {
+    fn account(&mut self) -> &mut MemoryAccount {
         self.session.account().expect("only sessions with an account have calls")
     }
 

@@ -9,9 +9,9 @@
 
 use std::collections::VecDeque;
 
-use etchd_protocol::session::{Account, MemoryPurpose};
+use etchd_protocol::session::{MemoryAccount, MemoryPurpose};
 use etchd_stdx::limits::account::LONG_RESPONSES_MAX;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 /// A client that reads its responses earns extra budget for long ones: the bytes sent to it in the last few
@@ -31,9 +31,9 @@ pub(crate) struct LongResponses {
     pub weight: u32,
     /// The latest call whose response the sequencer builds in one piece, and the deadline until which other
     /// requests wait for it.
-    pub alone: Option<(Key, Monotonic)>,
+    pub alone: Option<(SlabKey, Monotonic)>,
     /// Queued calls, in arrival order. Some may have ended.
-    pub waiting: VecDeque<Key>,
+    pub waiting: VecDeque<SlabKey>,
 }
 
 impl LongResponses {
@@ -49,12 +49,12 @@ impl LongResponses {
 
     /// True if another response of this weight may be built. `sent` is the bytes recently sent to the client: a
     /// client that reads may have more responses in progress.
-    pub(crate) fn has_space(&self, weight: u32, account: &Account, sent: u64) -> bool {
+    pub(crate) fn has_space(&self, weight: u32, account: &MemoryAccount, sent: u64) -> bool {
         self.weight + weight <= LONG_RESPONSES_MAX && has_space(account, sent)
     }
 }
 
-fn has_space(account: &Account, sent: u64) -> bool {
+fn has_space(account: &MemoryAccount, sent: u64) -> bool {
     let earned = sent.saturating_sub(SOCKET_BYTES) / READER_BONUS_DIVISOR;
     let bytes_max = account
         .bytes_max(MemoryPurpose::LongResponses)
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn clients_that_read_may_have_more_responses_made() {
-        let own = Account::default().bytes_max(MemoryPurpose::LongResponses);
+        let own = MemoryAccount::default().bytes_max(MemoryPurpose::LongResponses);
         let most = own + READER_BONUS_BYTES_MAX as usize;
         for (kept, sent, expected) in [
             (own, 0, true),
@@ -79,7 +79,7 @@ mod tests {
             (most, u64::MAX, true),
             (most + 1, u64::MAX, false),
         ] {
-            let mut account = Account::default();
+            let mut account = MemoryAccount::default();
             account.charge(MemoryPurpose::LongResponses, kept);
             assert_eq!(has_space(&account, sent), expected, "{kept} {sent}");
         }

@@ -6,43 +6,43 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::connection::Connection;
-use super::registry::Connections;
-use crate::front::schedule::Scheduler;
+use super::connection::ClientConnection;
+use super::registry::ConnectionTable;
+use crate::front::schedule::ClientScheduler;
 use crate::front::schedule::shares::ClientKey;
-use etchd_protocol::session::{Part, Piece, Transmit};
+use etchd_protocol::session::{TransmitPart, ResponsePiece, Transmit};
 use etchd_stdx::limits;
-use etchd_stdx::slab::Key;
-use etchd_stdx::turns::{Queue, RoundRobinQueue};
+use etchd_stdx::slab::SlabKey;
+use etchd_stdx::turns::{Dequeue, RoundRobinQueue};
 
 /// What the event loop must do for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
-pub enum Outgoing {
-    /// Send the contents of the transmit, and then call `Front::handle_sent`.
-    Send(Key),
+pub enum ConnectionAction {
+    /// Send the contents of the transmit, and then call `ClientFrontend::handle_sent`.
+    Send(SlabKey),
     /// Close the connection. Nothing more follows for it.
-    Close(Key),
+    Close(SlabKey),
     /// Stop reading from it.
-    PauseReceive(Key),
+    PauseReceive(SlabKey),
     /// Read from it again.
-    ResumeReceive(Key),
+    ResumeReceive(SlabKey),
 }
 
 /// The output of all connections.
 #[derive(Default)]
-pub(crate) struct Output {
+pub(crate) struct OutputQueues {
     /// Connections that may have something to send.
-    small: RoundRobinQueue<ClientKey, VecDeque<Key>>,
+    small: RoundRobinQueue<ClientKey, VecDeque<SlabKey>>,
     /// Connections that were found to have much to send.
-    large: RoundRobinQueue<ClientKey, VecDeque<Key>>,
+    large: RoundRobinQueue<ClientKey, VecDeque<SlabKey>>,
     /// Commands that the event loop executes before any send.
-    commands: VecDeque<Outgoing>,
+    commands: VecDeque<ConnectionAction>,
 }
 
-impl Output {
+impl OutputQueues {
     /// Queues a connection that may have something to send.
-    pub(crate) fn add(&mut self, connection: &mut Connection) {
+    pub(crate) fn add(&mut self, connection: &mut ClientConnection) {
         if !connection.is_in_output && !connection.is_sending {
             connection.is_in_output = true;
             self.small.of(connection.client).push_back(connection.key);
@@ -50,12 +50,12 @@ impl Output {
     }
 
     /// Makes the event loop close a dropped connection.
-    pub(crate) fn close(&mut self, key: Key) {
-        self.commands.push_back(Outgoing::Close(key));
+    pub(crate) fn close(&mut self, key: SlabKey) {
+        self.commands.push_back(ConnectionAction::Close(key));
     }
 
     /// Queues the connection if it has something to send, and pauses or resumes reading from it.
-    pub(crate) fn note(&mut self, connection: &mut Connection) {
+    pub(crate) fn note(&mut self, connection: &mut ClientConnection) {
         if connection.session.wants_transmit() || connection.session.wants_close() {
             self.add(connection);
         }
@@ -68,9 +68,9 @@ impl Output {
             connection.receive_paused = pause;
             let key = connection.key;
             self.commands.push_back(if pause {
-                Outgoing::PauseReceive(key)
+                ConnectionAction::PauseReceive(key)
             } else {
-                Outgoing::ResumeReceive(key)
+                ConnectionAction::ResumeReceive(key)
             });
         }
     }
@@ -80,14 +80,14 @@ impl Output {
         !self.large.is_empty()
     }
 
-    /// The next thing to do for a connection (see `Front::poll_outgoing`).
+    /// The next thing to do for a connection (see `ClientFrontend::poll_outgoing`).
     pub(crate) fn poll(
         &mut self,
-        connections: &mut Connections,
-        scheduler: &mut Scheduler,
+        connections: &mut ConnectionTable,
+        scheduler: &mut ClientScheduler,
         transmit: &mut Transmit,
         budget: &mut usize,
-    ) -> Option<Outgoing> {
+    ) -> Option<ConnectionAction> {
         if let Some(command) = self.commands.pop_front() {
             return Some(command);
         }
@@ -130,7 +130,7 @@ impl Output {
 }
 
 /// Fills the transmit with the bytes that a connection has to send.
-fn fill(connection: &mut Connection, scheduler: &mut Scheduler, transmit: &mut Transmit) -> Option<Outgoing> {
+fn fill(connection: &mut ClientConnection, scheduler: &mut ClientScheduler, transmit: &mut Transmit) -> Option<ConnectionAction> {
     connection.is_in_output = false;
     connection.sends_at_once = false;
     if connection.is_sending {
@@ -141,15 +141,15 @@ fn fill(connection: &mut Connection, scheduler: &mut Scheduler, transmit: &mut T
         connection.is_sending = true;
         connection.in_flight.clear();
         for part in transmit.parts() {
-            if let Part::Piece(Piece::Shared(memory, _)) = part {
+            if let TransmitPart::Piece(ResponsePiece::Shared(memory, _)) = part {
                 connection.in_flight.push(Arc::downgrade(memory));
             }
         }
         connection.sent_bytes += transmit.len() as u64;
-        return Some(Outgoing::Send(connection.key));
+        return Some(ConnectionAction::Send(connection.key));
     }
     if connection.session.wants_close() {
-        return (!connection.awaits_end).then_some(Outgoing::Close(connection.key));
+        return (!connection.awaits_end).then_some(ConnectionAction::Close(connection.key));
     }
     if connection.receive_paused && connection.session.wants_read() {
         // Everything has been sent, so no send completion will resume the connection's input. The next turn does.

@@ -1,18 +1,18 @@
 //! A shard's connections and their timers.
 //!
-//! Counts and timers reflect the state that [`Connections::note`] last recorded for each connection. A connection
+//! Counts and timers reflect the state that [`ConnectionTable::note`] last recorded for each connection. A connection
 //! is taken out of its slot while it is being served.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::connection::Connection;
+use super::connection::ClientConnection;
 use crate::front::memory::MemoryLedger;
-use crate::front::schedule::shares::Shares;
+use crate::front::schedule::shares::ClientShares;
 use etchd_stdx::limits::shard::{
     HANDSHAKE_GRACE_MILLISECONDS, HANDSHAKES_MAX, SPARE_DESCRIPTORS_DIVISOR, STALL_CHECK_SECONDS,
 };
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 /// The number of connections that one turn checks for stalls.
@@ -21,27 +21,27 @@ const STALLED_LOOKS_PER_TURN: usize = 1_024;
 const GRACE: Duration = Duration::from_millis(HANDSHAKE_GRACE_MILLISECONDS);
 
 /// The connections of the shard.
-pub(crate) struct Connections {
-    slots: Vec<Option<Box<Connection>>>,
+pub(crate) struct ConnectionTable {
+    slots: Vec<Option<Box<ClientConnection>>>,
     live: usize,
     /// The shard's share of the client descriptors, and the connection count above which descriptors are scarce.
     live_max: usize,
     live_plenty: usize,
     /// The silent connections, ordered by when they fell silent.
-    silent: BTreeSet<(Monotonic, Key)>,
-    timers: BTreeSet<(Monotonic, Key)>,
+    silent: BTreeSet<(Monotonic, SlabKey)>,
+    timers: BTreeSet<(Monotonic, SlabKey)>,
     /// Connections with the times at which they began their handshake, oldest first. Some have finished it
     /// since.
-    handshakes: VecDeque<(Monotonic, Key)>,
+    handshakes: VecDeque<(Monotonic, SlabKey)>,
     handshakes_live: usize,
     /// The time of the next check for stalled connections, and the slot where it continues.
     stalled_look_at: Monotonic,
     stalled_looked: usize,
 }
 
-impl Default for Connections {
-    fn default() -> Connections {
-        Connections {
+impl Default for ConnectionTable {
+    fn default() -> ConnectionTable {
+        ConnectionTable {
             slots: Vec::new(),
             live: 0,
             live_max: usize::MAX,
@@ -56,9 +56,9 @@ impl Default for Connections {
     }
 }
 
-impl Connections {
+impl ConnectionTable {
     /// Adds the connection of a new client.
-    pub(crate) fn insert(&mut self, mut connection: Box<Connection>) {
+    pub(crate) fn insert(&mut self, mut connection: Box<ClientConnection>) {
         self.note(&mut connection);
         let key = connection.key;
         if self.slots.len() <= key.slot() {
@@ -76,24 +76,24 @@ impl Connections {
     }
 
     #[inline]
-    pub(crate) fn get_mut(&mut self, key: Key) -> Option<&mut Connection> {
+    pub(crate) fn get_mut(&mut self, key: SlabKey) -> Option<&mut ClientConnection> {
         let slot = self.slots.get_mut(key.slot())?.as_deref_mut();
         slot.filter(|connection| connection.key == key)
     }
 
     /// Takes a connection out of its slot, to be put back or removed.
-    pub(crate) fn take(&mut self, key: Key) -> Option<Box<Connection>> {
+    pub(crate) fn take(&mut self, key: SlabKey) -> Option<Box<ClientConnection>> {
         self.slots.get_mut(key.slot())?.take_if(|connection| connection.key == key)
     }
 
-    /// Puts back a connection from [`Connections::take`].
-    pub(crate) fn put_back(&mut self, connection: Box<Connection>) {
+    /// Puts back a connection from [`ConnectionTable::take`].
+    pub(crate) fn put_back(&mut self, connection: Box<ClientConnection>) {
         let slot = connection.key.slot();
         self.slots[slot] = Some(connection);
     }
 
     /// Removes a connection.
-    pub(crate) fn remove(&mut self, key: Key) -> Option<Box<Connection>> {
+    pub(crate) fn remove(&mut self, key: SlabKey) -> Option<Box<ClientConnection>> {
         let connection = self.take(key)?;
         self.live -= 1;
         self.handshakes_live -= usize::from(connection.is_in_handshake);
@@ -107,7 +107,7 @@ impl Connections {
     }
 
     /// Updates the counts and timers from a connection's current state.
-    pub(crate) fn note(&mut self, connection: &mut Connection) {
+    pub(crate) fn note(&mut self, connection: &mut ClientConnection) {
         let is_silent = connection.session.is_silent() && !connection.is_sending;
         let is_in_handshake = connection.session.is_in_handshake();
         if is_silent || connection.silent_since.is_some() || is_in_handshake != connection.is_in_handshake {
@@ -117,7 +117,7 @@ impl Connections {
     }
 
     #[cold]
-    fn note_stage(&mut self, connection: &mut Connection, is_silent: bool, is_in_handshake: bool) {
+    fn note_stage(&mut self, connection: &mut ClientConnection, is_silent: bool, is_in_handshake: bool) {
         let entry = (connection.received_at, connection.key);
         if let Some(since) = std::mem::replace(&mut connection.silent_since, is_silent.then_some(entry.0)) {
             self.silent.remove(&(since, connection.key));
@@ -140,16 +140,16 @@ impl Connections {
         self.live
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Connection> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &ClientConnection> {
         self.slots.iter().filter_map(|slot| slot.as_deref())
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Connection> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut ClientConnection> {
         self.slots.iter_mut().filter_map(|slot| slot.as_deref_mut())
     }
 
     /// The connection in the first used slot at or after `slot`.
-    pub(crate) fn at_or_after(&self, slot: usize) -> Option<&Connection> {
+    pub(crate) fn at_or_after(&self, slot: usize) -> Option<&ClientConnection> {
         self.slots.get(slot..)?.iter().find_map(|slot| slot.as_deref())
     }
 
@@ -164,7 +164,7 @@ impl Connections {
     }
 
     /// The connection that has been silent for longest, if descriptors run low.
-    fn next_to_make_space(&self) -> Option<(Monotonic, Key)> {
+    fn next_to_make_space(&self) -> Option<(Monotonic, SlabKey)> {
         if self.live > self.live_plenty { self.silent.first().copied() } else { None }
     }
 
@@ -172,14 +172,14 @@ impl Connections {
     /// restart, so a connection within its grace period is closed only if the next client would be rejected, and
     /// never if it is the only silent one.
     #[inline]
-    pub(crate) fn poll_silent(&self, now: Monotonic) -> Option<Key> {
+    pub(crate) fn poll_silent(&self, now: Monotonic) -> Option<SlabKey> {
         let (since, key) = self.next_to_make_space()?;
         (since + GRACE <= now || self.live >= self.live_max && self.silent.len() > 1).then_some(key)
     }
 
     /// Registers the connection's next timeout if it is earlier than the registered one. A later one is found
     /// when the earlier one fires.
-    fn arm(&mut self, connection: &mut Connection) {
+    fn arm(&mut self, connection: &mut ClientConnection) {
         let timeouts = [
             connection.session.next_timeout(),
             connection.linger_until,
@@ -197,7 +197,7 @@ impl Connections {
 
     /// The connections whose timers are due, each once, so that a session whose timeout stays in the past cannot
     /// starve the others.
-    pub(crate) fn take_due(&mut self, now: Monotonic) -> Vec<Key> {
+    pub(crate) fn take_due(&mut self, now: Monotonic) -> Vec<SlabKey> {
         let mut due = Vec::new();
         while let Some((_, key)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
             self.timers.pop_first();
@@ -208,7 +208,7 @@ impl Connections {
     }
 
     /// If too many handshakes are unfinished, returns the oldest, but only after its grace period.
-    pub(crate) fn poll_late_handshake(&mut self, now: Monotonic) -> Option<Key> {
+    pub(crate) fn poll_late_handshake(&mut self, now: Monotonic) -> Option<SlabKey> {
         // Most connections in the queue finished their handshake long ago.
         if self.handshakes.len() > 2 * self.handshakes_live + HANDSHAKES_MAX {
             let mut handshakes = std::mem::take(&mut self.handshakes);
@@ -229,7 +229,7 @@ impl Connections {
         None
     }
 
-    fn is_in_handshake(&mut self, key: Key) -> bool {
+    fn is_in_handshake(&mut self, key: SlabKey) -> bool {
         self.get_mut(key).is_some_and(|connection| connection.is_in_handshake)
     }
 
@@ -237,9 +237,9 @@ impl Connections {
     pub(crate) fn take_stalled(
         &mut self,
         memory: &MemoryLedger,
-        shares: &Shares,
+        shares: &ClientShares,
         now: Monotonic,
-    ) -> Vec<Key> {
+    ) -> Vec<SlabKey> {
         let mut stalled = Vec::new();
         if self.stalled_look_at > now {
             return stalled;

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use etchd_state::usage::{ClientTotals, Held, Holding};
+use etchd_state::usage::{ClientTotals, HeldResource, ResourceHolding};
 use etchd_stdx::limits::account::WATCH_BYTES;
 
 /// A watch stream's share of its client's watch count and memory. Dropping it releases both.
 pub(crate) struct WatchHolding {
-    watches: Holding,
-    memory: Holding,
+    watches: ResourceHolding,
+    memory: ResourceHolding,
     /// The combined length of key and range end by watch id, for long ones only. `long_key_bytes` is their sum.
     long_keys: BTreeMap<i64, usize>,
     long_key_bytes: usize,
@@ -19,7 +19,7 @@ impl WatchHolding {
     /// The holding of a stream without watches.
     pub(crate) fn new(client: &Arc<ClientTotals>) -> WatchHolding {
         let [watches, memory] =
-            [Held::Watches, Held::Bytes].map(|what| Holding::new(Arc::clone(client), what));
+            [HeldResource::Watches, HeldResource::Bytes].map(|what| ResourceHolding::new(Arc::clone(client), what));
         WatchHolding { watches, memory, long_keys: BTreeMap::new(), long_key_bytes: 0 }
     }
 

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use super::waiting_lines::{TooLong, WaitingLines, prefix, prefix_end};
 use crate::front::admission::Admission;
 use crate::watch::StreamKey;
-use etchd_protocol::session::Meta;
+use etchd_protocol::session::RequestMetadata;
 use etchd_state::api::requests::{Compare, CompareOperand, RequestOp, TxnRequest};
 use etchd_state::api::responses::{ResponseOp, TxnResponse};
 use etchd_stdx::types::{LeaseId, Revision};
-use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{KeyRange, KvView, RangeQuery, RangeWalk, Reads, SortOrder, SortTarget};
+use etchd_stdx::work::{SliceStep, WorkBudget};
+use etchd_store::mvcc::{KeyRange, KvView, RangeQuery, RangeWalk, RecordAccess, SortOrder, SortTarget};
 
 /// The wire values of a compare's target.
 pub(crate) mod target {
@@ -28,9 +28,9 @@ pub(crate) mod target {
 const NOT_EQUAL: i32 = 3;
 
 /// A client that competes with a key.
-pub(crate) struct Contender {
+pub(crate) struct LockContender {
     /// The request's metadata, used to reauthorize each step.
-    pub meta: Meta,
+    pub meta: RequestMetadata,
     /// The admission of the last step.
     pub admission: Option<Admission>,
     /// The name of the lock or election.
@@ -43,7 +43,7 @@ pub(crate) struct Contender {
     pub created: Revision,
     /// The revision of the transaction that has added or found the key.
     pub entered: Revision,
-    pub stage: Stage,
+    pub stage: ContenderStage,
     /// True if this call has created the key. Otherwise it shares the key of another call with the same
     /// lease.
     pub is_creator: bool,
@@ -56,7 +56,7 @@ pub(crate) struct Contender {
 }
 
 /// The current step of a contender.
-pub(crate) enum Stage {
+pub(crate) enum ContenderStage {
     /// The sequencer grants a lease or adds the key.
     Entering,
     /// The clean-up of another call has deleted the key, which has to be added again.
@@ -71,9 +71,9 @@ pub(crate) enum Stage {
     Confirming,
 }
 
-impl Contender {
-    pub(crate) fn new(meta: Meta, name: Bytes, lease: LeaseId, value: Bytes) -> Contender {
-        Contender {
+impl LockContender {
+    pub(crate) fn new(meta: RequestMetadata, name: Bytes, lease: LeaseId, value: Bytes) -> LockContender {
+        LockContender {
             meta,
             admission: None,
             name,
@@ -81,7 +81,7 @@ impl Contender {
             value,
             created: 0,
             entered: 0,
-            stage: Stage::Entering,
+            stage: ContenderStage::Entering,
             is_creator: false,
             has_rivals: false,
             is_abandoned: false,
@@ -118,13 +118,13 @@ impl Contender {
 
     /// True while the sequencer's reply is pending.
     pub(crate) fn is_requested(&self) -> bool {
-        matches!(self.stage, Stage::Entering | Stage::Confirming)
+        matches!(self.stage, ContenderStage::Entering | ContenderStage::Confirming)
     }
 
     /// The bytes that the contender keeps.
     pub(crate) fn kept_bytes(&self) -> usize {
-        let walk = if let Stage::Searching(Some(walk)) = &self.stage { walk.kept_bytes() } else { 0 };
-        size_of::<Contender>() + self.name.len() + self.value.len() + walk
+        let walk = if let ContenderStage::Searching(Some(walk)) = &self.stage { walk.kept_bytes() } else { 0 };
+        size_of::<LockContender>() + self.name.len() + self.value.len() + walk
     }
 
     /// True if the contender's key still exists in this view.
@@ -133,12 +133,12 @@ impl Contender {
     }
 
     /// Searches for the newest key that is older than the contender's. Returns true when the search is complete.
-    pub(crate) fn search(&mut self, lines: &mut WaitingLines, view: &KvView, work: &mut Work) -> bool {
-        let Stage::Searching(walk) = &mut self.stage else { unreachable!("only a search has slices") };
+    pub(crate) fn search(&mut self, lines: &mut WaitingLines, view: &KvView, work: &mut WorkBudget) -> bool {
+        let ContenderStage::Searching(walk) = &mut self.stage else { unreachable!("only a search has slices") };
         match lines.key_ahead(&self.name, self.created, view, work) {
-            Ok(Step::More) => return false,
-            Ok(Step::Done(older)) => {
-                self.stage = Stage::Found(older, view.revision());
+            Ok(SliceStep::More) => return false,
+            Ok(SliceStep::Done(older)) => {
+                self.stage = ContenderStage::Found(older, view.revision());
                 return true;
             }
             Err(TooLong) => {}
@@ -149,14 +149,14 @@ impl Contender {
                 sort_order: SortOrder::Descend,
                 sort_target: SortTarget::Create,
                 max_create_revision: self.created - 1,
-                reads: Reads::Keys,
+                reads: RecordAccess::Keys,
                 ..RangeQuery::plain(keys_of(&self.name), view.revision())
             }))
         });
         let revision = walk.revision();
-        let Step::Done(found) = walk.step(view, work) else { return false };
+        let SliceStep::Done(found) = walk.step(view, work) else { return false };
         let older = found.records.first().map(|record| Bytes::copy_from_slice(record.key()));
-        self.stage = Stage::Found(older, revision);
+        self.stage = ContenderStage::Found(older, revision);
         true
     }
 }

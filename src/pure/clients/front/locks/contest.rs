@@ -1,19 +1,19 @@
 //! Code shared by the Lock and Election services: the log entries with which a client starts to compete, and
 //! transactions whose response is only a header.
 
-use super::contender::{Contender, differs, equals, if_created, target};
+use super::contender::{LockContender, differs, equals, if_created, target};
 use super::waiting_lines::{prefix, prefix_end};
-use crate::front::admission::Wanted;
-use crate::front::calls::State;
-use crate::front::request::{HandlerResult, Request, Responder};
+use crate::front::admission::RequiredAccess;
+use crate::front::calls::CallState;
+use crate::front::request::{HandlerResult, IncomingRequest, Responder};
 use crate::front::services::lease;
-use etchd_sequencer::node::{Reply, SequencerRequest};
+use etchd_sequencer::node::{SequencerReply, SequencerRequest};
 use etchd_state::api::requests::{CompareOperand, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use etchd_state::api::responses::HeaderOnly;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Code, Status};
 use etchd_state::api::{cost, log_payload};
-use etchd_state::apply::Outcome;
+use etchd_state::apply::ApplyOutcome;
 use etchd_state::apply::status_of;
 use etchd_stdx::types::Revision;
 
@@ -26,36 +26,36 @@ pub(crate) fn without_code(status: Status) -> Status {
 }
 
 /// Proposes a transaction whose response is only a header.
-pub(crate) fn change(request: &mut Request<'_>, txn: &TxnRequest) -> HandlerResult {
-    let mut admitted = request.admit(Wanted::Entry)?;
+pub(crate) fn change(request: &mut IncomingRequest<'_>, txn: &TxnRequest) -> HandlerResult {
+    let mut admitted = request.admit(RequiredAccess::Entry)?;
     let proposal = admitted.proposal(cost::of_txn(txn), |header| log_payload::encode_typed(header, txn))?;
-    Ok(admitted.send_request(SequencerRequest::Propose(proposal), State::InnerTxn))
+    Ok(admitted.send_request(SequencerRequest::Propose(proposal), CallState::InnerTxn))
 }
 
 /// Responds to a request that consists of one transaction.
-pub(crate) fn respond_to_change(to: &mut Responder<'_>, reply: Reply) {
+pub(crate) fn respond_to_change(to: &mut Responder<'_>, reply: SequencerReply) {
     match outcome_of(reply) {
-        Ok(Outcome::Txn(txn)) if to.origin.rpc == Rpc::Proclaim && !txn.succeeded => {
+        Ok(ApplyOutcome::Txn(txn)) if to.origin.rpc == Rpc::Proclaim && !txn.succeeded => {
             to.end(&status::ELECTION_NOT_LEADER);
         }
-        Ok(Outcome::Txn(txn)) => to.respond(&HeaderOnly { header: to.header(txn.header.revision) }),
+        Ok(ApplyOutcome::Txn(txn)) => to.respond(&HeaderOnly { header: to.header(txn.header.revision) }),
         Ok(_) => unreachable!("a transaction was proposed"),
         Err(status) => to.end(&without_code(status)),
     }
 }
 
 /// The outcome of an entry, or why there is none.
-pub(crate) fn outcome_of(reply: Reply) -> Result<Outcome, Status> {
+pub(crate) fn outcome_of(reply: SequencerReply) -> Result<ApplyOutcome, Status> {
     match reply {
-        Reply::Rejected(rejection) => Err(rejection.status()),
-        Reply::Applied(Outcome::Failed(error)) => Err(status_of(error)),
-        Reply::Applied(outcome) => Ok(outcome),
+        SequencerReply::Rejected(rejection) => Err(rejection.status()),
+        SequencerReply::Applied(ApplyOutcome::Failed(error)) => Err(status_of(error)),
+        SequencerReply::Applied(outcome) => Ok(outcome),
         _ => unreachable!("an entry was proposed"),
     }
 }
 
 /// Proposes a contender's next entry: its lease if it has none, and then its key.
-pub(crate) fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) -> HandlerResult {
+pub(crate) fn enter(request: &mut IncomingRequest<'_>, mut contender: Box<LockContender>) -> HandlerResult {
     // The request may have been waiting for its turn, or for its token to be checked.
     if request.has_client_gone() {
         return Err(status::CONTEXT_CANCELED);
@@ -64,7 +64,7 @@ pub(crate) fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) ->
     let grant = (contender.lease == 0).then(|| lease::grant_entry(request, LEASE_SECONDS, 0));
     let (first, end) = (prefix(&contender.name), prefix_end(&contender.name));
     // The client must be allowed to read its rivals' keys. Apply checks whether it may add its own.
-    let mut admitted = request.admit(Wanted::Keys(&first, &end))?;
+    let mut admitted = request.admit(RequiredAccess::Keys(&first, &end))?;
     let proposal = if let Some(grant) = grant {
         admitted.proposal(cost::OF_LEASE, |header| log_payload::encode_typed(header, &grant))
     } else {
@@ -76,14 +76,14 @@ pub(crate) fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) ->
     };
     Ok(admitted.propose_for(proposal?, |admission| {
         contender.admission = Some(admission);
-        State::Contender(contender)
+        CallState::Contender(contender)
     }))
 }
 
 /// The transaction that adds the contender's key, and then counts the keys of the lock. If the lease already has a
 /// key, the transaction reads its create revision, and marks it so that its creator's clean-up spares it (see
 /// `locks::withdrawal`). `reported` is the create revision of a key that needs no mark.
-fn entry(rpc: Rpc, contender: &Contender, reported: Option<Revision>) -> TxnRequest {
+fn entry(rpc: Rpc, contender: &LockContender, reported: Option<Revision>) -> TxnRequest {
     let (key, value) = (contender.key(), contender.value.clone());
     let only_if = |compare, put| {
         RequestOp::Txn(TxnRequest { compare, success: vec![RequestOp::Put(put)], failure: Vec::new() })

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use super::contender::{Contender, if_created};
+use super::contender::{LockContender, if_created};
 use super::contest;
-use super::observer::{Observer, Stage};
+use super::observer::{ElectionObserver, ObserverStage};
 use super::waiting_lines::{prefix, prefix_end};
-use crate::front::admission::Wanted;
-use crate::front::calls::{Call, Calls, Slice, State};
-use crate::front::request::{ConnectionScope, HandlerResult, Request, Responder};
+use crate::front::admission::RequiredAccess;
+use crate::front::calls::{Call, CallTable, SliceOutcome, CallState};
+use crate::front::request::{ConnectionScope, HandlerResult, IncomingRequest, Responder};
 use crate::watch::WatchCreate;
 use etchd_state::api::codec::{decode, decode_request};
 use etchd_state::api::requests::{
@@ -19,25 +19,25 @@ use etchd_state::api::responses::{CampaignResponse, EncodedKeyValue, LeaderRespo
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Code, Status};
 use etchd_state::api::validate;
-use etchd_state::auth::Auth;
-use etchd_stdx::slab::Key;
+use etchd_state::auth::AuthState;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 
-pub(crate) fn campaign(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn campaign(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let CampaignRequest { name, lease, value } = decode_request(request.message)?;
-    let contender = Contender::new(request.meta.clone(), name, lease, value);
+    let contender = LockContender::new(request.meta.clone(), name, lease, value);
     contest::enter(request, Box::new(contender))
 }
 
 /// Responds to a client that has won the election with this key.
-pub(crate) fn respond(to: &mut Responder<'_>, contender: &Contender, key: Bytes) {
+pub(crate) fn respond(to: &mut Responder<'_>, contender: &LockContender, key: Bytes) {
     let header = to.header(contender.entered);
     let (name, rev, lease) = (contender.name.clone(), contender.created, contender.lease);
     to.respond(&CampaignResponse { header, leader: Some(LeaderKey { name, key, rev, lease }) });
 }
 
-pub(crate) fn proclaim(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn proclaim(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let ProclaimRequest { leader, value } = decode_request(request.message)?;
     let LeaderKey { key, rev, lease, .. } = leader.ok_or(status::NO_LEADER_KEY)?;
     // Without a lease in the request, the key keeps its own.
@@ -46,7 +46,7 @@ pub(crate) fn proclaim(request: &mut Request<'_>) -> HandlerResult {
     change(request, &key, rev, RequestOp::Put(put))
 }
 
-pub(crate) fn resign(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn resign(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let ResignRequest { leader } = decode_request(request.message)?;
     let LeaderKey { key, rev, .. } = leader.ok_or(status::NO_LEADER_KEY)?;
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
@@ -54,35 +54,35 @@ pub(crate) fn resign(request: &mut Request<'_>) -> HandlerResult {
 }
 
 /// Modifies the leader's key, if it still exists with this create revision.
-fn change(request: &mut Request<'_>, key: &Bytes, created: Revision, operation: RequestOp) -> HandlerResult {
+fn change(request: &mut IncomingRequest<'_>, key: &Bytes, created: Revision, operation: RequestOp) -> HandlerResult {
     let txn = if_created(key, created, operation);
     validate::validate_txn(&txn, 1)?;
     contest::change(request, &txn)
 }
 
-pub(crate) fn leader(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn leader(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let leader = decode_request(request.message)?;
     search(request, leader)
 }
 
-pub(crate) fn observe(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn observe(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let leader = decode(request.message).map_err(Status::undecodable_message)?;
     search(request, leader)
 }
 
-fn search(request: &mut Request<'_>, LeaderRequest { name }: LeaderRequest) -> HandlerResult {
+fn search(request: &mut IncomingRequest<'_>, LeaderRequest { name }: LeaderRequest) -> HandlerResult {
     let (first, end) = (prefix(&name), prefix_end(&name));
-    let observer = Observer::new(name, request.meta.require_leader, request.subscriber());
-    let admitted = request.admit(Wanted::Keys(&first, &end))?;
-    Ok(admitted.read(State::Observer(Box::new(observer))))
+    let observer = ElectionObserver::new(name, request.meta.require_leader, request.subscriber());
+    let admitted = request.admit(RequiredAccess::Keys(&first, &end))?;
+    Ok(admitted.read(CallState::Observer(Box::new(observer))))
 }
 
 /// Notifies all observers of an auth change now, because their next event may only arrive after further changes.
 #[cold]
-pub(crate) fn follow_users(calls: &mut Calls, auth: &Auth) {
-    let observers = calls.iter().filter(|(_, call)| matches!(call.state, State::Observer(_)));
+pub(crate) fn follow_users(calls: &mut CallTable, auth: &AuthState) {
+    let observers = calls.iter().filter(|(_, call)| matches!(call.state, CallState::Observer(_)));
     for key in observers.map(|(key, _)| key).collect::<Vec<_>>() {
-        if let Some(Call { state: State::Observer(observer), .. }) = calls.get_mut(key) {
+        if let Some(Call { state: CallState::Observer(observer), .. }) = calls.get_mut(key) {
             observer.subscriber.iter_mut().for_each(|subscriber| subscriber.follow(auth));
         }
     }
@@ -90,16 +90,16 @@ pub(crate) fn follow_users(calls: &mut Calls, auth: &Auth) {
 
 /// Runs a slice of the search for the leader. An observing client is sent the leader here, and the watch for later
 /// changes starts in the next turn.
-pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
-    let State::Observer(observer) = &mut call.state else { unreachable!("the caller has found it") };
-    let is_begun = !matches!(observer.stage, Stage::Searching(None));
+pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
+    let CallState::Observer(observer) = &mut call.state else { unreachable!("the caller has found it") };
+    let is_begun = !matches!(observer.stage, ObserverStage::Searching(None));
     if !is_begun && to.connection.session.stream_space(to.origin.stream) == 0 {
         return to.wait_for_space();
     }
-    let Step::Done((leader, revision)) = observer.search(&to.view.kv, work) else { return Slice::More };
+    let SliceStep::Done((leader, revision)) = observer.search(&to.view.kv, work) else { return SliceOutcome::More };
     if let Some(status) = observer.denial(&to.view.auth) {
         to.end(&status);
-        return Slice::Done;
+        return SliceOutcome::Done;
     }
     let header = to.header(revision);
     let found =
@@ -109,21 +109,21 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> 
             Some(response) => to.respond(&response),
             None => to.end(&status::NO_ELECTION_LEADER),
         }
-        return Slice::Done;
+        return SliceOutcome::Done;
     }
     if let Some(response) = found {
         to.send(&response);
     }
-    observer.stage = Stage::Found(leader.map(|record| Bytes::copy_from_slice(record.key())), revision);
+    observer.stage = ObserverStage::Found(leader.map(|record| Bytes::copy_from_slice(record.key())), revision);
     to.connection.release(call);
-    let state = std::mem::replace(&mut call.state, State::Requested);
+    let state = std::mem::replace(&mut call.state, CallState::Requested);
     to.resume_later(state);
-    Slice::Done
+    SliceOutcome::Done
 }
 
 /// Starts watching for changes after the revision of a search.
-pub(crate) fn watch(to: &mut Responder<'_>, mut observer: Box<Observer>) {
-    let Stage::Found(leader, revision) = std::mem::replace(&mut observer.stage, Stage::Searching(None))
+pub(crate) fn watch(to: &mut Responder<'_>, mut observer: Box<ElectionObserver>) {
+    let ObserverStage::Found(leader, revision) = std::mem::replace(&mut observer.stage, ObserverStage::Searching(None))
     else {
         unreachable!("its search is over")
     };
@@ -143,29 +143,29 @@ pub(crate) fn watch(to: &mut Responder<'_>, mut observer: Box<Observer>) {
         },
     };
     let hub_stream = to.watch(&watch);
-    observer.stage = Stage::Watching { hub_stream, has_leader };
-    let call = to.open_charged_call(State::Observer(observer));
+    observer.stage = ObserverStage::Watching { hub_stream, has_leader };
+    let call = to.open_charged_call(CallState::Observer(observer));
     to.context.watches.give(hub_stream, call);
 }
 
 /// Resumes an observer whose stream has space again.
-pub(crate) fn handle_space(scope: &mut ConnectionScope<'_>, key: Key) {
-    let Some(Call { state: State::Observer(observer), .. }) = scope.context.calls.get(key) else { return };
+pub(crate) fn handle_space(scope: &mut ConnectionScope<'_>, key: SlabKey) {
+    let Some(Call { state: CallState::Observer(observer), .. }) = scope.context.calls.get(key) else { return };
     match observer.stage {
-        Stage::Searching(_) => scope.context.calls.read_in_turn(key),
-        Stage::Found(..) => {}
-        Stage::Watching { .. } => deliver(scope, key),
+        ObserverStage::Searching(_) => scope.context.calls.read_in_turn(key),
+        ObserverStage::Found(..) => {}
+        ObserverStage::Watching { .. } => deliver(scope, key),
     }
 }
 
 /// Sends an observer the events of its watch, while its stream has space.
-pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, key: Key) {
+pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, key: SlabKey) {
     loop {
-        let Some(Call { origin, state: State::Observer(observer), .. }) = scope.context.calls.get_mut(key)
+        let Some(Call { origin, state: CallState::Observer(observer), .. }) = scope.context.calls.get_mut(key)
         else {
             return;
         };
-        let (origin, Stage::Watching { hub_stream, has_leader }) = (*origin, &observer.stage) else { return };
+        let (origin, ObserverStage::Watching { hub_stream, has_leader }) = (*origin, &observer.stage) else { return };
         let (hub_stream, has_leader) = (*hub_stream, *has_leader);
         if let Some(status) = observer.denial(&scope.view.auth) {
             return scope.context.end_stream(scope.connection, key, &status);
@@ -182,10 +182,10 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, key: Key) {
             return scope.context.end_stream(scope.connection, key, &status);
         }
         // A compaction may have removed the events of the leader's key from the history.
-        let mut next = message.canceled.then_some(Stage::Searching(None));
+        let mut next = message.canceled.then_some(ObserverStage::Searching(None));
         for change in message.changes() {
             if change.is_delete {
-                next = Some(Stage::Searching(None));
+                next = Some(ObserverStage::Searching(None));
                 break;
             }
             if has_leader && scope.view.marks.contains(change.revision) {
@@ -196,14 +196,14 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, key: Key) {
             let header = to.header(revision);
             to.send(&LeaderResponse { header, kv: EncodedKeyValue(&change.kv) });
             if !has_leader {
-                next = Some(Stage::Found(Some(change.key), revision));
+                next = Some(ObserverStage::Found(Some(change.key), revision));
                 break;
             }
         }
         let Some(next) = next else { continue };
         scope.context.watches.close(hub_stream);
-        let is_found = matches!(next, Stage::Found(..));
-        if let Some(Call { state: State::Observer(observer), .. }) = scope.context.calls.get_mut(key) {
+        let is_found = matches!(next, ObserverStage::Found(..));
+        if let Some(Call { state: CallState::Observer(observer), .. }) = scope.context.calls.get_mut(key) {
             observer.stage = next;
         }
         if is_found {

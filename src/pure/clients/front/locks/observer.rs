@@ -4,27 +4,27 @@ use bytes::Bytes;
 
 use super::contender::keys_of;
 use super::waiting_lines::{prefix, prefix_end};
-use crate::front::permitted::Subscriber;
+use crate::front::permitted::WatchSubscriber;
 use crate::watch::StreamKey;
 use etchd_state::api::status::{self, Status};
-use etchd_state::auth::Auth;
+use etchd_state::auth::AuthState;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{KvView, RangeQuery, RangeWalk, Reads, RecordRef, SortOrder, SortTarget};
+use etchd_stdx::work::{SliceStep, WorkBudget};
+use etchd_store::mvcc::{KvView, RangeQuery, RangeWalk, RecordAccess, RecordRef, SortOrder, SortTarget};
 
 /// A client that queries or observes the leader of an election.
-pub(crate) struct Observer {
+pub(crate) struct ElectionObserver {
     /// The name of the election.
     pub name: Bytes,
     /// True if the stream has to end when no leader of the cluster is known.
     pub requires_leader: bool,
     /// The client whose loss of permission ends the stream.
-    pub(super) subscriber: Option<Subscriber>,
-    pub stage: Stage,
+    pub(super) subscriber: Option<WatchSubscriber>,
+    pub stage: ObserverStage,
 }
 
 /// The current step of an observer.
-pub(crate) enum Stage {
+pub(crate) enum ObserverStage {
     /// Searching for the oldest key. The walk starts at the view of its first slice.
     Searching(Option<Box<RangeWalk>>),
     /// The search found this leader key, or none, at this revision, and the client is up to date. Later changes
@@ -34,14 +34,14 @@ pub(crate) enum Stage {
     Watching { hub_stream: StreamKey, has_leader: bool },
 }
 
-impl Observer {
-    pub(crate) fn new(name: Bytes, requires_leader: bool, subscriber: Option<Subscriber>) -> Observer {
-        Observer { name, requires_leader, subscriber, stage: Stage::Searching(None) }
+impl ElectionObserver {
+    pub(crate) fn new(name: Bytes, requires_leader: bool, subscriber: Option<WatchSubscriber>) -> ElectionObserver {
+        ElectionObserver { name, requires_leader, subscriber, stage: ObserverStage::Searching(None) }
     }
 
     /// The status that ends the call if the client may no longer read the keys of the election. A client from
     /// before `auth enable` may retry with its credentials.
-    pub(crate) fn denial(&mut self, auth: &Auth) -> Option<Status> {
+    pub(crate) fn denial(&mut self, auth: &AuthState) -> Option<Status> {
         let subscriber = self.subscriber.as_mut().filter(|_| auth.is_enabled())?;
         subscriber.follow(auth);
         if subscriber.may_read(auth, &prefix(&self.name), &prefix_end(&self.name)) {
@@ -51,14 +51,14 @@ impl Observer {
     }
 
     /// Searches for the oldest key, which is the leader. The result includes the revision of the search.
-    pub(crate) fn search(&mut self, view: &KvView, work: &mut Work) -> Step<(Option<RecordRef>, Revision)> {
-        let Stage::Searching(walk) = &mut self.stage else { unreachable!("only a search has slices") };
+    pub(crate) fn search(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<(Option<RecordRef>, Revision)> {
+        let ObserverStage::Searching(walk) = &mut self.stage else { unreachable!("only a search has slices") };
         let walk = walk.get_or_insert_with(|| {
             Box::new(RangeWalk::new(RangeQuery {
                 limit: 1,
                 sort_order: SortOrder::Ascend,
                 sort_target: SortTarget::Create,
-                reads: Reads::Values,
+                reads: RecordAccess::Values,
                 ..RangeQuery::plain(keys_of(&self.name), view.revision())
             }))
         });
@@ -68,7 +68,7 @@ impl Observer {
 
     /// The bytes that the observer keeps.
     pub(crate) fn kept_bytes(&self) -> usize {
-        let walk = if let Stage::Searching(Some(walk)) = &self.stage { walk.kept_bytes() } else { 0 };
-        size_of::<Observer>() + self.name.len() + walk
+        let walk = if let ObserverStage::Searching(Some(walk)) = &self.stage { walk.kept_bytes() } else { 0 };
+        size_of::<ElectionObserver>() + self.name.len() + walk
     }
 }

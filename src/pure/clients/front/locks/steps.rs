@@ -5,46 +5,46 @@
 
 use bytes::Bytes;
 
-use super::contender::{Contender, Stage};
+use super::contender::{LockContender, ContenderStage};
 use super::contest::{enter, outcome_of, without_code};
 use super::{election, lock};
-use crate::front::calls::{Call, Origin, Slice, State};
-use crate::front::request::{ConnectionScope, Request, Responder};
+use crate::front::calls::{Call, CallOrigin, SliceOutcome, CallState};
+use crate::front::request::{ConnectionScope, IncomingRequest, Responder};
 use crate::watch::WatchCreate;
-use etchd_sequencer::node::{Install, Reply, SequencerRequest};
+use etchd_sequencer::node::{InstallPhase, SequencerReply, SequencerRequest};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Code, Status};
-use etchd_state::apply::Outcome;
-use etchd_stdx::slab::Key;
+use etchd_state::apply::ApplyOutcome;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 
 /// Resumes a contender with the sequencer's reply. Returns its call if it has to read next.
 pub(crate) fn handle_reply(
     scope: &mut ConnectionScope<'_>,
-    origin: Origin,
-    mut contender: Box<Contender>,
-    reply: Reply,
+    origin: CallOrigin,
+    mut contender: Box<LockContender>,
+    reply: SequencerReply,
 ) -> Option<Call> {
     scope.connection.calls.remove(&origin.stream);
-    if matches!(reply, Reply::ReadIndex) {
+    if matches!(reply, SequencerReply::ReadIndex) {
         own(&mut scope.responder(origin), contender);
         return None;
     }
     match outcome_of(reply) {
-        Ok(Outcome::LeaseGrant { id, .. }) => {
+        Ok(ApplyOutcome::LeaseGrant { id, .. }) => {
             contender.lease = id;
             add_key(scope.responder(origin), contender);
         }
-        Ok(Outcome::Txn(txn)) => {
+        Ok(ApplyOutcome::Txn(txn)) => {
             contender.has_rivals = contender.note_entry(&txn);
             if !contender.has_rivals {
                 own(&mut scope.responder(origin), contender);
                 return None;
             }
             scope.context.waiting_lines.join(&contender.name);
-            contender.stage = Stage::Searching(None);
-            return Some(Call::new(origin, State::Contender(contender)));
+            contender.stage = ContenderStage::Searching(None);
+            return Some(Call::new(origin, CallState::Contender(contender)));
         }
         Ok(_) => unreachable!("a lease or a transaction was proposed"),
         Err(status) => fail(&mut scope.responder(origin), &mut contender, status),
@@ -52,9 +52,9 @@ pub(crate) fn handle_reply(
     None
 }
 
-fn add_key(to: Responder<'_>, contender: Box<Contender>) {
+fn add_key(to: Responder<'_>, contender: Box<LockContender>) {
     let (meta, message) = (contender.meta.clone(), Bytes::new());
-    let mut request = Request::new(to, meta, &message);
+    let mut request = IncomingRequest::new(to, meta, &message);
     if let Err(status) = enter(&mut request, contender) {
         request.without_admission().end(&without_code(status));
     }
@@ -62,43 +62,43 @@ fn add_key(to: Responder<'_>, contender: Box<Contender>) {
 
 /// Runs a slice of the search for older keys. The following step is deferred to the next turn if it needs the
 /// sequencer or a watch.
-pub(crate) fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
-    let State::Contender(contender) = &mut call.state else { unreachable!("the caller has found it") };
+pub(crate) fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
+    let CallState::Contender(contender) = &mut call.state else { unreachable!("the caller has found it") };
     if !contender.search(&mut to.context.waiting_lines, &to.view.kv, work) {
-        return Slice::More;
+        return SliceOutcome::More;
     }
     to.connection.release(call);
-    let State::Contender(mut contender) = std::mem::replace(&mut call.state, State::Requested) else {
+    let CallState::Contender(mut contender) = std::mem::replace(&mut call.state, CallState::Requested) else {
         unreachable!("it was there just now")
     };
-    let is_first = matches!(contender.stage, Stage::Found(None, _));
+    let is_first = matches!(contender.stage, ContenderStage::Found(None, _));
     let has_key = contender.has_key(&to.view.kv);
     if !has_key && to.view.marks.is_withdrawn(contender.created) {
         to.context.leave_line(&mut contender);
-        contender.stage = Stage::Withdrawn;
+        contender.stage = ContenderStage::Withdrawn;
         contender.created = 0;
         contender.is_creator = false;
-        to.resume_later(State::Contender(contender));
+        to.resume_later(CallState::Contender(contender));
     } else if !has_key {
         lose(to, &mut contender);
     } else if is_first && to.view.local_read_ok {
         own(to, contender);
     } else {
-        to.resume_later(State::Contender(contender));
+        to.resume_later(CallState::Contender(contender));
     }
-    Slice::Done
+    SliceOutcome::Done
 }
 
 /// Resumes a contender whose search is complete.
-pub(crate) fn resume(to: &mut Responder<'_>, mut contender: Box<Contender>) {
-    match std::mem::replace(&mut contender.stage, Stage::Confirming) {
-        Stage::Found(Some(key), revision) => wait(to, contender, key, revision),
-        Stage::Found(None, _) => {
-            let call = to.open_charged_call(State::Contender(contender));
+pub(crate) fn resume(to: &mut Responder<'_>, mut contender: Box<LockContender>) {
+    match std::mem::replace(&mut contender.stage, ContenderStage::Confirming) {
+        ContenderStage::Found(Some(key), revision) => wait(to, contender, key, revision),
+        ContenderStage::Found(None, _) => {
+            let call = to.open_charged_call(CallState::Contender(contender));
             to.context.send_request(call, SequencerRequest::ReadIndex);
         }
-        Stage::Withdrawn => {
-            contender.stage = Stage::Entering;
+        ContenderStage::Withdrawn => {
+            contender.stage = ContenderStage::Entering;
             let origin = to.origin;
             add_key(to.scope().responder(origin), contender);
         }
@@ -107,7 +107,7 @@ pub(crate) fn resume(to: &mut Responder<'_>, mut contender: Box<Contender>) {
 }
 
 /// Makes a contender wait for the deletion of the key ahead of it, or of its own. Both existed at `revision`.
-fn wait(to: &mut Responder<'_>, mut contender: Box<Contender>, key: Bytes, revision: Revision) {
+fn wait(to: &mut Responder<'_>, mut contender: Box<LockContender>, key: Bytes, revision: Revision) {
     if to.context.is_draining {
         return fail(to, &mut contender, status::STOPPED);
     }
@@ -115,16 +115,16 @@ fn wait(to: &mut Responder<'_>, mut contender: Box<Contender>, key: Bytes, revis
     let hub_stream = to.watch(&watch);
     let own = WatchCreate { key: contender.key(), ..watch };
     to.context.watches.hub.create(hub_stream, &own, Ok(()), &to.view.kv);
-    contender.stage = Stage::Waiting(hub_stream);
-    let call = to.open_charged_call(State::Contender(contender));
+    contender.stage = ContenderStage::Waiting(hub_stream);
+    let call = to.open_charged_call(CallState::Contender(contender));
     to.context.watches.give(hub_stream, call);
 }
 
 /// Makes a contender search again if one of the keys that it watches was deleted.
-pub(crate) fn wake(scope: &mut ConnectionScope<'_>, key: Key) {
+pub(crate) fn wake(scope: &mut ConnectionScope<'_>, key: SlabKey) {
     let ConnectionScope { context, connection, .. } = scope;
-    let Some(Call { state: State::Contender(contender), .. }) = context.calls.get_mut(key) else { return };
-    let Stage::Waiting(hub_stream) = contender.stage else { return };
+    let Some(Call { state: CallState::Contender(contender), .. }) = context.calls.get_mut(key) else { return };
+    let ContenderStage::Waiting(hub_stream) = contender.stage else { return };
     let mut is_over = false;
     while let Some(message) = context.watches.hub.poll_message(hub_stream, usize::MAX) {
         if message.created && message.canceled {
@@ -136,14 +136,14 @@ pub(crate) fn wake(scope: &mut ConnectionScope<'_>, key: Key) {
     }
     if is_over {
         context.watches.close(hub_stream);
-        contender.stage = Stage::Searching(None);
+        contender.stage = ContenderStage::Searching(None);
         context.calls.read_in_turn(key);
     }
 }
 
 /// Responds to a contender that has no older rival, if its own key still exists.
-fn own(to: &mut Responder<'_>, mut contender: Box<Contender>) {
-    if to.view.install == Install::NoData {
+fn own(to: &mut Responder<'_>, mut contender: Box<LockContender>) {
+    if to.view.install == InstallPhase::NoData {
         return fail(to, &mut contender, status::LOST_IN_SNAPSHOT);
     }
     let key = contender.key();
@@ -167,7 +167,7 @@ fn own(to: &mut Responder<'_>, mut contender: Box<Contender>) {
 }
 
 /// Ends the request of a contender whose key is gone, most likely with its lease.
-fn lose(to: &mut Responder<'_>, contender: &mut Contender) {
+fn lose(to: &mut Responder<'_>, contender: &mut LockContender) {
     to.end(&match to.origin.rpc {
         // The key may have been withdrawn or unlocked. Only the client can know whether to try again.
         _ if contender.is_lost_in_gap && to.view.leases.get(contender.lease).is_some() => {
@@ -180,7 +180,7 @@ fn lose(to: &mut Responder<'_>, contender: &mut Contender) {
 }
 
 /// Ends the request of a contender, and cleans up after it.
-fn fail(to: &mut Responder<'_>, contender: &mut Contender, status: Status) {
+fn fail(to: &mut Responder<'_>, contender: &mut LockContender, status: Status) {
     to.end(&without_code(status));
     to.context.withdraw(to.origin, contender);
 }

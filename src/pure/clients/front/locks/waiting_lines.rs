@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, Reads, RecordRef};
+use etchd_stdx::work::{SliceStep, WorkBudget};
+use etchd_store::mvcc::{KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, RecordAccess, RecordRef};
 
 /// A shard's memory limit for the sorted keys of all locks, enough for about 250,000 keys. If a lock does not fit,
 /// each of its waiters walks all its keys, as in etcd.
@@ -37,7 +37,7 @@ pub(crate) fn prefix_end(name: &[u8]) -> Vec<u8> {
 
 /// The lines of all locks and elections that have waiters on this shard.
 pub(crate) struct WaitingLines {
-    by_name: BTreeMap<Bytes, Line>,
+    by_name: BTreeMap<Bytes, WaitingLine>,
     /// The remaining memory budget of all lines, in bytes.
     space: usize,
 }
@@ -47,30 +47,30 @@ pub(crate) struct WaitingLines {
 pub(crate) struct TooLong;
 
 #[derive(Default)]
-struct Line {
+struct WaitingLine {
     waiters: usize,
-    keys: Keys,
+    keys: LockKeys,
     known: Revision,
     /// The position in the records up to which new keys have been added to `keys`. `None` until the first listing
     /// completes.
     cursor: Option<LogCursor>,
     /// The number of keys that the last listing has found.
     listed: usize,
-    listing: Option<Listing>,
+    listing: Option<LockKeyListing>,
     is_too_long: bool,
 }
 
 /// A walk over all keys of a lock, whose result replaces the keys of the line.
-struct Listing {
+struct LockKeyListing {
     /// The revision at which the walk began.
     began: Revision,
     from: Bytes,
-    keys: Keys,
+    keys: LockKeys,
 }
 
 /// Keys with their create revisions.
 #[derive(Default)]
-struct Keys {
+struct LockKeys {
     sorted: BTreeSet<(Revision, Bytes)>,
     bytes: usize,
 }
@@ -106,7 +106,7 @@ impl WaitingLines {
     pub(crate) fn store_replaced(&mut self) {
         for line in self.by_name.values_mut() {
             line.clear(&mut self.space);
-            *line = Line { waiters: line.waiters, ..Line::default() };
+            *line = WaitingLine { waiters: line.waiters, ..WaitingLine::default() };
         }
     }
 
@@ -116,8 +116,8 @@ impl WaitingLines {
         name: &[u8],
         created: Revision,
         view: &KvView,
-        work: &mut Work,
-    ) -> Result<Step<Option<Bytes>>, TooLong> {
+        work: &mut WorkBudget,
+    ) -> Result<SliceStep<Option<Bytes>>, TooLong> {
         let line = self.by_name.get_mut(name).expect("a waiter has joined its line");
         let found = line.key_ahead(name, created, view, work, &mut self.space);
         if found.is_err() {
@@ -134,7 +134,7 @@ impl WaitingLines {
     }
 }
 
-impl Line {
+impl WaitingLine {
     fn clear(&mut self, space: &mut usize) {
         *space +=
             std::mem::take(&mut self.keys).bytes + self.listing.take().map_or(0, |list| list.keys.bytes);
@@ -145,9 +145,9 @@ impl Line {
         name: &[u8],
         created: Revision,
         view: &KvView,
-        work: &mut Work,
+        work: &mut WorkBudget,
         space: &mut usize,
-    ) -> Result<Step<Option<Bytes>>, TooLong> {
+    ) -> Result<SliceStep<Option<Bytes>>, TooLong> {
         if self.is_too_long {
             return Err(TooLong);
         }
@@ -162,13 +162,13 @@ impl Line {
                 continue;
             }
             let ahead = self.keys.sorted.range(..(created, Bytes::new())).next_back().cloned();
-            let Some((create, key)) = ahead else { return Ok(Step::Done(None)) };
+            let Some((create, key)) = ahead else { return Ok(SliceStep::Done(None)) };
             if view.get(&key, view.revision()).is_some_and(|version| version.create == create) {
-                return Ok(Step::Done(Some(key)));
+                return Ok(SliceStep::Done(Some(key)));
             }
             self.keys.remove(create, key, space);
         }
-        Ok(Step::More)
+        Ok(SliceStep::More)
     }
 
     /// True if listing the keys beats reading records to find those before `created`: the records may have been
@@ -188,29 +188,29 @@ impl Line {
         &mut self,
         name: &[u8],
         view: &KvView,
-        work: &mut Work,
+        work: &mut WorkBudget,
         space: &mut usize,
     ) -> Result<(), TooLong> {
-        let listing = self.listing.get_or_insert_with(|| Listing {
+        let listing = self.listing.get_or_insert_with(|| LockKeyListing {
             began: view.revision(),
             from: prefix(name).into(),
-            keys: Keys::default(),
+            keys: LockKeys::default(),
         });
         let rest = KeyRange::Between(listing.from.clone(), prefix_end(name).into());
         let query = RangeQuery {
             limit: LISTED_KEYS_MAX as i64,
-            reads: Reads::Keys,
+            reads: RecordAccess::Keys,
             ..RangeQuery::plain(rest, view.revision())
         };
-        let mut page = Work::new(u32::MAX);
-        let Step::Done(found) = RangeWalk::new(query).step(view, &mut page) else { return Ok(()) };
+        let mut page = WorkBudget::new(u32::MAX);
+        let SliceStep::Done(found) = RangeWalk::new(query).step(view, &mut page) else { return Ok(()) };
         work.charge(page.used());
         found.records.iter().try_for_each(|record| listing.keys.add(record, space))?;
         if let Some(last) = found.records.last()
             && found.more
         {
             listing.from = [last.key(), b"\0"].concat().into();
-        } else if let Some(Listing { began, keys, .. }) = self.listing.take() {
+        } else if let Some(LockKeyListing { began, keys, .. }) = self.listing.take() {
             self.clear(space);
             self.known = began;
             self.cursor = Some(LogCursor::at(began + 1));
@@ -237,7 +237,7 @@ impl Line {
     }
 }
 
-impl Keys {
+impl LockKeys {
     fn add(&mut self, record: &RecordRef, space: &mut usize) -> Result<(), TooLong> {
         let bytes = ENTRY_BYTES + record.key().len();
         let left = space.checked_sub(bytes).ok_or(TooLong)?;

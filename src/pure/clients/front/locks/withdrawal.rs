@@ -30,7 +30,7 @@ const GREATER: i32 = 1;
 
 /// A key that a client has left behind, and that has to be deleted.
 #[derive(Clone, Debug)]
-pub(crate) struct Withdrawal {
+pub(crate) struct KeyWithdrawal {
     /// The client's user, on whose behalf the key is deleted.
     pub admission: Admission,
     /// The name of the lock or election.
@@ -46,7 +46,7 @@ pub(crate) struct Withdrawal {
     pub until: Monotonic,
 }
 
-impl Withdrawal {
+impl KeyWithdrawal {
     /// The transaction that deletes the key, or `None` if the rules of some member allow none.
     pub(crate) fn txn(&self, rules: LockRules) -> Option<TxnRequest> {
         if !self.is_creator || rules == LockRules::OfEtcd && !self.is_as_in_etcd {

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::front::memory::Budgets;
+use crate::front::memory::MemoryBudgets;
 use etchd_protocol::session::StreamId;
-use etchd_sequencer::node::{Install, View};
+use etchd_sequencer::node::{InstallPhase, View};
 use etchd_stdx::limits::mvcc::QUOTA_BYTES_DEFAULT;
 use etchd_stdx::limits::pinned::{GRACE_SECONDS, URGENT_GRACE_MILLISECONDS};
 use etchd_stdx::orphans::Orphan;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 /// An orphan is sparse if copies for all its references take at most its size divided by this.
@@ -19,28 +19,28 @@ const SHARED_BUFFER_BYTES_MIN: usize = 64 * 1024;
 
 /// What to abort. The first field of each variant is the key of its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Victim {
+pub(crate) enum AbortTarget {
     /// The call of a snapshot download.
-    Snapshot(Key, Key),
+    Snapshot(SlabKey, SlabKey),
     /// A stream with everything that is queued for it.
-    Stream(Key, StreamId),
+    Stream(SlabKey, StreamId),
     /// A connection whose socket accepts no data. A send in flight can be aborted only by closing the socket.
-    Connection(Key),
+    Connection(SlabKey),
 }
 
 /// A response or a part of one, with the key of its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Holder {
-    Stream(Key, StreamId),
+pub(super) enum PinHolder {
+    Stream(SlabKey, StreamId),
     /// A send in flight, identified by the connection's total sent bytes including this send.
-    Send(Key, u64),
+    Send(SlabKey, u64),
 }
 
 /// The result of one scan.
 #[derive(Default)]
-pub(super) struct Ledger {
-    blocks: BTreeMap<BlockId, Block>,
-    holders: BTreeMap<Holder, Holding>,
+pub(super) struct PinLedger {
+    blocks: BTreeMap<BlockId, PinnedBlock>,
+    holders: BTreeMap<PinHolder, HeldBlocks>,
 }
 
 /// Memory or a file that is freed when all its holders are gone.
@@ -50,11 +50,11 @@ enum BlockId {
     /// A large buffer, by its address.
     Buffer(usize),
     /// All small buffers of one holder.
-    Own(Holder),
+    Own(PinHolder),
 }
 
 #[derive(Default)]
-struct Block {
+struct PinnedBlock {
     bytes: u64,
     is_file: bool,
     /// The bytes of an orphan's referenced records, counted once per reference.
@@ -64,7 +64,7 @@ struct Block {
 }
 
 #[derive(Default)]
-struct Holding {
+struct HeldBlocks {
     blocks: BTreeSet<BlockId>,
     /// Changes when the client reads. `None` if the response is not waiting for its client.
     progress: Option<u64>,
@@ -76,7 +76,7 @@ struct Holding {
 
 /// What a budget limits.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Resource {
+pub(super) enum PinnedResource {
     /// Buffers, and the orphans in memory.
     Memory,
     OrphansInMemory,
@@ -85,8 +85,8 @@ pub(super) enum Resource {
 
 /// One of the member's limits for what responses hold. All amounts are bytes.
 #[derive(Clone, Copy)]
-pub(super) struct Budget {
-    resource: Resource,
+pub(super) struct PinBudget {
+    resource: PinnedResource,
     limit: u64,
     /// The total size of the orphans of all shards.
     orphans: u64,
@@ -97,17 +97,17 @@ pub(super) struct Budget {
     includes_readers: bool,
 }
 
-impl Budget {
-    pub(super) fn of(view: &View, resource: Resource, budgets: Budgets, shards: usize) -> Budget {
+impl PinBudget {
+    pub(super) fn of(view: &View, resource: PinnedResource, budgets: MemoryBudgets, shards: usize) -> PinBudget {
         let limit = match resource {
-            Resource::Memory => budgets.pinned,
-            Resource::OrphansInFiles if view.full_disk.is_some() => 0,
+            PinnedResource::Memory => budgets.pinned,
+            PinnedResource::OrphansInFiles if view.full_disk.is_some() => 0,
             // A single response pins no more than the store's size at the time.
             _ => view.settings.quota_bytes.unwrap_or(view.db_bytes.max(QUOTA_BYTES_DEFAULT)),
         };
         // A member that has dropped its data waits for this space before it loads a snapshot.
         let beside_load =
-            view.memory.filter(|_| view.install == Install::NoData && resource != Resource::Memory);
+            view.memory.filter(|_| view.install == InstallPhase::NoData && resource != PinnedResource::Memory);
         let limit = beside_load.map_or(limit, |memory| memory.orphans_beside_load() / 2);
         let is_tight = budgets.is_tight || beside_load.is_some();
         // If memory has only just run out, the member is not marked as full yet.
@@ -115,13 +115,13 @@ impl Budget {
             true => Duration::from_millis(URGENT_GRACE_MILLISECONDS),
             false => Duration::from_secs(GRACE_SECONDS),
         };
-        Budget {
+        PinBudget {
             resource,
             limit,
-            orphans: view.kv.orphans().bytes(resource == Resource::OrphansInFiles),
+            orphans: view.kv.orphans().bytes(resource == PinnedResource::OrphansInFiles),
             shards: shards as u64,
             timeout,
-            includes_readers: is_tight || resource != Resource::Memory,
+            includes_readers: is_tight || resource != PinnedResource::Memory,
         }
     }
 
@@ -131,7 +131,7 @@ impl Budget {
     }
 }
 
-impl Block {
+impl PinnedBlock {
     fn is_sparse(&self) -> bool {
         (1..=self.bytes / SPARSE_PARTS).contains(&self.referenced)
     }
@@ -143,16 +143,16 @@ impl BlockId {
     }
 }
 
-impl Ledger {
+impl PinLedger {
     /// Counts a reference to `record_bytes` of an orphan.
-    pub(super) fn add_record(&mut self, holder: Holder, orphan: &Orphan, record_bytes: usize) {
+    pub(super) fn add_record(&mut self, holder: PinHolder, orphan: &Orphan, record_bytes: usize) {
         let block = self.hold(holder, BlockId::Orphan(orphan.id));
         (block.bytes, block.is_file) = (orphan.bytes, orphan.is_file);
         block.referenced += record_bytes as u64;
     }
 
     /// Counts a buffer with encoded bytes of a response.
-    pub(super) fn add_buffer(&mut self, holder: Holder, buffer: &[u8]) {
+    pub(super) fn add_buffer(&mut self, holder: PinHolder, buffer: &[u8]) {
         if buffer.len() < SHARED_BUFFER_BYTES_MIN {
             return self.add_own(holder, buffer.len());
         }
@@ -160,22 +160,22 @@ impl Ledger {
     }
 
     /// Counts memory that no other holder shares.
-    pub(super) fn add_own(&mut self, holder: Holder, bytes: usize) {
+    pub(super) fn add_own(&mut self, holder: PinHolder, bytes: usize) {
         self.hold(holder, BlockId::Own(holder)).bytes += bytes as u64;
     }
 
     /// Notes that a response waits for its client, with a number that changes when the client reads.
-    pub(super) fn set_progress(&mut self, holder: Holder, progress: u64) {
+    pub(super) fn set_progress(&mut self, holder: PinHolder, progress: u64) {
         self.holders.entry(holder).or_default().progress = Some(progress);
     }
 
-    fn hold(&mut self, holder: Holder, id: BlockId) -> &mut Block {
+    fn hold(&mut self, holder: PinHolder, id: BlockId) -> &mut PinnedBlock {
         self.holders.entry(holder).or_default().blocks.insert(id);
         self.blocks.entry(id).or_default()
     }
 
     /// Carries the stall, pin and sparseness state over from the previous scan.
-    pub(super) fn following(mut self, before: &Ledger, now: Monotonic) -> Ledger {
+    pub(super) fn following(mut self, before: &PinLedger, now: Monotonic) -> PinLedger {
         for (holder, holding) in &mut self.holders {
             let before = before.holders.get(holder);
             let unmoved =
@@ -185,14 +185,14 @@ impl Ledger {
             holding.pinning_since = holding.blocks.iter().any(BlockId::is_orphan).then_some(since);
         }
         for (id, block) in &mut self.blocks {
-            block.awaits_copy = block.is_sparse() && !before.blocks.get(id).is_some_and(Block::is_sparse);
+            block.awaits_copy = block.is_sparse() && !before.blocks.get(id).is_some_and(PinnedBlock::is_sparse);
         }
         self
     }
 
     /// True if copying the referenced records of this orphan would free most of it.
     pub(super) fn is_sparse(&self, orphan: &Orphan) -> bool {
-        self.blocks.get(&BlockId::Orphan(orphan.id)).is_some_and(Block::is_sparse)
+        self.blocks.get(&BlockId::Orphan(orphan.id)).is_some_and(PinnedBlock::is_sparse)
     }
 
     /// True if the next scan has records to copy.
@@ -201,18 +201,18 @@ impl Ledger {
     }
 
     /// Removes holders until the budget is met: stalled ones first, then largest first.
-    pub(super) fn take_victims(&mut self, budget: Budget, now: Monotonic) -> Vec<Victim> {
+    pub(super) fn take_victims(&mut self, budget: PinBudget, now: Monotonic) -> Vec<AbortTarget> {
         let size = |id: &BlockId| {
             let block = &self.blocks[id];
             let counts = match budget.resource {
-                Resource::Memory => !block.is_file,
-                Resource::OrphansInMemory => !block.is_file && id.is_orphan(),
-                Resource::OrphansInFiles => block.is_file,
+                PinnedResource::Memory => !block.is_file,
+                PinnedResource::OrphansInMemory => !block.is_file && id.is_orphan(),
+                PinnedResource::OrphansInFiles => block.is_file,
             };
             if counts && !block.awaits_copy { block.bytes } else { 0 }
         };
         let (mut candidates, mut holders_of, mut blocked) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
-        for (holder, Holding { blocks, stalled_since, pinning_since, .. }) in &self.holders {
+        for (holder, HeldBlocks { blocks, stalled_since, pinning_since, .. }) in &self.holders {
             let is_stalled = now.since(*stalled_since) >= budget.timeout;
             let is_pinning = pinning_since.is_some_and(|since| now.since(since).as_secs() >= GRACE_SECONDS);
             let bytes = blocks.iter().map(size).sum::<u64>();
@@ -220,7 +220,7 @@ impl Ledger {
                 candidates.push((is_stalled, bytes, *holder));
                 blocks.iter().for_each(|id| *holders_of.entry(*id).or_insert(0_usize) += 1);
             }
-            if let (Holder::Send(connection, _), true) = (holder, is_stalled) {
+            if let (PinHolder::Send(connection, _), true) = (holder, is_stalled) {
                 blocked.insert(*connection);
             }
         }
@@ -240,10 +240,10 @@ impl Ledger {
                 excess = excess.saturating_sub(if *holders == 0 { size(&id) } else { 0 });
             }
             victims.push(match holder {
-                Holder::Stream(connection, stream) if !blocked.contains(&connection) => {
-                    Victim::Stream(connection, stream)
+                PinHolder::Stream(connection, stream) if !blocked.contains(&connection) => {
+                    AbortTarget::Stream(connection, stream)
                 }
-                Holder::Stream(connection, _) | Holder::Send(connection, _) => Victim::Connection(connection),
+                PinHolder::Stream(connection, _) | PinHolder::Send(connection, _) => AbortTarget::Connection(connection),
             });
         }
         victims

@@ -15,19 +15,19 @@ mod scan;
 
 use std::time::Duration;
 
-use ledger::{Budget, Ledger, Resource};
-use scan::Scan;
+use ledger::{PinBudget, PinLedger, PinnedResource};
+use scan::PinScan;
 
-use super::calls::snapshot_space::{Space, must_abort};
-use super::calls::{Call, State};
-use super::connections::registry::Connections;
-use super::context::Context;
+use super::calls::snapshot_space::{FreeSpace, must_abort};
+use super::calls::{Call, CallState};
+use super::connections::registry::ConnectionTable;
+use super::context::ShardContext;
 use etchd_sequencer::node::View;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 
-pub(super) use ledger::Victim;
+pub(super) use ledger::AbortTarget;
 
 /// The scan's work units per turn, about 100 µs.
 const SLICE_UNITS: u32 = 512;
@@ -40,10 +40,10 @@ const IDLE_PAUSE: Duration = Duration::from_millis(200);
 
 /// What the clients of one shard pin.
 #[derive(Default)]
-pub(super) struct Pinned {
-    scan: Option<Scan>,
+pub(super) struct PinTracker {
+    scan: Option<PinScan>,
     /// The result of the last complete scan.
-    ledger: Ledger,
+    ledger: PinLedger,
     /// No scan begins before this time.
     paused_until: Monotonic,
     /// The total number of orphans ever created when the last scan began. `None` if that scan left work to do.
@@ -55,10 +55,10 @@ pub(super) struct Pinned {
     pub(super) is_disabled: bool,
 }
 
-impl Pinned {
-    /// True if [`Pinned::turn`] has to be called.
+impl PinTracker {
+    /// True if [`PinTracker::turn`] has to be called.
     #[inline]
-    pub(super) fn has_work(&self, context: &Context, view: &View) -> bool {
+    pub(super) fn has_work(&self, context: &ShardContext, view: &View) -> bool {
         #[cfg(any(test, feature = "testing"))]
         if self.is_disabled {
             return false;
@@ -74,15 +74,15 @@ impl Pinned {
     #[cold]
     pub(super) fn turn(
         &mut self,
-        context: &mut Context,
-        connections: &mut Connections,
+        context: &mut ShardContext,
+        connections: &mut ConnectionTable,
         view: &View,
-    ) -> Vec<Victim> {
+    ) -> Vec<AbortTarget> {
         let mut victims = slow_snapshots(context, connections, view);
         let snapshots_due = (!context.calls.snapshot_pins.is_empty()).then_some(context.now + IDLE_PAUSE);
         if !needs_scans(context, view) {
             *self =
-                Pinned { next_timeout: snapshots_due, paused_until: self.paused_until, ..Pinned::default() };
+                PinTracker { next_timeout: snapshots_due, paused_until: self.paused_until, ..PinTracker::default() };
             return victims;
         }
         if self.scan_due(view) <= context.now {
@@ -99,19 +99,19 @@ impl Pinned {
 
     fn continue_scan(
         &mut self,
-        context: &mut Context,
-        connections: &mut Connections,
+        context: &mut ShardContext,
+        connections: &mut ConnectionTable,
         view: &View,
-    ) -> Vec<Victim> {
+    ) -> Vec<AbortTarget> {
         let orphans = view.kv.orphans();
         let budgets @ [memory, in_memory, _] =
-            [Resource::Memory, Resource::OrphansInMemory, Resource::OrphansInFiles]
-                .map(|resource| Budget::of(view, resource, context.memory.budgets, context.config.shards));
+            [PinnedResource::Memory, PinnedResource::OrphansInMemory, PinnedResource::OrphansInFiles]
+                .map(|resource| PinBudget::of(view, resource, context.memory.budgets, context.config.shards));
         let mut scan = self.scan.take().unwrap_or_else(|| {
             self.settled_at = Some(orphans.created());
-            Scan::new(memory.copy_space().min(in_memory.copy_space()))
+            PinScan::new(memory.copy_space().min(in_memory.copy_space()))
         });
-        if scan.step(context, connections, &self.ledger, orphans, &mut Work::new(SLICE_UNITS)) == Step::More {
+        if scan.step(context, connections, &self.ledger, orphans, &mut WorkBudget::new(SLICE_UNITS)) == SliceStep::More {
             self.scan = Some(scan);
             return Vec::new();
         }
@@ -127,21 +127,21 @@ impl Pinned {
 
 /// True if there are orphans, or if the shard's buffers approach its share of the budget.
 #[inline]
-fn needs_scans(context: &Context, view: &View) -> bool {
+fn needs_scans(context: &ShardContext, view: &View) -> bool {
     context.memory.is_near_pinned_budget(context.watches.hub.counts().queued_bytes)
         || !view.kv.orphans().is_empty()
 }
 
 /// The snapshot downloads that hold back a compaction whose space is needed.
-fn slow_snapshots(context: &mut Context, connections: &mut Connections, view: &View) -> Vec<Victim> {
-    let space = Space::of(view);
+fn slow_snapshots(context: &mut ShardContext, connections: &mut ConnectionTable, view: &View) -> Vec<AbortTarget> {
+    let space = FreeSpace::of(view);
     let behind = context.calls.snapshot_pins.below(view.kv.compact_revision()).into_iter();
     let victims = behind.filter_map(|(connection, stream)| {
         let key = *connections.get_mut(connection)?.calls.get(&stream)?;
-        let Call { state: State::Snapshot(read), .. } = context.calls.get_mut(key)? else { return None };
+        let Call { state: CallState::Snapshot(read), .. } = context.calls.get_mut(key)? else { return None };
         let waited = read.waiting_since.map_or(Duration::ZERO, |since| context.now.since(since));
         read.most_space.raise_to(space);
-        must_abort(read.most_space, space, waited).then_some(Victim::Snapshot(connection, key))
+        must_abort(read.most_space, space, waited).then_some(AbortTarget::Snapshot(connection, key))
     });
     victims.collect()
 }

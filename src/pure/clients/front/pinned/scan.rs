@@ -8,19 +8,19 @@ use std::borrow::BorrowMut;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
-use super::ledger::{Holder, Ledger};
-use crate::front::calls::State;
-use crate::front::connections::connection::Connection;
-use crate::front::connections::registry::Connections;
-use crate::front::context::Context;
+use super::ledger::{PinHolder, PinLedger};
+use crate::front::calls::CallState;
+use crate::front::connections::connection::ClientConnection;
+use crate::front::connections::registry::ConnectionTable;
+use crate::front::context::ShardContext;
 use crate::front::request::RecordMemory;
-use crate::watch::{self, Batch};
+use crate::watch::{self, EventBatch};
 use etchd_protocol::session::{self, SharedBytes, StreamId};
 use etchd_state::api::responses;
 use etchd_stdx::limits::fetch::RECORDS_MAX;
 use etchd_stdx::limits::response::BYTES_PER_UNIT;
-use etchd_stdx::orphans::Orphans;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::orphans::OrphanRegistry;
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{RecordArena, RecordRef};
 
 /// The number of records or pieces visited per unit of work.
@@ -30,31 +30,31 @@ const ITEMS_PER_UNIT: usize = 8;
 const BATCH_PIECES_MAX: usize = 1_024;
 
 /// One walk over all connections.
-pub(super) struct Scan {
+pub(super) struct PinScan {
     /// The slot of the next connection.
     slot: usize,
     /// The remaining holders of the current connection.
-    holders: BTreeSet<Holder>,
+    holders: BTreeSet<PinHolder>,
     /// How many items of the first holder earlier slices have visited.
     seen: usize,
-    pub ledger: Ledger,
+    pub ledger: PinLedger,
     /// Collects the records that could not be copied without waiting for the disk.
-    pub cold: Work,
+    pub cold: WorkBudget,
     cold_records: usize,
     /// The bytes that may still be copied out of files, which frees no memory.
     copy_space: u64,
     pub slices: u32,
 }
 
-impl Scan {
-    pub(super) fn new(copy_space: u64) -> Scan {
+impl PinScan {
+    pub(super) fn new(copy_space: u64) -> PinScan {
         let (holders, ledger) = Default::default();
-        Scan {
+        PinScan {
             slot: 0,
             holders,
             seen: 0,
             ledger,
-            cold: Work::fetching(0),
+            cold: WorkBudget::fetching(0),
             cold_records: 0,
             copy_space,
             slices: 0,
@@ -64,40 +64,40 @@ impl Scan {
     /// Continues for a slice. It copies the records of the orphans that are sparse in `before`.
     pub(super) fn step(
         &mut self,
-        context: &mut Context,
-        connections: &mut Connections,
-        before: &Ledger,
-        orphans: &Arc<Orphans>,
-        work: &mut Work,
-    ) -> Step<()> {
+        context: &mut ShardContext,
+        connections: &mut ConnectionTable,
+        before: &PinLedger,
+        orphans: &Arc<OrphanRegistry>,
+        work: &mut WorkBudget,
+    ) -> SliceStep<()> {
         self.slices += 1;
         while !work.is_spent() {
             if let Some(&holder) = self.holders.first() {
                 let (skip, copies) = (self.seen, RecordArena::default());
-                let mut visitor = Visitor { scan: self, holder, skip, before, orphans, copies, work };
+                let mut visitor = RecordVisitor { scan: self, holder, skip, before, orphans, copies, work };
                 visitor.visit(context, connections);
                 if !work.is_spent() {
                     self.holders.pop_first();
                     self.seen = 0;
                 }
             } else {
-                let Some(connection) = connections.at_or_after(self.slot) else { return Step::Done(()) };
+                let Some(connection) = connections.at_or_after(self.slot) else { return SliceStep::Done(()) };
                 self.slot = connection.key.slot() + 1;
                 self.holders = holders_of(connection);
             }
             work.charge(1);
         }
-        Step::More
+        SliceStep::More
     }
 }
 
-fn holders_of(connection: &Connection) -> BTreeSet<Holder> {
+fn holders_of(connection: &ClientConnection) -> BTreeSet<PinHolder> {
     if !connection.is_sending && connection.session.unsent_bytes() == 0 {
         return BTreeSet::new();
     }
     let streams = connection.calls.keys().copied().chain(connection.session.unsent_streams());
-    let send = Holder::Send(connection.key, connection.sent_bytes);
-    streams.map(|stream| Holder::Stream(connection.key, stream)).chain([send]).collect()
+    let send = PinHolder::Send(connection.key, connection.sent_bytes);
+    streams.map(|stream| PinHolder::Stream(connection.key, stream)).chain([send]).collect()
 }
 
 fn record_in(memory: &SharedBytes) -> Option<&RecordRef> {
@@ -105,35 +105,35 @@ fn record_in(memory: &SharedBytes) -> Option<&RecordRef> {
 }
 
 /// Visits the records of one holder for a slice.
-struct Visitor<'a> {
-    scan: &'a mut Scan,
-    holder: Holder,
+struct RecordVisitor<'a> {
+    scan: &'a mut PinScan,
+    holder: PinHolder,
     /// The number of items to skip before this slice starts.
     skip: usize,
-    before: &'a Ledger,
-    orphans: &'a Arc<Orphans>,
+    before: &'a PinLedger,
+    orphans: &'a Arc<OrphanRegistry>,
     copies: RecordArena,
-    work: &'a mut Work,
+    work: &'a mut WorkBudget,
 }
 
-impl Visitor<'_> {
-    fn visit(&mut self, context: &mut Context, connections: &mut Connections) {
-        let (Holder::Stream(key, _) | Holder::Send(key, _)) = self.holder;
+impl RecordVisitor<'_> {
+    fn visit(&mut self, context: &mut ShardContext, connections: &mut ConnectionTable) {
+        let (PinHolder::Stream(key, _) | PinHolder::Send(key, _)) = self.holder;
         let Some(connection) = connections.get_mut(key) else { return };
         match self.holder {
-            Holder::Stream(_, stream) => self.stream(context, connection, stream),
-            Holder::Send(_, bytes) if connection.is_sending && bytes == connection.sent_bytes => {
+            PinHolder::Stream(_, stream) => self.stream(context, connection, stream),
+            PinHolder::Send(_, bytes) if connection.is_sending && bytes == connection.sent_bytes => {
                 self.scan.ledger.set_progress(self.holder, bytes);
                 self.own(connection.oversized_send);
                 for memory in connection.in_flight.iter().filter_map(Weak::upgrade) {
                     record_in(&memory).into_iter().for_each(|record| self.count(record));
                 }
             }
-            Holder::Send(..) => {}
+            PinHolder::Send(..) => {}
         }
     }
 
-    fn stream(&mut self, context: &mut Context, connection: &mut Connection, stream: StreamId) {
+    fn stream(&mut self, context: &mut ShardContext, connection: &mut ClientConnection, stream: StreamId) {
         let of_http1 =
             (connection.is_sending && !connection.session.is_http2()).then_some(connection.sent_bytes);
         if let Some(progress) = connection.session.stream_progress(stream).or(of_http1) {
@@ -148,12 +148,12 @@ impl Visitor<'_> {
             context.watches.hub.batches_mut(hub_stream).for_each(|batch| self.batch(batch));
         }
         match &mut call.state {
-            State::Responding(response) => {
+            CallState::Responding(response) => {
                 let (lists, encoded) = response.parts_mut();
                 lists.iter_mut().for_each(|list| self.records(list.records_mut()));
                 encoded.iter_mut().for_each(|unsent| self.response_pieces(unsent.pieces_mut()));
             }
-            State::Snapshot(read) => self.records(&mut read.parts.records_mut()),
+            CallState::Snapshot(read) => self.records(&mut read.parts.records_mut()),
             // No other call holds records while it waits for its client.
             _ => {}
         }
@@ -163,18 +163,18 @@ impl Visitor<'_> {
         self.each(records.len(), |visitor, at| visitor.record(records[at].borrow_mut()));
     }
 
-    fn response_pieces(&mut self, pieces: &mut [responses::Piece]) {
+    fn response_pieces(&mut self, pieces: &mut [responses::BodyPiece]) {
         self.each(pieces.len(), |visitor, at| {
-            if let responses::Piece::Record(record) = &mut pieces[at] {
+            if let responses::BodyPiece::Record(record) = &mut pieces[at] {
                 visitor.record(record);
             }
         });
     }
 
-    fn session_pieces(&mut self, pieces: &mut [session::Piece]) {
+    fn session_pieces(&mut self, pieces: &mut [session::ResponsePiece]) {
         self.each(pieces.len(), |visitor, at| match &mut pieces[at] {
-            session::Piece::Bytes(buffer) => visitor.scan.ledger.add_buffer(visitor.holder, buffer),
-            session::Piece::Shared(memory, _) => {
+            session::ResponsePiece::Bytes(buffer) => visitor.scan.ledger.add_buffer(visitor.holder, buffer),
+            session::ResponsePiece::Shared(memory, _) => {
                 if let Some(copy) = record_in(memory).and_then(|record| visitor.replacement(record)) {
                     *memory = Arc::new(RecordMemory(copy));
                 }
@@ -182,16 +182,16 @@ impl Visitor<'_> {
         });
     }
 
-    fn batch(&mut self, batch: &mut Arc<Batch>) {
+    fn batch(&mut self, batch: &mut Arc<EventBatch>) {
         self.each(batch.pieces.len(), |visitor, at| {
             let record = match &batch.pieces[at] {
-                watch::Piece::Bytes(buffer) => return visitor.scan.ledger.add_buffer(visitor.holder, buffer),
-                watch::Piece::Record(record) => record,
+                watch::MessagePiece::Bytes(buffer) => return visitor.scan.ledger.add_buffer(visitor.holder, buffer),
+                watch::MessagePiece::Record(record) => record,
             };
             if batch.pieces.len() > BATCH_PIECES_MAX {
                 visitor.count(record);
             } else if let Some(copy) = visitor.replacement(record) {
-                Arc::make_mut(batch).pieces[at] = watch::Piece::Record(copy);
+                Arc::make_mut(batch).pieces[at] = watch::MessagePiece::Record(copy);
             }
         });
     }

@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::front::calls::Origin;
-use crate::front::connections::connection::Connection;
+use crate::front::calls::CallOrigin;
+use crate::front::connections::connection::ClientConnection;
 use etchd_protocol::session::StreamId;
-use etchd_sequencer::node::{AccessLogSettings, Stages};
+use etchd_sequencer::node::{AccessLogSettings, StageTimes};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::Code;
 use etchd_state::usage::prefixes;
 use etchd_stdx::limits::usage::{LEVELS_MAX, LOGGED_KEY_BYTES_MAX};
 use etchd_stdx::prng::Prng;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
@@ -52,7 +52,7 @@ pub struct AccessLine {
 }
 
 /// A request whose line is not complete.
-pub(crate) struct Open {
+pub(crate) struct OpenLine {
     line: AccessLine,
     has_whole_key: bool,
     /// The time up to which the line's times account for the request.
@@ -71,7 +71,7 @@ pub(super) fn logged_key(key: &[u8], is_whole: bool) -> Vec<u8> {
     if is_whole { whole } else { prefixes::longest(key, LEVELS_MAX) }.to_vec()
 }
 
-impl Open {
+impl OpenLine {
     /// Records that the request, or a message on its stream, starts to run.
     pub(crate) fn runs(&mut self, key: Option<&[u8]>, revision: Revision, now: Monotonic) {
         if let Some(key) = key
@@ -91,7 +91,7 @@ impl Open {
     }
 
     /// Records that an entry of the request was applied, and the revision that it created, if any.
-    pub(crate) fn applied(&mut self, stages: &Stages, revision: Option<Revision>) {
+    pub(crate) fn applied(&mut self, stages: &StageTimes, revision: Option<Revision>) {
         self.line.waiting += advance(&mut self.until, stages.write_began);
         self.line.disk += advance(&mut self.until, stages.durable);
         self.line.quorum += advance(&mut self.until, stages.committed);
@@ -119,7 +119,7 @@ impl Open {
 
 /// The requests of a shard that are logged.
 pub(crate) struct AccessLog {
-    open: BTreeMap<(Key, StreamId), Open>,
+    open: BTreeMap<(SlabKey, StreamId), OpenLine>,
     prng: Prng,
     /// The lines that the event loop has not collected yet.
     pub lines: Vec<AccessLine>,
@@ -134,8 +134,8 @@ impl AccessLog {
     pub(crate) fn begin(
         &mut self,
         settings: AccessLogSettings,
-        origin: &Origin,
-        from: &Connection,
+        origin: &CallOrigin,
+        from: &ClientConnection,
         user: Option<&Arc<str>>,
         bytes: usize,
     ) {
@@ -158,26 +158,26 @@ impl AccessLog {
             sending: Duration::ZERO,
         };
         let open =
-            Open { line, has_whole_key: settings.has_whole_keys, until: origin.begun, has_ended: false };
+            OpenLine { line, has_whole_key: settings.has_whole_keys, until: origin.begun, has_ended: false };
         let earlier = self.open.insert((origin.connection, origin.stream), open);
         self.lines.extend(earlier.map(|open| open.line));
     }
 
     /// The line of a request, if it is logged.
     #[inline]
-    pub(crate) fn of(&mut self, origin: &Origin) -> Option<&mut Open> {
+    pub(crate) fn of(&mut self, origin: &CallOrigin) -> Option<&mut OpenLine> {
         if self.open.is_empty() { None } else { self.open.get_mut(&(origin.connection, origin.stream)) }
     }
 
     /// Completes the connection's lines whose responses have been sent, or all of them if it `is_gone`.
     #[inline]
-    pub(crate) fn complete(&mut self, connection: &mut Connection, is_gone: bool, now: Monotonic) {
+    pub(crate) fn complete(&mut self, connection: &mut ClientConnection, is_gone: bool, now: Monotonic) {
         if self.open.is_empty() {
             return;
         }
         let all = (connection.key, StreamId(0))..=(connection.key, StreamId(u32::MAX));
         let mut is_complete =
-            |stream, open: &Open| is_gone || open.has_ended && connection.session.has_sent(stream);
+            |stream, open: &OpenLine| is_gone || open.has_ended && connection.session.has_sent(stream);
         let complete: Vec<_> = self
             .open
             .range(all)

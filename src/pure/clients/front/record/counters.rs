@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use etchd_protocol::session::Bound;
-use etchd_state::api::rpcs::{Kind, Rpc};
+use etchd_protocol::session::ClientLimit;
+use etchd_state::api::rpcs::{StreamingKind, Rpc};
 use etchd_state::api::status::Code;
 use etchd_stdx::histogram::Histogram;
 use etchd_stdx::limits::request::CLIENT_VERSIONS_MAX;
@@ -46,16 +46,16 @@ pub struct ClientCount {
 
 /// Durations of an RPC's requests in seconds, in etcd's buckets.
 #[derive(Clone, Debug)]
-pub struct Durations {
+pub struct RpcDurations {
     /// Requests that succeeded.
     pub succeeded: Histogram,
     /// Requests that failed.
     pub failed: Histogram,
 }
 
-impl Durations {
+impl RpcDurations {
     /// Empty histograms with the buckets that etcd has for this RPC.
-    pub fn of(rpc: Rpc) -> Durations {
+    pub fn of(rpc: Rpc) -> RpcDurations {
         // etcd has a family of its own for each of these four, and one family for all the others.
         let (first, buckets) = if rpc == Rpc::Defragment {
             (0.1, 13)
@@ -67,11 +67,11 @@ impl Durations {
             (0.001, 14)
         };
         let empty = Histogram::doubling(first, buckets);
-        Durations { succeeded: empty.clone(), failed: empty }
+        RpcDurations { succeeded: empty.clone(), failed: empty }
     }
 
     /// Adds the durations of another shard.
-    pub fn add(&mut self, other: &Durations) {
+    pub fn add(&mut self, other: &RpcDurations) {
         self.succeeded.merge(&other.succeeded);
         self.failed.merge(&other.failed);
     }
@@ -83,7 +83,7 @@ pub fn seconds() -> Histogram {
 }
 
 /// What a shard has counted since its start.
-pub struct Counters {
+pub struct ShardCounters {
     /// Proposals that were lost, or whose clients did not wait for the response.
     pub(crate) proposals_failed: u64,
     /// Requests and watches rejected by a per-client limit.
@@ -91,30 +91,30 @@ pub struct Counters {
     /// The counters of each RPC, in the order of `Rpc::ALL`.
     rpcs: Vec<RpcCounts>,
     /// The durations of each RPC's requests, in the order of `Rpc::ALL`.
-    durations: Vec<Durations>,
+    durations: Vec<RpcDurations>,
     /// The durations in the buckets of [`seconds`], in the order of `Rpc::ALL`. The list is empty unless they
     /// are measured (`--metrics=extensive`).
     seconds: Vec<Histogram>,
     /// The numbers of requests by the version of the clients. The most frequent versions usually come first.
     clients: Vec<ClientCount>,
-    /// How often clients have hit each limit, in the order of `Bound::ALL`.
-    pub(crate) bounds_reached: [u64; Bound::ALL.len()],
+    /// How often clients have hit each limit, in the order of `ClientLimit::ALL`.
+    pub(crate) bounds_reached: [u64; ClientLimit::ALL.len()],
     pub(crate) received_bytes: u64,
     pub(crate) sent_bytes: u64,
 }
 
-impl Counters {
-    /// `is_timed` is true if the durations for [`Counters::seconds`] have to be measured.
-    pub(crate) fn new(is_timed: bool) -> Counters {
+impl ShardCounters {
+    /// `is_timed` is true if the durations for [`ShardCounters::seconds`] have to be measured.
+    pub(crate) fn new(is_timed: bool) -> ShardCounters {
         let timed = if is_timed { Rpc::ALL.len() } else { 0 };
-        Counters {
+        ShardCounters {
             proposals_failed: 0,
             over_limits: 0,
             rpcs: vec![RpcCounts::default(); Rpc::ALL.len()],
-            durations: Rpc::ALL.iter().map(|rpc| Durations::of(*rpc)).collect(),
+            durations: Rpc::ALL.iter().map(|rpc| RpcDurations::of(*rpc)).collect(),
             seconds: vec![seconds(); timed],
             clients: Vec::new(),
-            bounds_reached: [0; Bound::ALL.len()],
+            bounds_reached: [0; ClientLimit::ALL.len()],
             received_bytes: 0,
             sent_bytes: 0,
         }
@@ -131,7 +131,7 @@ impl Counters {
     }
 
     /// Durations of each RPC's requests, in the order of `Rpc::ALL`.
-    pub fn durations(&self) -> &[Durations] {
+    pub fn durations(&self) -> &[RpcDurations] {
         &self.durations
     }
 
@@ -151,8 +151,8 @@ impl Counters {
         (self.received_bytes, self.sent_bytes)
     }
 
-    /// How often clients have hit each limit, in the order of [`Bound::ALL`].
-    pub fn bounds_reached(&self) -> &[u64; Bound::ALL.len()] {
+    /// How often clients have hit each limit, in the order of [`ClientLimit::ALL`].
+    pub fn bounds_reached(&self) -> &[u64; ClientLimit::ALL.len()] {
         &self.bounds_reached
     }
 
@@ -164,7 +164,7 @@ impl Counters {
     /// Counts a request from a client of this version. Clients may claim any version, so new ones beyond a limit
     /// are counted as if the client had sent none.
     pub(crate) fn count_client(&mut self, rpc: Rpc, version: &str) {
-        let is_unary = rpc.row().kind == Kind::Unary;
+        let is_unary = rpc.row().kind == StreamingKind::Unary;
         // An empty string has a dangling pointer, on which glibc's `memcmp` is as slow as on a cache miss.
         let is_version = |other: &str| if version.is_empty() { other.is_empty() } else { other == version };
         let is_same = |count: &&mut ClientCount| count.is_unary == is_unary && is_version(&count.version);
@@ -195,11 +195,11 @@ mod tests {
 
     #[test]
     fn extensive_metrics_time_each_rpc() {
-        let mut counters = Counters::new(true);
+        let mut counters = ShardCounters::new(true);
         for rpc in [Rpc::Put, Rpc::Put, Rpc::Watch] {
             counters.ended(rpc, Code::Ok, Duration::from_millis(300));
         }
         assert_eq!([Rpc::Put, Rpc::Watch].map(|rpc| counters.seconds[rpc as usize].count()), [2, 1]);
-        assert!(Counters::new(false).seconds.is_empty());
+        assert!(ShardCounters::new(false).seconds.is_empty());
     }
 }

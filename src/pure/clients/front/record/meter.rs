@@ -5,15 +5,15 @@
 
 use std::time::Duration;
 
-use crate::front::connections::connection::Connection;
+use crate::front::connections::connection::ClientConnection;
 use etchd_protocol::wire::protobuf::{find_bytes, first_bytes};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::Code;
-use etchd_state::usage::{Measure, Period, Usage, add, prefixes};
+use etchd_state::usage::{UsageMetric, PeriodCounters, UsageCounts, add, prefixes};
 use etchd_stdx::limits::slice::PROPOSAL_UNITS;
 use etchd_stdx::limits::usage::LEVELS_MAX;
 use etchd_stdx::prng::Prng;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 /// Milliseconds between a busy core's reports to the member's usage statistics.
@@ -35,7 +35,7 @@ pub(crate) fn write_units(bytes: usize) -> u64 {
 
 /// What is sampled. Each kind has its own rate, so that a flood of one does not hide the others.
 #[derive(Clone, Copy)]
-pub(crate) enum Occasion {
+pub(crate) enum SampleKind {
     /// A request runs.
     Request,
     /// A long read gets a slice.
@@ -48,9 +48,9 @@ pub(crate) enum Occasion {
     Events,
 }
 
-/// What one occasion has cost, in the terms of [`Measure`].
+/// What one occasion has cost, in the terms of [`UsageMetric`].
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Sample {
+pub(crate) struct CostSample {
     pub requests: u64,
     pub bytes: usize,
     pub units: u64,
@@ -59,7 +59,7 @@ pub(crate) struct Sample {
 }
 
 #[derive(Clone, Copy)]
-struct Sampler {
+struct CostSampler {
     /// One occasion in this many is a sample, on average.
     weight: u64,
     /// The occasions remaining until the next sample.
@@ -69,7 +69,7 @@ struct Sampler {
     occasions: u64,
 }
 
-impl Sampler {
+impl CostSampler {
     /// The gap is random, so that no periodic pattern of requests can evade sampling.
     fn draw(&mut self, prng: &mut Prng) {
         self.left = 1 + prng.below(2 * self.weight - 1);
@@ -77,19 +77,19 @@ impl Sampler {
 }
 
 /// What a shard has counted since its last report.
-pub(crate) struct Meter {
-    period: Box<Period>,
+pub(crate) struct UsageMeter {
+    period: Box<PeriodCounters>,
     /// The connections that may have uncollected usage. Some may be closed.
-    counting: Vec<Key>,
-    samplers: [Sampler; 5],
+    counting: Vec<SlabKey>,
+    samplers: [CostSampler; 5],
     prng: Prng,
     reported_at: Monotonic,
 }
 
-impl Meter {
-    pub(crate) fn new(seed: u64) -> Meter {
-        let samplers = [Sampler { weight: 1, left: 1, samples: 0, occasions: 0 }; 5];
-        Meter {
+impl UsageMeter {
+    pub(crate) fn new(seed: u64) -> UsageMeter {
+        let samplers = [CostSampler { weight: 1, left: 1, samples: 0, occasions: 0 }; 5];
+        UsageMeter {
             period: Box::default(),
             counting: Vec::new(),
             samplers,
@@ -100,24 +100,24 @@ impl Meter {
 
     /// Registers a connection that may have uncollected usage.
     #[inline]
-    pub(crate) fn note(&mut self, connection: &mut Connection) {
+    pub(crate) fn note(&mut self, connection: &mut ClientConnection) {
         if !connection.is_counting {
             connection.is_counting = true;
             self.counting.push(connection.key);
         }
     }
 
-    /// Takes the registered connections. Each must be passed to [`Meter::collect`].
-    pub(crate) fn take_counting(&mut self) -> Vec<Key> {
+    /// Takes the registered connections. Each must be passed to [`UsageMeter::collect`].
+    pub(crate) fn take_counting(&mut self) -> Vec<SlabKey> {
         std::mem::take(&mut self.counting)
     }
 
     /// Collects a connection's usage for its current client.
-    pub(crate) fn collect(&mut self, connection: &mut Connection) {
+    pub(crate) fn collect(&mut self, connection: &mut ClientConnection) {
         let mut usage = std::mem::take(&mut connection.usage);
         let bytes = connection.received_bytes + connection.sent_bytes;
-        usage[Measure::Bytes as usize] = bytes - std::mem::replace(&mut connection.collected_bytes, bytes);
-        if usage != Usage::default() {
+        usage[UsageMetric::Bytes as usize] = bytes - std::mem::replace(&mut connection.collected_bytes, bytes);
+        if usage != UsageCounts::default() {
             self.period.clients.add(connection.memory.client().name(), &usage);
             add(&mut self.period.total, &usage);
         }
@@ -134,9 +134,9 @@ impl Meter {
         }
     }
 
-    /// True if this occasion is sampled. In that case [`Meter::count_sample`] must follow.
+    /// True if this occasion is sampled. In that case [`UsageMeter::count_sample`] must follow.
     #[inline]
-    pub(crate) fn is_sample(&mut self, occasion: Occasion) -> bool {
+    pub(crate) fn is_sample(&mut self, occasion: SampleKind) -> bool {
         let left = &mut self.samplers[occasion as usize].left;
         *left = left.saturating_sub(1);
         *left == 0
@@ -144,10 +144,10 @@ impl Meter {
 
     /// Counts a sample for the prefixes of its key, if it has one.
     #[cold]
-    pub(crate) fn count_sample(&mut self, occasion: Occasion, key: Option<&[u8]>, sample: Sample) {
+    pub(crate) fn count_sample(&mut self, occasion: SampleKind, key: Option<&[u8]>, sample: CostSample) {
         let sampler = &mut self.samplers[occasion as usize];
-        let Sample { requests, bytes, units, watches, events } = sample;
-        let usage: Usage =
+        let CostSample { requests, bytes, units, watches, events } = sample;
+        let usage: UsageCounts =
             [requests, bytes as u64, units, watches, events].map(|count| count * sampler.weight);
         for prefix in key.into_iter().flat_map(|key| prefixes::of_key(key, 0, LEVELS_MAX)) {
             self.period.prefixes.add(prefix, &usage);
@@ -168,10 +168,10 @@ impl Meter {
     }
 
     /// Takes all that was collected, for a report.
-    pub(crate) fn take_period(&mut self, now: Monotonic) -> Period {
+    pub(crate) fn take_period(&mut self, now: Monotonic) -> PeriodCounters {
         self.reported_at = now;
         for sampler in &mut self.samplers {
-            *sampler = Sampler {
+            *sampler = CostSampler {
                 weight: (sampler.occasions / SAMPLES_PER_REPORT).max(1),
                 left: 0,
                 samples: 0,
@@ -229,16 +229,16 @@ mod tests {
     #[test]
     fn a_flood_costs_few_samples_and_is_estimated_well() {
         const REQUESTS: u64 = 100_000;
-        let (mut meter, mut samples, mut counted) = (Meter::new(1), 0, 0);
+        let (mut meter, mut samples, mut counted) = (UsageMeter::new(1), 0, 0);
         for _ in 0..10 {
             for request in 0..REQUESTS {
-                if meter.is_sample(Occasion::Request) {
+                if meter.is_sample(SampleKind::Request) {
                     samples += 1;
                     let key = if request % 2 == 0 { b"a/1" } else { b"b/1" };
                     meter.count_sample(
-                        Occasion::Request,
+                        SampleKind::Request,
                         Some(key),
-                        Sample { requests: 1, ..Sample::default() },
+                        CostSample { requests: 1, ..CostSample::default() },
                     );
                 }
             }
@@ -250,6 +250,6 @@ mod tests {
         assert!(counted.abs_diff(5 * REQUESTS) < REQUESTS, "{counted}");
         assert!(meter.next_timeout().is_some());
         meter.take_period(Monotonic(0));
-        assert!(meter.next_timeout().is_none() && meter.is_sample(Occasion::Request));
+        assert!(meter.next_timeout().is_none() && meter.is_sample(SampleKind::Request));
     }
 }

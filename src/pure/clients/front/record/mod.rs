@@ -1,8 +1,8 @@
 //! The recorder observes the life cycle of requests, and collects all their metrics, logs and traces.
 //!
-//! For a request, the calls are [`began`](Recorder::began), [`runs`](Recorder::runs) and [`ran`](Recorder::ran),
-//! [`replied`](Recorder::replied) if the sequencer is involved, [`note_response`](Recorder::note_response), and
-//! [`ended`](Recorder::ended).
+//! For a request, the calls are [`began`](RequestRecorder::began), [`runs`](RequestRecorder::runs) and [`ran`](RequestRecorder::ran),
+//! [`replied`](RequestRecorder::replied) if the sequencer is involved, [`note_response`](RequestRecorder::note_response), and
+//! [`ended`](RequestRecorder::ended).
 //!
 //! Owns: the `counters` for the metrics, the `meter` for `etchd top`, the `access_log`, the `slow_log`, and the
 //! spans of `traces`.
@@ -17,35 +17,35 @@ mod traces;
 
 use std::sync::Arc;
 
-use super::calls::{Call, Calls, Origin, State};
-use super::config::Config;
-use super::connections::connection::Connection;
+use super::calls::{Call, CallTable, CallOrigin, CallState};
+use super::config::FrontConfig;
+use super::connections::connection::ClientConnection;
 use crate::watch::WatchMessage;
 use access_log::{AccessLine, AccessLog};
-use counters::Counters;
-use etchd_protocol::session::{Bound, Meta};
-use etchd_protocol::wire::otlp::Span;
-use etchd_sequencer::node::{FromSequencer, Reply, SequencerRequest, View};
+use counters::ShardCounters;
+use etchd_protocol::session::{ClientLimit, RequestMetadata};
+use etchd_protocol::wire::otlp::TraceSpan;
+use etchd_sequencer::node::{FromSequencer, SequencerReply, SequencerRequest, View};
 use etchd_state::api::log_payload;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
-use etchd_state::usage::Measure;
+use etchd_state::usage::UsageMetric;
 use etchd_stdx::limits::slice::EVENT_UNITS;
 use etchd_stdx::limits::usage::LOGGED_KEY_BYTES_MAX;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
-use meter::{Meter, Occasion, Sample, WATCH_EVENT_UNITS, write_units};
+use meter::{UsageMeter, SampleKind, CostSample, WATCH_EVENT_UNITS, write_units};
 use slow_log::{SlowLog, SlowRequests};
-use traces::Tracer;
+use traces::RequestTracer;
 
 /// A write that takes at least this many work units to apply is charged to its prefix by those units. A faster one
 /// counts only by its size.
 const LONG_APPLY_UNITS: u32 = 128;
 
 /// What has to be logged or exported about requests that have ended.
-pub struct Records {
+pub struct RequestRecords {
     /// The spans of those that are traced.
-    pub spans: Vec<Span>,
+    pub spans: Vec<TraceSpan>,
     /// The lines of the access log.
     pub lines: Vec<AccessLine>,
     /// The slow ones, if they have to be reported now.
@@ -53,7 +53,7 @@ pub struct Records {
 }
 
 /// An action against a client that etcd would not have taken.
-pub enum Warning {
+pub enum ClientWarning {
     /// Watches were denied because their user lost permission.
     DeniedWatches {
         /// The user of the watches.
@@ -67,7 +67,7 @@ pub enum Warning {
 }
 
 /// Counters that are read before and after a handler. Their difference is the request's cost.
-pub(crate) struct Readings {
+pub(crate) struct CounterReadings {
     /// The bytes that wait to be sent on its connection.
     pub unsent_bytes: usize,
     /// The units of work that the connection has used in its part of the turn.
@@ -82,47 +82,47 @@ enum KeyTarget {
     /// The request has ended, and is the slowest so far.
     SlowLog,
     /// The request continues as this long read.
-    Call(Key),
+    Call(SlabKey),
 }
 
 /// The first key of a call's request, if it has one.
 fn first_key(call: &Call) -> Option<&[u8]> {
     match &call.state {
-        State::Waiting { message, .. }
-        | State::ReadIndex { message, .. }
-        | State::Early { message, .. }
-        | State::NoLeader { message, .. } => meter::key_of(call.origin.rpc, message),
+        CallState::Waiting { message, .. }
+        | CallState::ReadIndex { message, .. }
+        | CallState::Early { message, .. }
+        | CallState::NoLeader { message, .. } => meter::key_of(call.origin.rpc, message),
         _ => call.key.as_deref(),
     }
 }
 
 /// The recorder of one shard.
-pub(crate) struct Recorder {
-    pub counters: Counters,
-    pub meter: Meter,
+pub(crate) struct RequestRecorder {
+    pub counters: ShardCounters,
+    pub meter: UsageMeter,
     /// Warnings that the event loop has not logged yet.
-    pub warnings: Vec<Warning>,
+    pub warnings: Vec<ClientWarning>,
     pub slow_log: SlowLog,
-    key_target: Option<(Origin, KeyTarget)>,
+    key_target: Option<(CallOrigin, KeyTarget)>,
     /// Buffers for [`Call::key`], so that writes allocate none. There are at most as many as there have been
     /// calls in flight at once.
     key_buffers: Vec<Vec<u8>>,
     access_log: AccessLog,
     /// `None` if requests are not traced.
-    tracer: Option<Tracer>,
+    tracer: Option<RequestTracer>,
 }
 
-impl Recorder {
-    pub(crate) fn new(config: &Config) -> Recorder {
-        Recorder {
-            counters: Counters::new(config.is_timed),
-            meter: Meter::new(config.seed),
+impl RequestRecorder {
+    pub(crate) fn new(config: &FrontConfig) -> RequestRecorder {
+        RequestRecorder {
+            counters: ShardCounters::new(config.is_timed),
+            meter: UsageMeter::new(config.seed),
             warnings: Vec::new(),
             slow_log: SlowLog::new(),
             key_target: None,
             key_buffers: Vec::new(),
             access_log: AccessLog::new(config.seed),
-            tracer: config.traced_per_million.map(|rate| Tracer::new(rate, config.seed)),
+            tracer: config.traced_per_million.map(|rate| RequestTracer::new(rate, config.seed)),
         }
     }
 
@@ -130,9 +130,9 @@ impl Recorder {
     #[inline]
     pub(crate) fn began(
         &mut self,
-        origin: &Origin,
-        from: &Connection,
-        meta: &mut Meta,
+        origin: &CallOrigin,
+        from: &ClientConnection,
+        meta: &mut RequestMetadata,
         user: Option<&Arc<str>>,
         bytes: usize,
         view: &View,
@@ -150,48 +150,48 @@ impl Recorder {
     }
 
     /// A response to this connection is aborted because of what it pins.
-    pub(crate) fn aborted(&mut self, to: &Connection) {
-        self.counters.bounds_reached[Bound::Pinned as usize] += 1;
-        self.warnings.push(Warning::Aborted { address: to.peer.address.clone() });
+    pub(crate) fn aborted(&mut self, to: &ClientConnection) {
+        self.counters.bounds_reached[ClientLimit::Pinned as usize] += 1;
+        self.warnings.push(ClientWarning::Aborted { address: to.peer.address.clone() });
     }
 
     /// A message of `bytes` bytes has arrived on a request stream.
     #[inline]
-    pub(crate) fn received(&mut self, origin: &Origin, from: &mut Connection, bytes: usize) {
+    pub(crate) fn received(&mut self, origin: &CallOrigin, from: &mut ClientConnection, bytes: usize) {
         self.counters.of(origin.rpc).received += 1;
-        from.usage[Measure::Requests as usize] += 1;
+        from.usage[UsageMetric::Requests as usize] += 1;
         if let Some(line) = self.access_log.of(origin) {
             line.received(bytes);
         }
     }
 
     /// The handler of a request is about to run. Returns true if the request is sampled, in which case
-    /// [`Recorder::ran`] must follow.
+    /// [`RequestRecorder::ran`] must follow.
     #[inline]
-    pub(crate) fn runs(&mut self, origin: &Origin, message: &[u8], view: &View, now: Monotonic) -> bool {
+    pub(crate) fn runs(&mut self, origin: &CallOrigin, message: &[u8], view: &View, now: Monotonic) -> bool {
         if let Some(line) = self.access_log.of(origin) {
             line.runs(meter::key_of(origin.rpc, message), view.kv.revision(), now);
         }
-        self.meter.is_sample(Occasion::Request)
+        self.meter.is_sample(SampleKind::Request)
     }
 
     /// The handler of a sampled request has run.
-    pub(crate) fn ran(&mut self, rpc: Rpc, message: &[u8], before: &Readings, after: &Readings) {
+    pub(crate) fn ran(&mut self, rpc: Rpc, message: &[u8], before: &CounterReadings, after: &CounterReadings) {
         let bytes = message.len() + after.unsent_bytes.saturating_sub(before.unsent_bytes);
         let written =
             if after.proposed_bytes > before.proposed_bytes { write_units(message.len()) } else { 0 };
         let units = u64::from(EVENT_UNITS + after.units.saturating_sub(before.units)) + written;
-        let sample = Sample { requests: 1, bytes, units, ..Sample::default() };
-        self.meter.count_sample(Occasion::Request, meter::key_of(rpc, message), sample);
+        let sample = CostSample { requests: 1, bytes, units, ..CostSample::default() };
+        self.meter.count_sample(SampleKind::Request, meter::key_of(rpc, message), sample);
     }
 
     /// A long read has run a slice of `units` work units. The connection had `unsent_bytes` before it.
-    pub(crate) fn has_read(&mut self, call: &Call, on: &mut Connection, unsent_bytes: usize, units: u32) {
-        on.usage[Measure::Time as usize] += u64::from(units);
-        if self.meter.is_sample(Occasion::Slice) {
+    pub(crate) fn has_read(&mut self, call: &Call, on: &mut ClientConnection, unsent_bytes: usize, units: u32) {
+        on.usage[UsageMetric::Time as usize] += u64::from(units);
+        if self.meter.is_sample(SampleKind::Slice) {
             let bytes = on.session.unsent_bytes().saturating_sub(unsent_bytes);
-            let sample = Sample { bytes, units: units.into(), ..Sample::default() };
-            self.meter.count_sample(Occasion::Slice, call.key.as_deref(), sample);
+            let sample = CostSample { bytes, units: units.into(), ..CostSample::default() };
+            self.meter.count_sample(SampleKind::Slice, call.key.as_deref(), sample);
         }
     }
 
@@ -219,7 +219,7 @@ impl Recorder {
     }
 
     /// A request continues as a long read in this call, which does not have its key yet.
-    pub(crate) fn continues(&mut self, origin: Origin, call: Key) {
+    pub(crate) fn continues(&mut self, origin: CallOrigin, call: SlabKey) {
         self.key_target = Some((origin, KeyTarget::Call(call)));
     }
 
@@ -227,8 +227,8 @@ impl Recorder {
     #[inline]
     pub(crate) fn offer_key<'k>(
         &mut self,
-        origin: &Origin,
-        calls: &mut Calls,
+        origin: &CallOrigin,
+        calls: &mut CallTable,
         key: impl FnOnce() -> Option<&'k [u8]>,
     ) {
         if self.key_target.is_some() {
@@ -237,7 +237,7 @@ impl Recorder {
     }
 
     #[cold]
-    fn deliver_key(&mut self, origin: &Origin, calls: &mut Calls, key: Option<&[u8]>) {
+    fn deliver_key(&mut self, origin: &CallOrigin, calls: &mut CallTable, key: Option<&[u8]>) {
         let (Some((of, target)), Some(key)) = (self.key_target.take(), key) else { return };
         // The target may be left over from a request without a key.
         if (of.connection, of.stream, of.begun) != (origin.connection, origin.stream, origin.begun) {
@@ -255,7 +255,7 @@ impl Recorder {
 
     /// A call is over, although its request may continue in another one.
     #[inline]
-    pub(crate) fn retire(&mut self, call: &mut Call, calls: &mut Calls) {
+    pub(crate) fn retire(&mut self, call: &mut Call, calls: &mut CallTable) {
         self.offer_key(&call.origin, calls, || first_key(call));
         if let Some(buffer) = call.key.take() {
             self.key_buffers.push(buffer);
@@ -267,7 +267,7 @@ impl Recorder {
     pub(crate) fn replied(
         &mut self,
         call: &Call,
-        on: Option<&mut Connection>,
+        on: Option<&mut ClientConnection>,
         message: &FromSequencer,
         now: Monotonic,
     ) {
@@ -275,17 +275,17 @@ impl Recorder {
         let (bytes, units) = (call.in_flight.payload, u64::from(message.units));
         let usual = if bytes > 0 { write_units(bytes) } else { 0 };
         if let Some(connection) = on {
-            connection.usage[Measure::Time as usize] += usual.max(units);
+            connection.usage[UsageMetric::Time as usize] += usual.max(units);
         }
-        if message.units >= LONG_APPLY_UNITS && self.meter.is_sample(Occasion::LongApply) {
+        if message.units >= LONG_APPLY_UNITS && self.meter.is_sample(SampleKind::LongApply) {
             // The usual work for a write of this size was counted with the request.
-            let sample = Sample { units: units.saturating_sub(usual), ..Sample::default() };
-            self.meter.count_sample(Occasion::LongApply, call.key.as_deref(), sample);
+            let sample = CostSample { units: units.saturating_sub(usual), ..CostSample::default() };
+            self.meter.count_sample(SampleKind::LongApply, call.key.as_deref(), sample);
         }
         if let Some(line) = self.access_log.of(&call.origin) {
             match (&message.reply, &message.stages) {
-                (Reply::ReadIndex, _) => line.confirmed(now),
-                (Reply::Applied(outcome), Some(stages)) => line.applied(stages, outcome.revision_of_write()),
+                (SequencerReply::ReadIndex, _) => line.confirmed(now),
+                (SequencerReply::Applied(outcome), Some(stages)) => line.applied(stages, outcome.revision_of_write()),
                 _ => {}
             }
         }
@@ -294,8 +294,8 @@ impl Recorder {
     /// A client requests a watch on this key, which a per-client limit may reject.
     pub(crate) fn watches(
         &mut self,
-        origin: &Origin,
-        on: &mut Connection,
+        origin: &CallOrigin,
+        on: &mut ClientConnection,
         key: &[u8],
         is_rejected: bool,
         view: &View,
@@ -305,11 +305,11 @@ impl Recorder {
             line.runs(Some(key), view.kv.revision(), now);
         }
         self.counters.over_limits += u64::from(is_rejected);
-        on.usage[Measure::Watches as usize] += u64::from(!is_rejected);
-        if !is_rejected && self.meter.is_sample(Occasion::Watch) {
+        on.usage[UsageMetric::Watches as usize] += u64::from(!is_rejected);
+        if !is_rejected && self.meter.is_sample(SampleKind::Watch) {
             let sample =
-                Sample { requests: 1, bytes: key.len(), units: EVENT_UNITS.into(), watches: 1, events: 0 };
-            self.meter.count_sample(Occasion::Watch, Some(key), sample);
+                CostSample { requests: 1, bytes: key.len(), units: EVENT_UNITS.into(), watches: 1, events: 0 };
+            self.meter.count_sample(SampleKind::Watch, Some(key), sample);
         }
     }
 
@@ -317,19 +317,19 @@ impl Recorder {
     #[inline]
     pub(crate) fn notified(
         &mut self,
-        origin: &Origin,
-        on: &mut Connection,
+        origin: &CallOrigin,
+        on: &mut ClientConnection,
         message: &WatchMessage,
         head_bytes: impl FnOnce() -> usize,
     ) {
         self.counters.of(Rpc::Watch).sent += 1;
         let events = u64::from(message.event_count());
         let units = WATCH_EVENT_UNITS * events;
-        on.usage[Measure::Events as usize] += events;
-        on.usage[Measure::Time as usize] += units;
-        if self.meter.is_sample(Occasion::Events) {
-            let sample = Sample { bytes: message.pieces_bytes(), units, events, ..Sample::default() };
-            self.meter.count_sample(Occasion::Events, message.first_key(), sample);
+        on.usage[UsageMetric::Events as usize] += events;
+        on.usage[UsageMetric::Time as usize] += units;
+        if self.meter.is_sample(SampleKind::Events) {
+            let sample = CostSample { bytes: message.pieces_bytes(), units, events, ..CostSample::default() };
+            self.meter.count_sample(SampleKind::Events, message.first_key(), sample);
         }
         if let Some(line) = self.access_log.of(origin) {
             line.note_response(head_bytes() + message.pieces_bytes());
@@ -338,7 +338,7 @@ impl Recorder {
 
     /// `bytes` bytes of a response were passed to the session. `messages` is how many messages start in them.
     #[inline]
-    pub(crate) fn note_response(&mut self, origin: &Origin, messages: u64, bytes: usize) {
+    pub(crate) fn note_response(&mut self, origin: &CallOrigin, messages: u64, bytes: usize) {
         self.counters.of(origin.rpc).sent += messages;
         if let Some(line) = self.access_log.of(origin) {
             line.note_response(bytes);
@@ -348,8 +348,8 @@ impl Recorder {
     /// A request has ended. `response_bytes` is the size of a unary response.
     pub(crate) fn ended(
         &mut self,
-        origin: &Origin,
-        from: &Connection,
+        origin: &CallOrigin,
+        from: &ClientConnection,
         status: &Status,
         response_bytes: usize,
         now: Monotonic,
@@ -363,9 +363,9 @@ impl Recorder {
         self.left(origin, status, now);
     }
 
-    /// A client no longer waits for its request. The metrics count it when it has [`ended`](Recorder::ended).
+    /// A client no longer waits for its request. The metrics count it when it has [`ended`](RequestRecorder::ended).
     #[inline]
-    pub(crate) fn left(&mut self, origin: &Origin, status: &Status, now: Monotonic) {
+    pub(crate) fn left(&mut self, origin: &CallOrigin, status: &Status, now: Monotonic) {
         if let Some(line) = self.access_log.of(origin) {
             line.ended(status.code, now);
         }
@@ -376,12 +376,12 @@ impl Recorder {
 
     /// A send on a connection has completed.
     #[inline]
-    pub(crate) fn sent(&mut self, connection: &mut Connection, now: Monotonic) {
+    pub(crate) fn sent(&mut self, connection: &mut ClientConnection, now: Monotonic) {
         self.access_log.complete(connection, false, now);
     }
 
     /// A connection has closed.
-    pub(crate) fn closed(&mut self, connection: &mut Connection, now: Monotonic) {
+    pub(crate) fn closed(&mut self, connection: &mut ClientConnection, now: Monotonic) {
         if let Some(tracer) = &mut self.tracer {
             tracer.end_all(connection.key, &status::CONTEXT_CANCELED, now);
         }
@@ -390,8 +390,8 @@ impl Recorder {
     }
 
     /// What has to be logged or exported about the requests that have ended since the last call.
-    pub(crate) fn take_records(&mut self, now: Monotonic) -> Records {
-        Records {
+    pub(crate) fn take_records(&mut self, now: Monotonic) -> RequestRecords {
+        RequestRecords {
             spans: self.tracer.as_mut().map(|tracer| std::mem::take(&mut tracer.ended)).unwrap_or_default(),
             lines: std::mem::take(&mut self.access_log.lines),
             slow: self.slow_log.poll(now),

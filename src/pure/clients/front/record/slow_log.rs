@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::access_log::logged_key;
-use crate::front::calls::Origin;
-use crate::front::connections::connection::Connection;
-use etchd_state::api::rpcs::{Class, Kind, Rpc};
+use crate::front::calls::CallOrigin;
+use crate::front::connections::connection::ClientConnection;
+use etchd_state::api::rpcs::{SchedulingClass, StreamingKind, Rpc};
 use etchd_stdx::limits::usage::NAME_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 
@@ -56,13 +56,13 @@ impl SlowLog {
     #[cold]
     pub(crate) fn record(
         &mut self,
-        origin: &Origin,
-        from: &Connection,
+        origin: &CallOrigin,
+        from: &ClientConnection,
         took: Duration,
         response_bytes: usize,
     ) -> bool {
         // Streams and lock waits last for as long as their clients like.
-        if origin.rpc.row().class == Class::Contest || origin.rpc.row().kind != Kind::Unary {
+        if origin.rpc.row().class == SchedulingClass::Contest || origin.rpc.row().kind != StreamingKind::Unary {
             return false;
         }
         if let Some(slowest) = self.slowest.as_mut().filter(|slowest| slowest.took >= took) {

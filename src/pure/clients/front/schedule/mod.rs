@@ -12,7 +12,7 @@
 //!    or earlier if A has filled its window of proposals ([`shares`]). The connection then waits in the
 //!    scheduler's queue and is not read.
 //! 2. B's connection gets its own part, and the get completes in the same turn.
-//! 3. A sends a keepalive on a second connection. Its [`Class`] lets it go first, although A has no share
+//! 3. A sends a keepalive on a second connection. Its [`SchedulingClass`] lets it go first, although A has no share
 //!    left.
 //! 4. The sequencer replies to some of the puts. A has capacity again, and a later turn dequeues its connection.
 //!
@@ -33,36 +33,36 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::connections::connection::Connection;
+use super::connections::connection::ClientConnection;
 use super::sequencer::{InFlightBytes, SequencerLink};
-use etchd_protocol::session::Upcoming;
+use etchd_protocol::session::UpcomingEvent;
 use etchd_sequencer::node::View;
-use etchd_state::api::rpcs::{Class, Rpc};
-use etchd_state::usage::{ProcessorWaits, UsageStats};
+use etchd_state::api::rpcs::{SchedulingClass, Rpc};
+use etchd_state::usage::{RunQueueWaits, UsageStats};
 use etchd_stdx::limits::shares::{TURN_UNITS, TURNS_WITHOUT_READS_MAX, URGENT_BYTES_MAX};
 use etchd_stdx::limits::slice::{EVENTS_UNITS, EVENTS_UNITS_PER_TURN, PROPOSAL_UNITS, RANGE_UNITS};
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::turns::RoundRobinQueue;
-use etchd_stdx::work::Work;
-use pace::Pace;
-use shares::{ClientKey, Shares};
+use etchd_stdx::work::WorkBudget;
+use pace::ClientPacer;
+use shares::{ClientKey, ClientShares};
 
 /// Long reads get one unit of work for every this many units that requests have used.
 const REQUEST_UNITS_FOR_EACH_READ_UNIT: u32 = 8;
 
 /// The scheduler of one shard.
 #[derive(Default)]
-pub(crate) struct Scheduler {
-    pub shares: Shares,
+pub(crate) struct ClientScheduler {
+    pub shares: ClientShares,
     /// The current connection's work budget in this turn. Handlers charge their work to it.
-    pub work: Work,
+    pub work: WorkBudget,
     /// `None` until `--greedy-client-percent` is set for the first time.
-    pace: Option<Pace>,
+    pace: Option<ClientPacer>,
     /// True while authentication is on.
     has_users: bool,
     /// The connections whose events wait for credits or for the next turn, and their number.
-    waiting: RoundRobinQueue<ClientKey, VecDeque<Key>>,
+    waiting: RoundRobinQueue<ClientKey, VecDeque<SlabKey>>,
     waiting_count: usize,
     /// The units of work that requests have used in this turn, and since the long reads last had a turn.
     units_of_turn: u32,
@@ -72,13 +72,13 @@ pub(crate) struct Scheduler {
 }
 
 /// Accounting: the scheduler's inputs.
-impl Scheduler {
+impl ClientScheduler {
     /// Samples the CPU time and the CPU waits of the shard's thread, if pacing needs them.
     #[inline]
     pub(crate) fn read_clocks(
         &mut self,
         cpu_time: impl FnOnce() -> Duration,
-        waits: impl FnOnce() -> ProcessorWaits,
+        waits: impl FnOnce() -> RunQueueWaits,
         now: Monotonic,
     ) {
         if let Some(pace) = &mut self.pace {
@@ -98,7 +98,7 @@ impl Scheduler {
         let percent = view.settings.greedy_percent;
         if percent.is_some() || self.pace.is_some() {
             self.pace
-                .get_or_insert_with(|| Pace::new(Arc::clone(&usage_stats.crowding), now))
+                .get_or_insert_with(|| ClientPacer::new(Arc::clone(&usage_stats.crowding), now))
                 .begin_turn(percent);
         }
     }
@@ -107,7 +107,7 @@ impl Scheduler {
     #[inline]
     pub(crate) fn begin_part(&mut self, client: ClientKey) {
         let left = EVENTS_UNITS_PER_TURN - self.units_of_turn;
-        self.work = Work::new(left.min(EVENTS_UNITS).min(self.units_left(client)));
+        self.work = WorkBudget::new(left.min(EVENTS_UNITS).min(self.units_left(client)));
     }
 
     /// Ends that part, and returns the units that it used. A request may have moved the connection to another
@@ -143,12 +143,12 @@ impl Scheduler {
     }
 
     /// Records a slice of a long read.
-    pub(crate) fn has_read(&mut self, client: ClientKey, class: Class, units: u32) {
+    pub(crate) fn has_read(&mut self, client: ClientKey, class: SchedulingClass, units: u32) {
         self.charge_pace(client, if class.lists_keys() { units } else { 0 });
     }
 
     /// Puts a connection into the queue, so that the next turn with credits handles its events.
-    pub(crate) fn wait(&mut self, connection: &mut Connection) {
+    pub(crate) fn wait(&mut self, connection: &mut ClientConnection) {
         if !connection.is_in_input {
             connection.is_in_input = true;
             self.waiting.of(connection.client).push_back(connection.key);
@@ -170,7 +170,7 @@ impl Scheduler {
 }
 
 /// Decisions: the scheduler's outputs.
-impl Scheduler {
+impl ClientScheduler {
     /// True while the current connection may begin any request: its part has work left, and its client has
     /// credits.
     #[inline]
@@ -180,22 +180,22 @@ impl Scheduler {
 
     /// True if the connection's next event need not wait for its client's share. Also true if it has no event,
     /// because a waiting connection is not read, so its next keepalive would wait too.
-    pub(crate) fn may_go_first(&self, connection: &Connection, view: &View, link: &SequencerLink) -> bool {
+    pub(crate) fn may_go_first(&self, connection: &ClientConnection, view: &View, link: &SequencerLink) -> bool {
         let is_urgent = match connection.session.upcoming() {
-            Upcoming::NoRpc => !connection.session.has_unread() && connection.waiting_for_leader.is_empty(),
-            Upcoming::Rpc { route, bytes: ..=URGENT_BYTES_MAX } => {
+            UpcomingEvent::NoRpc => !connection.session.has_unread() && connection.waiting_for_leader.is_empty(),
+            UpcomingEvent::Rpc { route, bytes: ..=URGENT_BYTES_MAX } => {
                 match Rpc::ALL[usize::from(route)].row().class {
-                    Class::Liveness => true,
-                    Class::Relief => view.is_full() || view.alarms.growth_error().is_some(),
+                    SchedulingClass::Liveness => true,
+                    SchedulingClass::Relief => view.is_full() || view.alarms.growth_error().is_some(),
                     _ => false,
                 }
             }
-            Upcoming::Rpc { .. } | Upcoming::Unknown => false,
+            UpcomingEvent::Rpc { .. } | UpcomingEvent::Unknown => false,
         };
         is_urgent && self.shares.has_space_for_urgent(connection.client, link)
     }
 
-    /// The units of work that requests have used since [`Scheduler::begin_turn`].
+    /// The units of work that requests have used since [`ClientScheduler::begin_turn`].
     pub(crate) fn units_of_turn(&self) -> u32 {
         self.units_of_turn
     }
@@ -206,7 +206,7 @@ impl Scheduler {
     }
 
     /// Dequeues the next connection whose client may work, if the turn has work left.
-    pub(crate) fn poll(&mut self, link: &SequencerLink) -> Option<Key> {
+    pub(crate) fn poll(&mut self, link: &SequencerLink) -> Option<SlabKey> {
         if self.units_of_turn == EVENTS_UNITS_PER_TURN {
             return None;
         }
@@ -264,7 +264,7 @@ impl Scheduler {
 
     /// The pace, if greedy clients pause in this turn.
     #[inline]
-    fn active_pace(&self) -> Option<&Pace> {
+    fn active_pace(&self) -> Option<&ClientPacer> {
         self.pace.as_ref().filter(|pace| pace.is_on)
     }
 

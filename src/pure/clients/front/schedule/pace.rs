@@ -7,12 +7,12 @@
 //! a number of requests, because a unit of work takes from 50 ns to over a microsecond.
 //! Always true: a client is paced only while it is greedy, another one is modest, and a thread of the member waits
 //! for a CPU. Even then it gets its percentage of the core.
-//! Not here: the queues that skip a client during its pause (`Scheduler`). Decision 0019 has the reasons.
+//! Not here: the queues that skip a client during its pause (`ClientScheduler`). Decision 0019 has the reasons.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use etchd_state::usage::{ClientTotals, Crowding, LOOK_INTERVAL, ProcessorWaits, WaitChecker};
+use etchd_state::usage::{ClientTotals, CrowdingState, LOOK_INTERVAL, RunQueueWaits, WaitChecker};
 use etchd_stdx::limits::pace::{
     BURST_UNITS, CROWDED_MILLISECONDS, MEASURED_UNITS_MIN, MODEST_MILLISECONDS, UNIT_NANOSECONDS_MAX,
     UNIT_NANOSECONDS_MIN,
@@ -24,13 +24,13 @@ const SLICE_NANOSECONDS: u64 = 80_000;
 /// Milliseconds for which a client counts as greedy after its bucket has overflowed.
 const GREEDY_MILLISECONDS: u64 = 1_000;
 
-/// The bucket of one client: the value of `Pace::drained` at which it is empty.
+/// The bucket of one client: the value of `ClientPacer::drained` at which it is empty.
 #[derive(Default)]
-pub(crate) struct Bucket(u64);
+pub(crate) struct PaceBucket(u64);
 
 /// The pacing state of one shard.
-pub(crate) struct Pace {
-    crowding: Arc<Crowding>,
+pub(crate) struct ClientPacer {
+    crowding: Arc<CrowdingState>,
     waits: WaitChecker,
     /// The percentage of the core that a greedy client gets. `None` if pacing is off.
     percent: Option<u64>,
@@ -49,9 +49,9 @@ pub(crate) struct Pace {
     pub paused: Duration,
 }
 
-impl Pace {
-    pub(crate) fn new(crowding: Arc<Crowding>, now: Monotonic) -> Pace {
-        Pace {
+impl ClientPacer {
+    pub(crate) fn new(crowding: Arc<CrowdingState>, now: Monotonic) -> ClientPacer {
+        ClientPacer {
             crowding,
             waits: WaitChecker::default(),
             percent: None,
@@ -71,7 +71,7 @@ impl Pace {
     pub(crate) fn measure(
         &mut self,
         cpu_time: impl FnOnce() -> Duration,
-        waits: impl FnOnce() -> ProcessorWaits,
+        waits: impl FnOnce() -> RunQueueWaits,
         now: Monotonic,
     ) {
         if self.units >= MEASURED_UNITS_MIN && now >= self.measured.0 + LOOK_INTERVAL {
@@ -118,7 +118,7 @@ impl Pace {
 
     /// Adds work to a client's bucket, and publishes to the other shards whether the client is greedy or modest.
     #[inline]
-    pub(crate) fn charge(&mut self, bucket: &mut Bucket, client: &ClientTotals, units: u32) {
+    pub(crate) fn charge(&mut self, bucket: &mut PaceBucket, client: &ClientTotals, units: u32) {
         let now = self.now;
         if self.percent.is_none() {
             return;
@@ -148,13 +148,13 @@ impl Pace {
         self.crowding.greedy.renew(GREEDY_MILLISECONDS, now);
     }
 
-    fn overflow(&self, bucket: &Bucket) -> u64 {
+    fn overflow(&self, bucket: &PaceBucket) -> u64 {
         bucket.0.saturating_sub(self.drained + BURST_UNITS)
     }
 
     /// The end of a client's pause, if its bucket overflows. It applies only while pacing is active.
     #[inline]
-    pub(crate) fn pause_end(&self, bucket: &Bucket) -> Option<Monotonic> {
+    pub(crate) fn pause_end(&self, bucket: &PaceBucket) -> Option<Monotonic> {
         let overflow = self.overflow(bucket);
         (overflow > 0).then(|| Monotonic(self.drained_at.0 + overflow * self.drain_nanoseconds()))
     }

@@ -16,8 +16,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::pace::Bucket;
-use crate::front::peer::Peer;
+use super::pace::PaceBucket;
+use crate::front::peer::RemotePeer;
 use crate::front::sequencer::{Credits, InFlight, InFlightBytes, SequencerLink};
 use etchd_state::usage::{ClientTotals, UsageStats};
 use etchd_stdx::limits::shares::{
@@ -25,7 +25,7 @@ use etchd_stdx::limits::shares::{
     WINDOW_PROPOSALS_MIN,
 };
 use etchd_stdx::limits::usage::NAME_BYTES_MAX;
-use etchd_stdx::slab::{Key, Slab};
+use etchd_stdx::slab::{SlabKey, Slab};
 use etchd_stdx::time::Monotonic;
 
 /// Requests that a client may have outstanding for each credit that is still free, and likewise for bytes. A sole
@@ -36,10 +36,10 @@ const CREDITS_FOR_EACH_FREE_ONE: usize = 7;
 const URGENT_CREDITS_FOR_EACH_FREE_ONE: usize = 15;
 
 /// A client of this shard. It is valid while the client has a connection here, or waits for the sequencer.
-pub(crate) type ClientKey = Key;
+pub(crate) type ClientKey = SlabKey;
 
 /// The name of the client that a connection belongs to.
-fn name_of(user: Option<&str>, peer: &Peer) -> Vec<u8> {
+fn name_of(user: Option<&str>, peer: &RemotePeer) -> Vec<u8> {
     let cut = |name: &str| name.as_bytes()[..name.len().min(NAME_BYTES_MAX)].to_vec();
     let address = peer.address.as_deref().unwrap_or("local").as_bytes();
     match (user, peer.common_name.as_deref().filter(|name| !name.is_empty())) {
@@ -49,7 +49,7 @@ fn name_of(user: Option<&str>, peer: &Peer) -> Vec<u8> {
     }
 }
 
-pub(super) struct Share {
+pub(super) struct ClientShare {
     pub totals: Arc<ClientTotals>,
     pub is_user: bool,
     connections: usize,
@@ -58,15 +58,15 @@ pub(super) struct Share {
     proposals: usize,
     /// The last turn in which the client's requests were handled, and their units of work in it.
     worked: (u64, u32),
-    pub bucket: Bucket,
+    pub bucket: PaceBucket,
     /// The units of work that applying one of the client's recent proposals has taken, on average.
     apply_units: usize,
 }
 
 /// The shares of all clients.
 #[derive(Default)]
-pub(crate) struct Shares {
-    clients: Slab<Share>,
+pub(crate) struct ClientShares {
+    clients: Slab<ClientShare>,
     by_name: BTreeMap<Arc<[u8]>, ClientKey>,
     turn: u64,
     /// True while several clients send requests to the member.
@@ -82,14 +82,14 @@ pub(crate) struct Shares {
     writers: Vec<Arc<[u8]>>,
 }
 
-impl Shares {
+impl ClientShares {
     #[inline]
-    pub(super) fn get(&self, client: ClientKey) -> Option<&Share> {
+    pub(super) fn get(&self, client: ClientKey) -> Option<&ClientShare> {
         self.clients.get(client)
     }
 
     #[inline]
-    pub(super) fn get_mut(&mut self, client: ClientKey) -> Option<&mut Share> {
+    pub(super) fn get_mut(&mut self, client: ClientKey) -> Option<&mut ClientShare> {
         self.clients.get_mut(client)
     }
 
@@ -97,7 +97,7 @@ impl Shares {
     pub(crate) fn join(
         &mut self,
         user: Option<&str>,
-        peer: &Peer,
+        peer: &RemotePeer,
         usage_stats: &UsageStats,
         now: Monotonic,
     ) -> (ClientKey, Arc<ClientTotals>) {
@@ -105,14 +105,14 @@ impl Shares {
         let key = self.by_name.get(&name[..]).copied().unwrap_or_else(|| {
             let totals = usage_stats.client(&name, now);
             let name = Arc::clone(totals.name());
-            let share = Share {
+            let share = ClientShare {
                 totals,
                 is_user: user.is_some(),
                 connections: 0,
                 in_flight: InFlight::default(),
                 proposals: 0,
                 worked: (0, 0),
-                bucket: Bucket::default(),
+                bucket: PaceBucket::default(),
                 apply_units: 0,
             };
             let key = self.clients.insert(share);
@@ -131,7 +131,7 @@ impl Shares {
     }
 
     fn forget_if_gone(&mut self, client: ClientKey) {
-        let is_gone = |share: &Share| share.connections == 0 && share.in_flight.requests == 0;
+        let is_gone = |share: &ClientShare| share.connections == 0 && share.in_flight.requests == 0;
         if self.clients.get(client).is_some_and(is_gone) {
             let share = self.clients.remove(client).expect("it was just seen");
             self.by_name.remove(share.totals.name());
@@ -201,7 +201,7 @@ impl Shares {
 
     /// True if the client holds fewer than `for_each_free_one` credits for each one that is still free.
     #[inline]
-    fn has_credit(&self, share: &Share, link: &SequencerLink, for_each_free_one: usize) -> bool {
+    fn has_credit(&self, share: &ClientShare, link: &SequencerLink, for_each_free_one: usize) -> bool {
         let free = link.free();
         share.in_flight.requests < for_each_free_one * free.requests
             && share.in_flight.bytes < for_each_free_one * free.bytes
@@ -220,7 +220,7 @@ impl Shares {
     /// Records work for the client's requests in this turn.
     #[inline]
     pub(super) fn worked(&mut self, client: ClientKey, units: u32) {
-        if let Some(Share { worked, .. }) = self.clients.get_mut(client)
+        if let Some(ClientShare { worked, .. }) = self.clients.get_mut(client)
             && units > 0
         {
             *worked = (self.turn, units.saturating_add(if worked.0 == self.turn { worked.1 } else { 0 }));
@@ -261,22 +261,22 @@ mod tests {
 
     #[test]
     fn a_client_is_its_user_or_its_certificate_and_address_or_its_address() {
-        let far = Peer { address: Some("10.0.0.1".into()), ..Peer::default() };
-        let certified = Peer { common_name: Some("api".into()), ..far.clone() };
+        let far = RemotePeer { address: Some("10.0.0.1".into()), ..RemotePeer::default() };
+        let certified = RemotePeer { common_name: Some("api".into()), ..far.clone() };
         assert_eq!(name_of(Some("anna"), &certified), b"user:anna");
         assert_eq!(name_of(None, &certified), b"cn:api@10.0.0.1");
         assert_eq!(name_of(None, &far), b"10.0.0.1");
-        assert_eq!(name_of(None, &Peer::default()), b"local");
+        assert_eq!(name_of(None, &RemotePeer::default()), b"local");
     }
 
     #[test]
     fn a_client_that_has_gone_keeps_its_share_until_its_requests_get_responses() {
         let (usage_stats, now) = (UsageStats::default(), Monotonic(0));
-        let mut shares = Shares::default();
-        let (first, _) = shares.join(None, &Peer::default(), &usage_stats, now);
+        let mut shares = ClientShares::default();
+        let (first, _) = shares.join(None, &RemotePeer::default(), &usage_stats, now);
         shares.note_request(first, proposal(10));
         shares.leave(first);
-        assert_eq!(shares.join(None, &Peer::default(), &usage_stats, now).0, first);
+        assert_eq!(shares.join(None, &RemotePeer::default(), &usage_stats, now).0, first);
         shares.leave(first);
         shares.note_response(first, proposal(10), 0, 0);
         assert!(shares.clients.is_empty() && shares.by_name.is_empty());
@@ -285,11 +285,11 @@ mod tests {
     #[test]
     fn connections_on_more_shards_give_no_larger_window() {
         let (usage_stats, link) = (UsageStats::default(), SequencerLink::new(0));
-        let mut shards = [Shares::default(), Shares::default()];
+        let mut shards = [ClientShares::default(), ClientShares::default()];
         let clients = shards.each_mut().map(|shares| {
             shares.quickest = Some(0);
             shares.adapt(false, true);
-            let (client, _) = shares.join(None, &Peer::default(), &usage_stats, Monotonic(0));
+            let (client, _) = shares.join(None, &RemotePeer::default(), &usage_stats, Monotonic(0));
             (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shares.note_request(client, proposal(1)));
             client
         });
@@ -301,8 +301,8 @@ mod tests {
     #[test]
     fn the_window_grows_with_the_time_of_the_quickest_write() {
         let usage_stats = UsageStats::default();
-        let mut shares = Shares::default();
-        let (client, _) = shares.join(None, &Peer::default(), &usage_stats, Monotonic(0));
+        let mut shares = ClientShares::default();
+        let (client, _) = shares.join(None, &RemotePeer::default(), &usage_stats, Monotonic(0));
         let mut window_after = |times: &[u64], is_shared| {
             for nanoseconds in times {
                 shares.note_request(client, proposal(1));

@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
-use crate::front::admission::Wanted;
-use crate::front::calls::State;
-use crate::front::calls::login::{Login, NewPassword, Phase};
-use crate::front::request::{Admitted, Handled, HandlerResult, Request, Responder};
+use crate::front::admission::RequiredAccess;
+use crate::front::calls::CallState;
+use crate::front::calls::login::{LoginCall, NewPassword, LoginPhase};
+use crate::front::request::{AdmittedRequest, HandlerOutcome, HandlerResult, IncomingRequest, Responder};
 use etchd_sequencer::node::SequencerRequest;
 use etchd_state::api::codec::{Decode, decode_request};
 use etchd_state::api::requests::{
     AuthOperation, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest,
-    InternalAuthenticateRequest, Operation, Permission, Secret,
+    InternalAuthenticateRequest, LogOperation, Permission, Secret,
 };
 use etchd_state::api::responses::{AuthOutcome, AuthResponse};
 use etchd_state::api::status::{self, Status};
@@ -23,7 +23,7 @@ use etchd_stdx::types::Revision;
 
 /// Handles an operation that only has to be applied.
 pub(crate) fn operate<T: Decode + Default>(
-    request: &mut Request<'_>,
+    request: &mut IncomingRequest<'_>,
     operation: impl FnOnce(T) -> AuthOperation,
 ) -> HandlerResult {
     let operation = operation(decode_request(request.message)?);
@@ -35,11 +35,11 @@ pub(crate) fn operate<T: Decode + Default>(
     {
         return Err(status::INVALID_PERMISSION_TYPE);
     }
-    propose(request.admit(Wanted::Entry)?, operation)
+    propose(request.admit(RequiredAccess::Entry)?, operation)
 }
 
-fn propose(mut admitted: Admitted<'_, '_>, operation: AuthOperation) -> HandlerResult {
-    let entry = admitted.entry_of(Operation::Auth(operation));
+fn propose(mut admitted: AdmittedRequest<'_, '_>, operation: AuthOperation) -> HandlerResult {
+    let entry = admitted.entry_of(LogOperation::Auth(operation));
     admitted.check_size(&entry)?;
     Ok(admitted.propose(entry))
 }
@@ -48,9 +48,9 @@ pub(crate) fn respond(to: &mut Responder<'_>, revision: Revision, response: &Aut
     to.respond(&AuthResponse { header: to.header(revision), response });
 }
 
-pub(crate) fn user_add(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn user_add(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let user: AuthUserAddRequest = decode_request(request.message)?;
-    let admitted = request.admit(Wanted::Entry)?;
+    let admitted = request.admit(RequiredAccess::Entry)?;
     if user.options.is_some_and(|options| options.no_password) {
         return propose(admitted, AuthOperation::UserAdd(user));
     }
@@ -58,9 +58,9 @@ pub(crate) fn user_add(request: &mut Request<'_>) -> HandlerResult {
     Ok(hash_password(admitted, password, AuthOperation::UserAdd(user)))
 }
 
-pub(crate) fn change_password(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn change_password(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let change: AuthUserChangePasswordRequest = decode_request(request.message)?;
-    let admitted = request.admit(Wanted::Entry)?;
+    let admitted = request.admit(RequiredAccess::Entry)?;
     if change.password.0.is_empty() {
         // As in etcd, the client's hash is stored. Without one, no password matches any more.
         return propose(admitted, AuthOperation::UserChangePassword(change));
@@ -69,19 +69,19 @@ pub(crate) fn change_password(request: &mut Request<'_>) -> HandlerResult {
     Ok(hash_password(admitted, password, AuthOperation::UserChangePassword(change)))
 }
 
-fn hash_password(admitted: Admitted<'_, '_>, password: Secret, operation: AuthOperation) -> Handled {
+fn hash_password(admitted: AdmittedRequest<'_, '_>, password: Secret, operation: AuthOperation) -> HandlerOutcome {
     let cost = admitted.context.config.bcrypt_cost;
-    let state = |admission| State::Password(Box::new(NewPassword { admission, operation }));
+    let state = |admission| CallState::Password(Box::new(NewPassword { admission, operation }));
     admitted.compute(CredentialJob::HashPassword { password, cost }, state)
 }
 
-pub(crate) fn authenticate(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn authenticate(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let login: AuthenticateRequest = decode_request(request.message)?;
-    check_password(request.admit(Wanted::Entry)?, login)
+    check_password(request.admit(RequiredAccess::Entry)?, login)
 }
 
 /// Looks up a user and starts the comparison of the password.
-fn check_password(mut admitted: Admitted<'_, '_>, request: AuthenticateRequest) -> HandlerResult {
+fn check_password(mut admitted: AdmittedRequest<'_, '_>, request: AuthenticateRequest) -> HandlerResult {
     let auth = &admitted.view.auth;
     if !auth.is_enabled() {
         return Err(status::AUTH_NOT_ENABLED);
@@ -96,7 +96,7 @@ fn check_password(mut admitted: Admitted<'_, '_>, request: AuthenticateRequest) 
     // Only now is the name known not to be a password in the wrong field.
     admitted.connection.login = Some(Box::new((admitted.origin.stream, request.name.as_str().into())));
     let state =
-        |admission| State::Login(Box::new(Login { admission, request, revision, phase: Phase::Checking }));
+        |admission| CallState::Login(Box::new(LoginCall { admission, request, revision, phase: LoginPhase::Checking }));
     Ok(admitted.compute(job, state))
 }
 
@@ -106,11 +106,11 @@ fn check_password(mut admitted: Admitted<'_, '_>, request: AuthenticateRequest) 
 /// Returns the status that ends the request.
 pub(crate) fn handle_job_done(
     to: &mut Responder<'_>,
-    state: State,
+    state: CallState,
     result: CredentialResult,
 ) -> Result<(), Status> {
     match (state, result) {
-        (State::Password(password), CredentialResult::Hashed(hash)) => {
+        (CallState::Password(password), CredentialResult::Hashed(hash)) => {
             let NewPassword { admission, mut operation } = *password;
             match &mut operation {
                 AuthOperation::UserAdd(AuthUserAddRequest { password, hashed_password, .. })
@@ -126,14 +126,14 @@ pub(crate) fn handle_job_done(
             }
             propose(to.readmit(admission), operation)?;
         }
-        (State::Login(login), CredentialResult::Checked { fits, token }) => {
+        (CallState::Login(login), CredentialResult::Checked { fits, token }) => {
             if !fits {
                 return Err(status::AUTH_FAILED);
             }
             propose_token(to, *login, token)?;
         }
-        (State::Login(login), CredentialResult::Signed(token)) => {
-            let Phase::Signing(revision) = login.phase else { unreachable!("only this phase signs") };
+        (CallState::Login(login), CredentialResult::Signed(token)) => {
+            let LoginPhase::Signing(revision) = login.phase else { unreachable!("only this phase signs") };
             let user = login.request.name.as_str().into();
             respond(to, revision, &AuthOutcome::Authenticated { user, token: token? });
         }
@@ -145,19 +145,19 @@ pub(crate) fn handle_job_done(
 
 /// Proposes the token of a login whose password matched, so that all members know it. A signed token is created
 /// later, and no member has to store it.
-fn propose_token(to: &mut Responder<'_>, login: Login, token: Secret) -> Result<(), Status> {
+fn propose_token(to: &mut Responder<'_>, login: LoginCall, token: Secret) -> Result<(), Status> {
     let simple_token = if to.context.config.jwt.is_some() { Secret::default() } else { token };
     let request = InternalAuthenticateRequest {
         name: login.request.name.clone(),
         password: Secret::default(),
         simple_token,
     };
-    let Login { admission, request: kept, revision, .. } = login;
+    let LoginCall { admission, request: kept, revision, .. } = login;
     let mut admitted = to.readmit(admission);
-    let entry = admitted.entry_of(Operation::Auth(AuthOperation::Authenticate(request)));
+    let entry = admitted.entry_of(LogOperation::Auth(AuthOperation::Authenticate(request)));
     admitted.check_size(&entry)?;
     let state = |admission| {
-        State::Login(Box::new(Login { admission, request: kept, revision, phase: Phase::Requested }))
+        CallState::Login(Box::new(LoginCall { admission, request: kept, revision, phase: LoginPhase::Requested }))
     };
     admitted.request_for(SequencerRequest::Propose(entry), state);
     Ok(())
@@ -167,13 +167,13 @@ fn propose_token(to: &mut Responder<'_>, login: Login, token: Secret) -> Result<
 /// up, the password is checked again, as in etcd.
 pub(crate) fn respond_to_login(
     to: &mut Responder<'_>,
-    state: State,
+    state: CallState,
     revision: Revision,
     response: &AuthOutcome,
 ) {
-    let State::Login(login) = state else { unreachable!("only logins give tokens") };
+    let CallState::Login(login) = state else { unreachable!("only logins give tokens") };
     if login.revision != to.view.auth.revision() {
-        let Login { admission, request, .. } = *login;
+        let LoginCall { admission, request, .. } = *login;
         if let Err(status) = check_password(to.readmit(admission), request) {
             to.end(&status);
         }
@@ -186,5 +186,5 @@ pub(crate) fn respond_to_login(
         revision: login.revision,
         unix_seconds: to.context.authenticator.unix_seconds(),
     };
-    to.compute(job, State::Login(Box::new(Login { phase: Phase::Signing(revision), ..*login })));
+    to.compute(job, CallState::Login(Box::new(LoginCall { phase: LoginPhase::Signing(revision), ..*login })));
 }

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::freshness::Freshness;
-use crate::front::admission::Wanted;
-use crate::front::request::{HandlerResult, Request, Responder};
+use super::freshness::ViewFreshness;
+use crate::front::admission::RequiredAccess;
+use crate::front::request::{HandlerResult, IncomingRequest, Responder};
 use etchd_consensus::cluster::{Member, context, member_id, urls};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, MemberId};
 use etchd_sequencer::node::SequencerRequest;
@@ -16,7 +16,7 @@ use etchd_state::api::responses::{MemberAddResponse, MemberListResponse};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
 
-pub(crate) fn member_add(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn member_add(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let MemberAddRequest { peer_urls, is_learner } = decode_request(request.message)?;
     let peer_urls = checked_urls(&peer_urls)?;
     // The id is a hash of the URLs and a unique salt.
@@ -26,12 +26,12 @@ pub(crate) fn member_add(request: &mut Request<'_>) -> HandlerResult {
     change_members(request, kind, id, context::encode(&member))
 }
 
-pub(crate) fn member_remove(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn member_remove(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let MemberRemoveRequest { id } = decode_request(request.message)?;
     change_members(request, ConfChangeKind::RemoveNode, id, Vec::new())
 }
 
-pub(crate) fn member_update(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn member_update(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let MemberUpdateRequest { id, peer_urls } = decode_request(request.message)?;
     let context = context::encode(&Member { id, peer_urls: checked_urls(&peer_urls)?, ..Member::default() });
     change_members(request, ConfChangeKind::UpdateNode, id, context)
@@ -47,21 +47,21 @@ fn checked_urls(texts: &[String]) -> Result<Vec<String>, Status> {
     Ok(urls)
 }
 
-pub(crate) fn member_promote(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn member_promote(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let MemberPromoteRequest { id } = decode_request(request.message)?;
     // The leader decides about the promotion, and may need the client's token for that.
     let token = request.meta.token().map(|token| String::from_utf8_lossy(token).into_owned());
     let query = SequencerRequest::Promote { learner: MemberId(id), token: token.unwrap_or_default() };
-    Ok(request.admit(Wanted::Entry)?.request_change(query, id))
+    Ok(request.admit(RequiredAccess::Entry)?.request_change(query, id))
 }
 
 fn change_members(
-    request: &mut Request<'_>,
+    request: &mut IncomingRequest<'_>,
     kind: ConfChangeKind,
     member: u64,
     context: Vec<u8>,
 ) -> HandlerResult {
-    let mut admitted = request.admit(Wanted::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Entry)?;
     let id = admitted.context.config.ids.next();
     let change = ConfChange { id, kind, member: MemberId(member), context: context.into() };
     Ok(admitted.request_change(SequencerRequest::ChangeMembers(change), member))
@@ -77,15 +77,15 @@ pub(crate) fn respond_to_change(to: &mut Responder<'_>, changed: u64) {
     }
 }
 
-pub(crate) fn member_list(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn member_list(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let MemberListRequest { .. } = decode_request(request.message)?;
-    let admitted = request.admit(Wanted::Nothing)?;
+    let admitted = request.admit(RequiredAccess::Nothing)?;
     let response = MemberListResponse { header: admitted.header(0), members: &admitted.view.members };
     Ok(admitted.respond(&response))
 }
 
 /// The freshness that MemberList requires.
-pub(crate) fn freshness_of_list(message: &Bytes, _: usize) -> Freshness {
+pub(crate) fn freshness_of_list(message: &Bytes, _: usize) -> ViewFreshness {
     let is_linearizable = decode::<MemberListRequest>(message).is_ok_and(|request| request.linearizable);
-    if is_linearizable { Freshness::Linearizable } else { Freshness::ANY }
+    if is_linearizable { ViewFreshness::Linearizable } else { ViewFreshness::ANY }
 }

@@ -1,11 +1,11 @@
 //! The Downgrade RPC: validates, starts or cancels a downgrade of the cluster by one minor version.
 
-use crate::front::admission::Wanted;
-use crate::front::request::{HandlerResult, Request, Responder};
+use crate::front::admission::RequiredAccess;
+use crate::front::request::{HandlerResult, IncomingRequest, Responder};
 use etchd_consensus::cluster::{major_minor, version_text};
 use etchd_sequencer::node::View;
 use etchd_state::api::codec::decode_request;
-use etchd_state::api::requests::{DowngradeInfoSet, DowngradeRequest, Operation};
+use etchd_state::api::requests::{DowngradeInfoSet, DowngradeRequest, LogOperation};
 use etchd_state::api::responses::DowngradeResponse;
 use etchd_state::api::status::{self, Status};
 
@@ -16,9 +16,9 @@ mod action {
     pub(crate) const CANCEL: i32 = 2;
 }
 
-pub(crate) fn downgrade(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn downgrade(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let downgrade: DowngradeRequest = decode_request(request.message)?;
-    let wanted = if downgrade.action == action::VALIDATE { Wanted::Nothing } else { Wanted::Entry };
+    let wanted = if downgrade.action == action::VALIDATE { RequiredAccess::Nothing } else { RequiredAccess::Entry };
     let mut admitted = request.admit(wanted)?;
     let view = admitted.view;
     let change = match downgrade.action {
@@ -35,7 +35,7 @@ pub(crate) fn downgrade(request: &mut Request<'_>) -> HandlerResult {
         let response = response(&admitted);
         return Ok(admitted.respond(&response));
     };
-    let entry = admitted.entry_of(Operation::DowngradeInfoSet(change));
+    let entry = admitted.entry_of(LogOperation::DowngradeInfoSet(change));
     Ok(admitted.propose(entry))
 }
 

@@ -4,13 +4,13 @@ use etchd_stdx::types::Revision;
 
 /// How recent the view must be that a request runs on.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Freshness {
+pub(crate) enum ViewFreshness {
     /// It must reflect everything that any client had observed before the request.
     Linearizable,
     /// It should have this revision. With 0 any view will do.
     Revision(Revision),
 }
 
-impl Freshness {
-    pub(crate) const ANY: Freshness = Freshness::Revision(0);
+impl ViewFreshness {
+    pub(crate) const ANY: ViewFreshness = ViewFreshness::Revision(0);
 }

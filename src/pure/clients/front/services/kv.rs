@@ -6,12 +6,12 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::freshness::Freshness;
-use crate::front::admission::Wanted;
+use super::freshness::ViewFreshness;
+use crate::front::admission::RequiredAccess;
 use crate::front::calls::long_response::LongResponse;
-use crate::front::calls::range_stream::{Chunk, StreamRead};
-use crate::front::calls::{Call, Slice, State};
-use crate::front::request::{Admitted, HandlerResult, Request, Responder};
+use crate::front::calls::range_stream::{RangeChunk, StreamRead};
+use crate::front::calls::{Call, SliceOutcome, CallState};
+use crate::front::request::{AdmittedRequest, HandlerResult, IncomingRequest, Responder};
 use etchd_protocol::session::{Session, StreamId};
 use etchd_sequencer::node::SequencerRequest;
 use etchd_state::api::codec::{decode, decode_request, decode_txn};
@@ -19,8 +19,8 @@ use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, GetView, PutView, RangeRequest, RequestOp, TxnRequest,
 };
 use etchd_state::api::responses::{
-    Body, DeleteRangeResponse, HeaderOnly, LongTxn, PutResponse, RangeResponse, ResponseOp, StoredKv,
-    TxnResponse, Values, range_stream_chunk,
+    BodyBuilder, DeleteRangeResponse, HeaderOnly, LongTxn, PutResponse, RangeResponse, ResponseOp, StoredKv,
+    TxnResponse, ValueInclusion, range_stream_chunk,
 };
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
@@ -30,22 +30,22 @@ use etchd_state::apply::{need, status_of};
 use etchd_stdx::limits;
 use etchd_stdx::limits::response::{RECORD_COPIED_BYTES_MAX, SMALL_BYTES, WHOLE_RECORDS_MAX};
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{KvView, OutOfReach, RangeWalk, RecordRef, Version};
+use etchd_stdx::work::{SliceStep, WorkBudget};
+use etchd_store::mvcc::{KvView, OutOfReach, RangeWalk, RecordRef, KeyVersion};
 
-pub(crate) fn range(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn range(request: &mut IncomingRequest<'_>) -> HandlerResult {
     super::watch::note_read(&mut request.scope());
     if let Some(get) = GetView::decode(request.message) {
         return get_key(request, get.key);
     }
     let range: RangeRequest = decode_request(request.message)?;
     validate::validate_range(&range)?;
-    walk_range(request.admit(Wanted::range(&range))?, &range)
+    walk_range(request.admit(RequiredAccess::range(&range))?, &range)
 }
 
 /// Reads the newest version of one key. Most reads are of this kind, and need neither a walk nor a call.
-fn get_key(request: &mut Request<'_>, key: &[u8]) -> HandlerResult {
-    let mut admitted = request.admit(Wanted::Keys(key, b""))?;
+fn get_key(request: &mut IncomingRequest<'_>, key: &[u8]) -> HandlerResult {
+    let mut admitted = request.admit(RequiredAccess::Keys(key, b""))?;
     let (kv, own) = (&admitted.view.kv, admitted.origin.stream);
     let version = match admitted.context.found_ahead.front() {
         Some(&(stream, version)) if stream == own => {
@@ -59,40 +59,40 @@ fn get_key(request: &mut Request<'_>, key: &[u8]) -> HandlerResult {
     admitted.context.scheduler.work.charge(1);
     // The record stays outside of the response, whose list would need an allocation.
     let response =
-        RangeResponse { header, records: Vec::new(), values: Values::Included, more: false, count };
-    let mut body = Body::with_capacity(0, capacity_for(record.as_slice()));
+        RangeResponse { header, records: Vec::new(), values: ValueInclusion::Included, more: false, count };
+    let mut body = BodyBuilder::with_capacity(0, capacity_for(record.as_slice()));
     response.encode_with(record.as_slice(), &mut body);
     respond_with_records(&mut admitted, body);
     Ok(admitted.leave())
 }
 
-fn walk_range(admitted: Admitted<'_, '_>, range: &RangeRequest) -> HandlerResult {
+fn walk_range(admitted: AdmittedRequest<'_, '_>, range: &RangeRequest) -> HandlerResult {
     let kv = &admitted.view.kv;
     let revision = resolve_revision(range.revision, kv)?;
-    let state = State::Range {
+    let state = CallState::Range {
         walk: Box::new(RangeWalk::new(range_query(range, revision))),
-        values: Values::of(range.keys_only),
+        values: ValueInclusion::of(range.keys_only),
         revision: kv.revision(),
     };
     Ok(admitted.read(state))
 }
 
 /// Looks up the keys of a client's pipelined gets as a batch, so that their cache misses overlap.
-pub(crate) fn get_ahead(session: &Session, kv: &KvView, found: &mut VecDeque<(StreamId, Version)>) {
+pub(crate) fn get_ahead(session: &Session, kv: &KvView, found: &mut VecDeque<(StreamId, KeyVersion)>) {
     let calls = session.waiting_calls(Rpc::Range as u16);
     let keys = calls.filter_map(|(stream, message)| Some((stream, GetView::decode(message)?.key)));
     kv.get_ahead(keys, |stream, version| found.push_back((stream, version)));
 }
 
 /// The freshness that a range requires. Undecodable requests are rejected by their handlers.
-pub(crate) fn freshness_of_range(message: &Bytes, _: usize) -> Freshness {
+pub(crate) fn freshness_of_range(message: &Bytes, _: usize) -> ViewFreshness {
     let of = |serializable, revision| {
-        if serializable { Freshness::Revision(revision) } else { Freshness::Linearizable }
+        if serializable { ViewFreshness::Revision(revision) } else { ViewFreshness::Linearizable }
     };
     match GetView::decode(message) {
         Some(get) => of(get.serializable, 0),
         None => decode::<RangeRequest>(message)
-            .map_or(Freshness::ANY, |range| of(range.serializable, range.revision)),
+            .map_or(ViewFreshness::ANY, |range| of(range.serializable, range.revision)),
     }
 }
 
@@ -110,9 +110,9 @@ pub(crate) fn status_out_of_reach(why: OutOfReach) -> Status {
 }
 
 /// Runs a slice of a range. Once the walk is complete, the response is sent whole or in parts.
-pub(crate) fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
-    if let State::Range { walk, values, revision } = &mut call.state {
-        let Step::Done(found) = walk.step(&to.view.kv, work) else { return Slice::More };
+pub(crate) fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
+    if let CallState::Range { walk, values, revision } = &mut call.state {
+        let SliceStep::Done(found) = walk.step(&to.view.kv, work) else { return SliceOutcome::More };
         let response = RangeResponse {
             header: Some(to.header(*revision)),
             records: found.records,
@@ -122,61 +122,61 @@ pub(crate) fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Wor
         };
         if response.records.len() <= WHOLE_RECORDS_MAX {
             respond_to_range(to, &response);
-            return Slice::Done;
+            return SliceOutcome::Done;
         }
-        call.state = State::Responding(Box::new(LongResponse::of_range(response)));
+        call.state = CallState::Responding(Box::new(LongResponse::of_range(response)));
     }
     read_response(to, call, work)
 }
 
 /// Runs a slice of a long response. It starts only when the call has its turn among the connection's long
 /// responses.
-pub(crate) fn read_response(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
-    let State::Responding(response) = &mut call.state else { unreachable!("the call has its answer") };
-    if call.has_no_turn && !response.announced { Slice::More } else { send_response(to, response, work) }
+pub(crate) fn read_response(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
+    let CallState::Responding(response) = &mut call.state else { unreachable!("the call has its answer") };
+    if call.has_no_turn && !response.announced { SliceOutcome::More } else { send_response(to, response, work) }
 }
 
 fn respond_to_range(to: &mut Responder<'_>, response: &RangeResponse) {
-    let mut body = Body::with_capacity(0, capacity_for(&response.records));
+    let mut body = BodyBuilder::with_capacity(0, capacity_for(&response.records));
     response.encode(&mut body);
     respond_with_records(to, body);
 }
 
 /// Sends a response that may have records in files. If they are not resident, a call waits for them.
 #[inline]
-fn respond_with_records(to: &mut Responder<'_>, body: Body) {
+fn respond_with_records(to: &mut Responder<'_>, body: BodyBuilder) {
     if body.has_unread() { respond_from_files(to, body) } else { to.respond_with_body(body) }
 }
 
 #[cold]
-fn respond_from_files(to: &mut Responder<'_>, body: Body) {
+fn respond_from_files(to: &mut Responder<'_>, body: BodyBuilder) {
     let (mut response, mut work) =
-        (LongResponse::of_body(body), Work::fetching(limits::slice::READ_BEGIN_UNITS));
+        (LongResponse::of_body(body), WorkBudget::fetching(limits::slice::READ_BEGIN_UNITS));
     let slice = send_response(to, &mut response, &mut work).or_fetch(&mut work);
     to.context.scheduler.work.charge(work.used());
-    if !matches!(slice, Slice::Done) {
-        let call = Call::new(to.origin, State::Responding(Box::new(response)));
+    if !matches!(slice, SliceOutcome::Done) {
+        let call = Call::new(to.origin, CallState::Responding(Box::new(response)));
         to.scope().keep_read(call, slice);
     }
 }
 
 /// Sends parts of a long response while the stream has space.
-fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut Work) -> Slice {
-    let Some(length) = response.measure(work) else { return Slice::More };
+fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut WorkBudget) -> SliceOutcome {
+    let Some(length) = response.measure(work) else { return SliceOutcome::More };
     let stream = to.origin.stream;
     // A short response is queued whole, and thousands of them may have been waiting for the disk.
     if response.is_short() && to.connection.session.is_backlogged() {
         response.pause();
-        return Slice::Deferred;
+        return SliceOutcome::Deferred;
     }
     if !response.announced {
         if response.is_short()
             || response.is_gathering()
             || !to.connection.session.begin_message(stream, length)
         {
-            let Some(body) = response.gather(work) else { return Slice::More };
+            let Some(body) = response.gather(work) else { return SliceOutcome::More };
             to.respond_with_body(body);
-            return Slice::Done;
+            return SliceOutcome::Done;
         }
         response.announced = true;
     }
@@ -187,7 +187,7 @@ fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut
             return to.wait_for_space();
         }
         let part = space.min(limits::response::PART_BYTES);
-        let mut body = Body::with_capacity(0, part);
+        let mut body = BodyBuilder::with_capacity(0, part);
         let is_last = response.fill(&mut body, part, work);
         if body.message_len() > 0 {
             to.append_body(body);
@@ -195,10 +195,10 @@ fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut
         if is_last {
             to.record_response(length, length);
             to.connection.session.send_status(stream, Status::OK.code, "");
-            return Slice::Done;
+            return SliceOutcome::Done;
         }
         if work.is_spent() {
-            return Slice::More;
+            return SliceOutcome::More;
         }
     }
 }
@@ -209,19 +209,19 @@ fn capacity_for(records: &[RecordRef]) -> usize {
     SMALL_BYTES + 8 * records.len() + copied.map(RecordRef::kv_len).sum::<usize>()
 }
 
-pub(crate) fn range_stream(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn range_stream(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let range: RangeRequest = decode(request.message).map_err(Status::undecodable_message)?;
     validate::validate_range(&range)?;
     validate::validate_range_stream(&range)?;
-    let admitted = request.admit(Wanted::range(&range))?;
+    let admitted = request.admit(RequiredAccess::range(&range))?;
     let kv = &admitted.view.kv;
     let revision = resolve_revision(range.revision, kv)?;
     let read = StreamRead::new(range, revision, kv.revision(), admitted.context.config.request_bytes_max);
-    Ok(admitted.read(State::RangeStream(Box::new(read))))
+    Ok(admitted.read(CallState::RangeStream(Box::new(read))))
 }
 
 /// Runs a slice of a RangeStream.
-pub(crate) fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, work: &mut Work) -> Slice {
+pub(crate) fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, work: &mut WorkBudget) -> SliceOutcome {
     // A chunk in progress continues even if the stream has no space, because a call that waits for space pins no
     // revision.
     if read.pinned().is_none() {
@@ -232,28 +232,28 @@ pub(crate) fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, w
         // Between chunks the stream pins no revision, so a compaction may end it, as in etcd.
         if read.revision() < to.view.kv.compact_revision() {
             to.end(&status::COMPACTED);
-            return Slice::Done;
+            return SliceOutcome::Done;
         }
     }
     let header = to.header(read.header_revision());
-    let Step::Done(Chunk { response, is_last }) = read.step(&to.view.kv, header, work) else {
-        return Slice::More;
+    let SliceStep::Done(RangeChunk { response, is_last }) = read.step(&to.view.kv, header, work) else {
+        return SliceOutcome::More;
     };
-    let mut body = Body::with_capacity(0, capacity_for(&response.records));
+    let mut body = BodyBuilder::with_capacity(0, capacity_for(&response.records));
     range_stream_chunk(&response, &mut body);
     read.adapt(body.message_len());
     to.send_body(body);
     if !is_last {
-        return Slice::More;
+        return SliceOutcome::More;
     }
     to.end(&Status::OK);
-    Slice::Done
+    SliceOutcome::Done
 }
 
-pub(crate) fn put(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn put(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let put = PutView::decode(request.message).map_err(Status::undecodable_request)?;
     validate::validate_put(&put)?;
-    let mut admitted = request.admit(Wanted::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Entry)?;
     let proposal = admitted.proposal(cost::of_put(&put), |header| log_payload::encode_put(header, &put))?;
     Ok(admitted.propose(proposal))
 }
@@ -264,15 +264,15 @@ pub(crate) fn respond_to_put(to: &mut Responder<'_>, revision: Revision, previou
         to.respond(&HeaderOnly { header });
         return;
     }
-    let mut body = Body::new(0);
+    let mut body = BodyBuilder::new(0);
     PutResponse { header, prev_kv: previous }.encode(&mut body);
     respond_with_records(to, body);
 }
 
-pub(crate) fn delete_range(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn delete_range(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, delete): (_, DeleteRangeRequest) = (request.message, decode_request(request.message)?);
     validate::validate_delete_range(&delete)?;
-    let mut admitted = request.admit(Wanted::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Entry)?;
     let proposal = admitted.proposal(0, |header| log_payload::encode_raw(header, message, &delete))?;
     Ok(admitted.propose(proposal))
 }
@@ -283,45 +283,45 @@ pub(crate) fn respond_to_delete_range(
     deleted: i64,
     previous: Vec<RecordRef>,
 ) {
-    let mut body = Body::new(0);
+    let mut body = BodyBuilder::new(0);
     DeleteRangeResponse { header: to.header(revision), deleted, prev_kvs: previous }.encode(&mut body);
     respond_with_records(to, body);
 }
 
-pub(crate) fn txn(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn txn(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, ops_max) = (request.message, request.config().txn_ops_max);
     let txn = decode_txn(message, ops_max)?;
     validate::validate_txn(&txn, ops_max)?;
     if validate::is_read_only(&txn) {
-        let admitted = request.admit(Wanted::Reads(&txn))?;
+        let admitted = request.admit(RequiredAccess::Reads(&txn))?;
         let kv = &admitted.view.kv;
         let (revision, compact_revision) = (kv.revision(), kv.compact_revision());
         let run = Box::new(TxnRun::new(txn));
-        return Ok(admitted.read(State::Txn { run, revision, compact_revision }));
+        return Ok(admitted.read(CallState::Txn { run, revision, compact_revision }));
     }
-    let mut admitted = request.admit(Wanted::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Entry)?;
     let mut proposal =
         admitted.proposal(cost::of_txn(&txn), |header| log_payload::encode_raw(header, message, &txn))?;
     proposal.is_plain = need::is_plain(&txn);
     Ok(match response_bytes(&txn) {
         Some(bytes) => admitted.propose_reserving(proposal, bytes.min(limits::request::RESERVED_BYTES_MAX)),
-        None => admitted.query_alone(SequencerRequest::Propose(proposal), |_| State::Requested),
+        None => admitted.query_alone(SequencerRequest::Propose(proposal), |_| CallState::Requested),
     })
 }
 
 /// The freshness that a transaction requires. One that writes runs at apply time instead.
-pub(crate) fn freshness_of_txn(message: &Bytes, ops_max: usize) -> Freshness {
+pub(crate) fn freshness_of_txn(message: &Bytes, ops_max: usize) -> ViewFreshness {
     let Some(txn) = decode_txn(message, ops_max).ok().filter(validate::is_read_only) else {
-        return Freshness::ANY;
+        return ViewFreshness::ANY;
     };
     if !validate::is_serializable(&txn) {
-        return Freshness::Linearizable;
+        return ViewFreshness::Linearizable;
     }
     let revisions = txn.success.iter().chain(&txn.failure).map(|op| match op {
         RequestOp::Range(range) => range.revision,
         RequestOp::Put(_) | RequestOp::DeleteRange(_) | RequestOp::Txn(_) | RequestOp::None => 0,
     });
-    Freshness::Revision(revisions.max().unwrap_or(0))
+    ViewFreshness::Revision(revisions.max().unwrap_or(0))
 }
 
 /// True for a read-only transaction that may run on any view.
@@ -353,24 +353,24 @@ fn response_bytes(txn: &TxnRequest) -> Option<usize> {
 }
 
 /// Runs a slice of a transaction that only reads.
-pub(crate) fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
-    let State::Txn { run, revision, compact_revision } = &mut call.state else {
+pub(crate) fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
+    let CallState::Txn { run, revision, compact_revision } = &mut call.state else {
         unreachable!("a transaction runs, or has its answer")
     };
     let mut state = ReadState { view: &to.view.kv, revision: *revision, compact_revision: *compact_revision };
     match run.step(&mut state, work) {
-        Step::More => return Slice::More,
-        Step::Done(Ok(mut response)) => {
+        SliceStep::More => return SliceOutcome::More,
+        SliceStep::Done(Ok(mut response)) => {
             response.header = to.header(*revision);
             if records_of(&response) > WHOLE_RECORDS_MAX {
-                call.state = State::Responding(Box::new(LongResponse::of_txn(response)));
+                call.state = CallState::Responding(Box::new(LongResponse::of_txn(response)));
                 return read_response(to, call, work);
             }
             respond_to_short_txn(to, &response);
         }
-        Step::Done(Err(error)) => to.end(&status_of(error)),
+        SliceStep::Done(Err(error)) => to.end(&status_of(error)),
     }
-    Slice::Done
+    SliceOutcome::Done
 }
 
 /// Responds to an applied transaction. A long response is encoded in slices like a long read, so that other
@@ -381,9 +381,9 @@ pub(crate) fn respond_to_txn(to: &mut Responder<'_>, mut response: TxnResponse) 
     // records.
     let records_max = if to.connection.session.is_backlogged() { 1 } else { WHOLE_RECORDS_MAX };
     if records_of(&response) > records_max {
-        let state = State::Responding(Box::new(LongResponse::of_txn(response)));
+        let state = CallState::Responding(Box::new(LongResponse::of_txn(response)));
         let call = Call::new(to.origin, state);
-        to.scope().keep_read(call, Slice::More);
+        to.scope().keep_read(call, SliceOutcome::More);
     } else {
         respond_to_short_txn(to, &response);
     }
@@ -404,14 +404,14 @@ fn respond_to_short_txn(to: &mut Responder<'_>, response: &TxnResponse) {
         ResponseOp::Range(range) => capacity_for(&range.records),
         ResponseOp::Put(_) | ResponseOp::DeleteRange(_) | ResponseOp::Txn(_) => SMALL_BYTES,
     });
-    let mut body = Body::with_capacity(0, SMALL_BYTES + lists.sum::<usize>());
+    let mut body = BodyBuilder::with_capacity(0, SMALL_BYTES + lists.sum::<usize>());
     response.encode(&mut body);
     respond_with_records(to, body);
 }
 
-pub(crate) fn compact(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn compact(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, compaction): (_, CompactionRequest) = (request.message, decode_request(request.message)?);
-    let mut admitted = request.admit(Wanted::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Entry)?;
     let mut proposal =
         admitted.proposal(0, |header| log_payload::encode_raw(header, message, &compaction))?;
     proposal.until_clean = compaction.physical;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::front::admission::Wanted;
-use crate::front::calls::{Call, State};
-use crate::front::request::{ConnectionScope, HandlerResult, Request, Responder};
+use crate::front::admission::RequiredAccess;
+use crate::front::calls::{Call, CallState};
+use crate::front::request::{ConnectionScope, HandlerResult, IncomingRequest, Responder};
 use etchd_consensus::peers::LeaseLeft;
-use etchd_sequencer::node::{Reply, SequencerRequest};
+use etchd_sequencer::node::{SequencerReply, SequencerRequest};
 use etchd_state::api::codec::{decode, decode_request};
 use etchd_state::api::requests::{
     EmptyRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
@@ -18,22 +18,22 @@ use etchd_state::api::responses::{
 use etchd_state::api::status::Status;
 use etchd_state::api::{cost, log_payload};
 use etchd_stdx::limits;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The approximate size in bytes of a pending keepalive response.
 const KEEPALIVE_RESPONSE_BYTES: usize = 64;
 
-pub(crate) fn grant(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn grant(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let LeaseGrantRequest { ttl, id, .. } = decode_request(request.message)?;
     let grant = grant_entry(request, ttl, id);
-    let mut admitted = request.admit(Wanted::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Entry)?;
     let proposal = admitted.proposal(cost::OF_LEASE, |header| log_payload::encode_typed(header, &grant))?;
     Ok(admitted.propose(proposal))
 }
 
 /// The log entry for a grant, with the TTL that the response will report. If `id` is 0, one is generated.
-pub(crate) fn grant_entry(request: &mut Request<'_>, ttl: i64, id: LeaseId) -> LeaseGrantRequest {
+pub(crate) fn grant_entry(request: &mut IncomingRequest<'_>, ttl: i64, id: LeaseId) -> LeaseGrantRequest {
     let id = if id == 0 { new_id(request) } else { id };
     let config = &request.scope().context.config;
     #[cfg(any(test, feature = "testing"))]
@@ -45,7 +45,7 @@ pub(crate) fn grant_entry(request: &mut Request<'_>, ttl: i64, id: LeaseId) -> L
 }
 
 /// An id for a new lease. It is positive, as in etcd.
-fn new_id(request: &mut Request<'_>) -> LeaseId {
+fn new_id(request: &mut IncomingRequest<'_>) -> LeaseId {
     i64::try_from(request.next_id() & (u64::MAX >> 1)).expect("without the sign bit").max(1)
 }
 
@@ -53,23 +53,23 @@ pub(crate) fn respond_to_grant(to: &mut Responder<'_>, revision: Revision, id: L
     to.respond(&LeaseGrantResponse { header: to.header(revision), id, ttl });
 }
 
-pub(crate) fn revoke(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn revoke(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, revoke): (_, LeaseRevokeRequest) = (request.message, decode_request(request.message)?);
-    let mut admitted = request.admit(Wanted::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Entry)?;
     let proposal = admitted.proposal(0, |header| log_payload::encode_raw(header, message, &revoke))?;
     Ok(admitted.propose(proposal))
 }
 
-pub(crate) fn time_to_live(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn time_to_live(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let LeaseTimeToLiveRequest { id: lease, keys } = decode_request(request.message)?;
-    let wanted = if keys { Wanted::LeaseKeys(lease) } else { Wanted::Nothing };
+    let wanted = if keys { RequiredAccess::LeaseKeys(lease) } else { RequiredAccess::Nothing };
     let query = SequencerRequest::TimeToLive { lease, with_keys: keys };
-    let (admitted, state) = (request.admit(wanted)?, |admission| State::TimeToLive { lease, admission });
+    let (admitted, state) = (request.admit(wanted)?, |admission| CallState::TimeToLive { lease, admission });
     Ok(if keys { admitted.query_alone(query, state) } else { admitted.request_for(query, state) })
 }
 
-pub(crate) fn respond_to_time_to_live(to: &mut Responder<'_>, state: &State, left: Option<LeaseLeft>) {
-    let State::TimeToLive { lease: id, admission } = state else {
+pub(crate) fn respond_to_time_to_live(to: &mut Responder<'_>, state: &CallState, left: Option<LeaseLeft>) {
+    let CallState::TimeToLive { lease: id, admission } = state else {
         unreachable!("only LeaseTimeToLive asks what is left of a lease")
     };
     let left = left.unwrap_or(LeaseLeft { ttl_seconds: -1, ..LeaseLeft::default() });
@@ -82,9 +82,9 @@ pub(crate) fn respond_to_time_to_live(to: &mut Responder<'_>, state: &State, lef
     to.respond(&LeaseTimeToLiveResponse { header: to.newest_header(), id: *id, ttl, granted_ttl, keys });
 }
 
-pub(crate) fn leases(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn leases(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
-    Ok(request.admit(Wanted::AllLeases)?.query_alone(SequencerRequest::Leases, |_| State::Requested))
+    Ok(request.admit(RequiredAccess::AllLeases)?.query_alone(SequencerRequest::Leases, |_| CallState::Requested))
 }
 
 pub(crate) fn respond_with_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {
@@ -93,23 +93,23 @@ pub(crate) fn respond_with_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {
 
 /// Begins a stream of keepalives. It authenticates once, because some clients would open the next stream with
 /// the same expired token, and lose their leases.
-pub(crate) fn open_keepalives(request: &mut Request<'_>) -> Key {
+pub(crate) fn open_keepalives(request: &mut IncomingRequest<'_>) -> SlabKey {
     let user = request.logged_in_user().map(Arc::new);
     let meta = std::mem::take(&mut request.meta);
     let to = request.without_admission();
     to.connection.renews_leases = true;
-    to.open_call(State::KeepAlive { outstanding: 0, half_closed: false, meta, user })
+    to.open_call(CallState::KeepAlive { outstanding: 0, half_closed: false, meta, user })
 }
 
 /// Requests a renewal. `stream` is the call of the keepalive stream.
-pub(crate) fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), Status> {
+pub(crate) fn keep_alive(request: &mut IncomingRequest<'_>, stream: SlabKey) -> Result<(), Status> {
     let LeaseKeepAliveRequest { id: lease } = decode(request.message).map_err(Status::undecodable_message)?;
     // The member may not have known the token when the stream began.
     let call = request.scope().context.calls.get(stream);
-    let lacks_user = matches!(call, Some(Call { state: State::KeepAlive { user: None, .. }, .. }));
+    let lacks_user = matches!(call, Some(Call { state: CallState::KeepAlive { user: None, .. }, .. }));
     let logged_in = if lacks_user { request.logged_in_user() } else { None };
-    let mut admitted = request.admit(Wanted::Renewal(lease))?;
-    if let Some(Call { state: State::KeepAlive { outstanding, user, .. }, .. }) =
+    let mut admitted = request.admit(RequiredAccess::Renewal(lease))?;
+    if let Some(Call { state: CallState::KeepAlive { outstanding, user, .. }, .. }) =
         admitted.context.calls.get_mut(stream)
     {
         *outstanding += 1;
@@ -120,7 +120,7 @@ pub(crate) fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), S
     // As in etcd, the response has the revision from before the renewal. Otherwise it could claim that the lease
     // was alive at a revision at which it was already revoked.
     let header = admitted.newest_header();
-    admitted.send_request(SequencerRequest::KeepAlive(lease), State::Renewal { lease, of: stream, header });
+    admitted.send_request(SequencerRequest::KeepAlive(lease), CallState::Renewal { lease, of: stream, header });
     pace(&mut request.scope(), stream);
     Ok(())
 }
@@ -128,19 +128,19 @@ pub(crate) fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), S
 /// Responds to one keepalive on the stream whose call is `stream`.
 pub(crate) fn respond_to_keepalive(
     scope: &mut ConnectionScope<'_>,
-    stream: Key,
+    stream: SlabKey,
     lease: LeaseId,
     header: ResponseHeader,
-    reply: &Reply,
+    reply: &SequencerReply,
 ) {
     let Some(call) = scope.context.calls.get_mut(stream) else { return };
     let origin = call.origin;
-    let State::KeepAlive { outstanding, half_closed, .. } = &mut call.state else { return };
+    let CallState::KeepAlive { outstanding, half_closed, .. } = &mut call.state else { return };
     *outstanding -= 1;
     let ends = *half_closed && *outstanding == 0;
     let ttl = match reply {
-        Reply::Renewed(ttl) => *ttl,
-        Reply::Rejected(rejection) => {
+        SequencerReply::Renewed(ttl) => *ttl,
+        SequencerReply::Rejected(rejection) => {
             return scope.context.end_stream(scope.connection, stream, &rejection.status());
         }
         _ => unreachable!("a keepalive is renewed or refused"),
@@ -157,9 +157,9 @@ pub(crate) fn respond_to_keepalive(
 
 /// Applies backpressure to a keepalive stream while too many of its responses are unsent. Returns true if held
 /// requests were released and must be handled.
-pub(crate) fn pace(scope: &mut ConnectionScope<'_>, stream: Key) -> bool {
+pub(crate) fn pace(scope: &mut ConnectionScope<'_>, stream: SlabKey) -> bool {
     let Some(call) = scope.context.calls.get(stream) else { return false };
-    let (stream, State::KeepAlive { outstanding, .. }) = (call.origin.stream, &call.state) else {
+    let (stream, CallState::KeepAlive { outstanding, .. }) = (call.origin.stream, &call.state) else {
         return false;
     };
     let waiting = outstanding * KEEPALIVE_RESPONSE_BYTES + scope.connection.session.stream_unsent(stream);
@@ -170,9 +170,9 @@ pub(crate) fn pace(scope: &mut ConnectionScope<'_>, stream: Key) -> bool {
 }
 
 /// Handles the half-close of a keepalive stream. The stream ends once every keepalive has its response.
-pub(crate) fn half_closed(scope: &mut ConnectionScope<'_>, stream: Key) {
+pub(crate) fn half_closed(scope: &mut ConnectionScope<'_>, stream: SlabKey) {
     let Some(call) = scope.context.calls.get_mut(stream) else { return };
-    if let State::KeepAlive { outstanding, half_closed, .. } = &mut call.state {
+    if let CallState::KeepAlive { outstanding, half_closed, .. } = &mut call.state {
         *half_closed = true;
         if *outstanding == 0 && call.messages_waiting == 0 {
             scope.context.end_stream(scope.connection, stream, &Status::OK);

@@ -3,13 +3,13 @@
 
 use super::downgrade::{shown_storage_version, storage_version};
 use super::kv::status_out_of_reach;
-use crate::front::admission::Wanted;
-use crate::front::calls::snapshot::{Part, SnapshotRead};
-use crate::front::calls::{Slice, State};
-use crate::front::request::{HandlerResult, Request, Responder};
+use crate::front::admission::RequiredAccess;
+use crate::front::calls::snapshot::{SnapshotPart, SnapshotRead};
+use crate::front::calls::{SliceOutcome, CallState};
+use crate::front::request::{HandlerResult, IncomingRequest, Responder};
 use etchd_consensus::raft::MemberId;
-use etchd_protocol::session::Piece;
-use etchd_sequencer::node::{Disk, SequencerRequest, View};
+use etchd_protocol::session::ResponsePiece;
+use etchd_sequencer::node::{FullDisk, SequencerRequest, View};
 use etchd_state::api::codec::{decode, decode_request};
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::{AlarmRequest, EmptyRequest, HashKvRequest, MoveLeaderRequest};
@@ -21,22 +21,22 @@ use etchd_state::api::status::{self, Status};
 use etchd_state::apply::alarms::{action, kind};
 use etchd_stdx::limits::files::RESUME_SPACE_BYTES;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{HashKv, HashWalk, HistoryHash};
 
 /// The size that Status reports for an empty database: one page, because etcdctl divides by it.
 const EMPTY_BYTES: u64 = 4_096;
 
-pub(crate) fn status(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn status(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
-    let admitted = request.admit(Wanted::Nothing)?;
+    let admitted = request.admit(RequiredAccess::Nothing)?;
     let (view, config) = (admitted.view, &admitted.context.config);
     let no_leader = (view.leader == 0).then(|| status::NO_LEADER.message.into_owned());
     let alarms = view.shown_alarms(config.member_id, kind::NONE);
     let full_disk = view.full_disk.map(|disk| {
         let disk = match disk {
-            Disk::Log => "the WAL",
-            Disk::Data => "the data directory",
+            FullDisk::Log => "the WAL",
+            FullDisk::Data => "the data directory",
         };
         // Released versions of `etchd top` match the first words of this error and the next.
         format!(
@@ -80,9 +80,9 @@ fn signed(bytes: u64) -> i64 {
 }
 
 /// A sole member lists its alarms locally. Everything else goes through the Raft log, as in etcd.
-pub(crate) fn alarm(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn alarm(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, alarm): (_, AlarmRequest) = (request.message, decode_request(request.message)?);
-    let wanted = if alarm.action == action::GET { Wanted::Nothing } else { Wanted::Entry };
+    let wanted = if alarm.action == action::GET { RequiredAccess::Nothing } else { RequiredAccess::Entry };
     let mut admitted = request.admit(wanted)?;
     match alarm.action {
         // A member with a full disk may be unable to append to its log, and shows an alarm that the others do not
@@ -110,21 +110,21 @@ pub(crate) fn respond_with_alarms(to: &mut Responder<'_>, alarms: &[AlarmMember]
     to.respond(&AlarmResponse { header: to.newest_header(), alarms });
 }
 
-pub(crate) fn hash(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn hash(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
-    let admitted = request.admit(Wanted::Nothing)?;
+    let admitted = request.admit(RequiredAccess::Nothing)?;
     let kv = &admitted.view.kv;
     let revision = kv.revision();
-    Ok(admitted.read(State::Hash { walk: Box::new(HashWalk::new(kv, revision)), revision }))
+    Ok(admitted.read(CallState::Hash { walk: Box::new(HashWalk::new(kv, revision)), revision }))
 }
 
-pub(crate) fn hash_kv(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn hash_kv(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let HashKvRequest { revision } = decode_request(request.message)?;
-    let admitted = request.admit(Wanted::Nothing)?;
+    let admitted = request.admit(RequiredAccess::Nothing)?;
     let view = admitted.view;
     let revision_now = view.kv.revision();
     match HashKv::begin(&view.kv, &view.hashes, revision).map_err(status_out_of_reach)? {
-        HashKv::Walk(walk) => Ok(admitted.read(State::Hash { walk, revision: revision_now })),
+        HashKv::Walk(walk) => Ok(admitted.read(CallState::Hash { walk, revision: revision_now })),
         HashKv::Known(HistoryHash { revision, compact_revision, hash }) => {
             let header = admitted.header(revision_now);
             let response = HashKvResponse { header, hash, compact_revision, hash_revision: revision };
@@ -138,9 +138,9 @@ pub(crate) fn read_hash(
     to: &mut Responder<'_>,
     walk: &mut HashWalk,
     revision: Revision,
-    work: &mut Work,
-) -> Slice {
-    let Step::Done(hash) = walk.step(&to.view.kv, work) else { return Slice::More };
+    work: &mut WorkBudget,
+) -> SliceOutcome {
+    let SliceStep::Done(hash) = walk.step(&to.view.kv, work) else { return SliceOutcome::More };
     let header = to.header(revision);
     if to.origin.rpc == Rpc::Hash {
         to.respond(&HashResponse { header, hash: digest(hash, to.view) });
@@ -148,7 +148,7 @@ pub(crate) fn read_hash(
         let (compact_revision, hash_revision) = (walk.compact_revision(), walk.revision());
         to.respond(&HashKvResponse { header, hash, compact_revision, hash_revision });
     }
-    Slice::Done
+    SliceOutcome::Done
 }
 
 /// etchd's own digest of all replicated state: the key space's hash, then leases and members.
@@ -166,54 +166,54 @@ fn digest(hash_kv: u32, view: &View) -> u32 {
 }
 
 /// Starts a snapshot. Its parts are produced after short responses have been sent.
-pub(crate) fn snapshot(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn snapshot(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode(request.message).map_err(Status::undecodable_message)?;
-    let mut admitted = request.admit(Wanted::Nothing)?;
+    let mut admitted = request.admit(RequiredAccess::Nothing)?;
     if !admitted.connection.may_make(1) {
         return Ok(admitted.wait_for_turn());
     }
     let origin = (admitted.origin.connection, admitted.origin.stream);
     let version = storage_version(&admitted);
     let read = SnapshotRead::new(admitted.view, version, origin, &mut admitted.context.calls.snapshot_pins);
-    let call = admitted.open_charged_call(State::Snapshot(Box::new(read)));
+    let call = admitted.open_charged_call(CallState::Snapshot(Box::new(read)));
     admitted.context.calls.read_in_turn(call);
     Ok(admitted.leave())
 }
 
 /// Runs a slice of a snapshot.
-pub(crate) fn read_snapshot(to: &mut Responder<'_>, read: &mut SnapshotRead, work: &mut Work) -> Slice {
+pub(crate) fn read_snapshot(to: &mut Responder<'_>, read: &mut SnapshotRead, work: &mut WorkBudget) -> SliceOutcome {
     let is_waiting = to.connection.session.stream_space(to.origin.stream) == 0;
     read.waiting_since = is_waiting.then(|| read.waiting_since.unwrap_or(to.context.now));
     if is_waiting {
         return to.wait_for_space();
     }
     match read.step(&to.view.kv, work) {
-        Part::More => {}
-        Part::Blob { blob, remaining_bytes } => send_blob(to, &read.version, blob, remaining_bytes),
-        Part::Checksum(checksum) => {
+        SnapshotPart::More => {}
+        SnapshotPart::Blob { blob, remaining_bytes } => send_blob(to, &read.version, blob, remaining_bytes),
+        SnapshotPart::Checksum(checksum) => {
             send_blob(to, &read.version, checksum, 0);
             to.end(&Status::OK);
-            return Slice::Done;
+            return SliceOutcome::Done;
         }
     }
-    Slice::More
+    SliceOutcome::More
 }
 
 fn send_blob(to: &mut Responder<'_>, version: &str, blob: Vec<u8>, remaining_bytes: u64) {
     let (before, after) = SnapshotResponse { remaining_bytes, blob: &blob, version }.around_blob();
     to.context.recorder.note_response(&to.origin, 1, before.len() + blob.len() + after.len());
-    let pieces = [before, blob, after].into_iter().map(Piece::from).collect();
+    let pieces = [before, blob, after].into_iter().map(ResponsePiece::from).collect();
     to.connection.session.send_message_pieces(to.origin.stream, pieces);
 }
 
-pub(crate) fn defragment(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn defragment(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
-    Ok(request.admit(Wanted::Nothing)?.send_request(SequencerRequest::Defragment, State::Requested))
+    Ok(request.admit(RequiredAccess::Nothing)?.send_request(SequencerRequest::Defragment, CallState::Requested))
 }
 
-pub(crate) fn move_leader(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn move_leader(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let MoveLeaderRequest { target_id } = decode_request(request.message)?;
     Ok(request
-        .admit(Wanted::Entry)?
-        .send_request(SequencerRequest::MoveLeader(MemberId(target_id)), State::Requested))
+        .admit(RequiredAccess::Entry)?
+        .send_request(SequencerRequest::MoveLeader(MemberId(target_id)), CallState::Requested))
 }

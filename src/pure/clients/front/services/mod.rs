@@ -22,37 +22,37 @@ pub(crate) mod watch;
 
 use bytes::Bytes;
 
-pub(crate) use freshness::Freshness;
+pub(crate) use freshness::ViewFreshness;
 
-use super::calls::{Call, Slice, State};
+use super::calls::{Call, SliceOutcome, CallState};
 use super::locks::contest::{self, without_code};
 use super::locks::{election, lock, steps};
-use super::request::{ConnectionScope, HandlerResult, Request, Responder};
-use etchd_sequencer::node::{Install, Reply};
+use super::request::{ConnectionScope, HandlerResult, IncomingRequest, Responder};
+use etchd_sequencer::node::{InstallPhase, SequencerReply};
 use etchd_state::api::requests::{AuthOperation, EmptyRequest};
-use etchd_state::api::responses::{Empty, HeaderOnly};
+use etchd_state::api::responses::{EmptyResponse, HeaderOnly};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::Status;
-use etchd_state::apply::Outcome;
+use etchd_state::apply::ApplyOutcome;
 use etchd_state::apply::status_of;
-use etchd_stdx::slab::Key;
-use etchd_stdx::work::Work;
+use etchd_stdx::slab::SlabKey;
+use etchd_stdx::work::WorkBudget;
 
 /// The handler of an RPC.
-pub(crate) enum Handler {
+pub(crate) enum RpcHandler {
     /// The RPC has one request message.
-    Call(fn(&mut Request<'_>) -> HandlerResult),
+    Call(fn(&mut IncomingRequest<'_>) -> HandlerResult),
     /// The RPC has one request message, and may be a read that needs a newer view. The second function
     /// decides this from the message and `--max-txn-ops`.
-    Read(fn(&mut Request<'_>) -> HandlerResult, fn(&Bytes, usize) -> Freshness),
+    Read(fn(&mut IncomingRequest<'_>) -> HandlerResult, fn(&Bytes, usize) -> ViewFreshness),
     /// The RPC has a stream of request messages. The first function creates the call of the stream, and the
     /// second one handles a message.
-    Stream(fn(&mut Request<'_>) -> Key, fn(&mut Request<'_>, Key) -> Result<(), Status>),
+    Stream(fn(&mut IncomingRequest<'_>) -> SlabKey, fn(&mut IncomingRequest<'_>, SlabKey) -> Result<(), Status>),
 }
 
 /// The table of handlers.
-pub(crate) fn handler(rpc: Rpc) -> Handler {
-    use Handler::{Call, Read, Stream};
+pub(crate) fn handler(rpc: Rpc) -> RpcHandler {
+    use RpcHandler::{Call, Read, Stream};
     match rpc {
         Rpc::Range => Read(kv::range, kv::freshness_of_range),
         Rpc::RangeStream => Read(kv::range_stream, kv::freshness_of_range),
@@ -78,12 +78,12 @@ pub(crate) fn handler(rpc: Rpc) -> Handler {
         Rpc::HashKV => Call(maintenance::hash_kv),
         Rpc::Snapshot => Call(maintenance::snapshot),
         Rpc::MoveLeader => Call(maintenance::move_leader),
-        Rpc::Downgrade => Read(downgrade::downgrade, |_, _| Freshness::Linearizable),
+        Rpc::Downgrade => Read(downgrade::downgrade, |_, _| ViewFreshness::Linearizable),
         Rpc::AuthEnable => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::Enable)),
         Rpc::AuthDisable => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::Disable)),
         Rpc::AuthStatus => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::Status)),
         // A login must see every user that any client has observed.
-        Rpc::Authenticate => Read(auth::authenticate, |_, _| Freshness::Linearizable),
+        Rpc::Authenticate => Read(auth::authenticate, |_, _| ViewFreshness::Linearizable),
         Rpc::AuthUserAdd => Call(auth::user_add),
         Rpc::AuthUserGet => Call(|request| auth::operate(request, AuthOperation::UserGet)),
         Rpc::AuthUserList => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::UserList)),
@@ -106,10 +106,10 @@ pub(crate) fn handler(rpc: Rpc) -> Handler {
         Rpc::Campaign => Call(|request| election::campaign(request).map_err(without_code)),
         Rpc::Proclaim => Call(|request| election::proclaim(request).map_err(without_code)),
         Rpc::ElectionLeader => {
-            Read(|request| election::leader(request).map_err(without_code), |_, _| Freshness::Linearizable)
+            Read(|request| election::leader(request).map_err(without_code), |_, _| ViewFreshness::Linearizable)
         }
         Rpc::Observe => {
-            Read(|request| election::observe(request).map_err(without_code), |_, _| Freshness::Linearizable)
+            Read(|request| election::observe(request).map_err(without_code), |_, _| ViewFreshness::Linearizable)
         }
         Rpc::Resign => Call(|request| election::resign(request).map_err(without_code)),
         Rpc::HealthCheck => Call(health::check),
@@ -126,7 +126,7 @@ pub(crate) fn handler(rpc: Rpc) -> Handler {
 pub(crate) fn reads_keys(rpc: Rpc, message: &Bytes, ops_max: usize) -> bool {
     match rpc {
         Rpc::Txn => {
-            kv::freshness_of_txn(message, ops_max) == Freshness::Linearizable
+            kv::freshness_of_txn(message, ops_max) == ViewFreshness::Linearizable
                 || kv::is_serializable_read(message, ops_max)
         }
         Rpc::Range | Rpc::RangeStream | Rpc::ElectionLeader | Rpc::Observe => true,
@@ -136,26 +136,26 @@ pub(crate) fn reads_keys(rpc: Rpc, message: &Bytes, ops_max: usize) -> bool {
 }
 
 /// Responds to a call with the sequencer's reply.
-pub(crate) fn respond(to: &mut Responder<'_>, state: &mut State, reply: Reply) {
+pub(crate) fn respond(to: &mut Responder<'_>, state: &mut CallState, reply: SequencerReply) {
     match (state, reply) {
-        (State::InnerTxn, reply) => contest::respond_to_change(to, reply),
-        (_, Reply::Rejected(rejection)) => to.end(&rejection.status()),
-        (State::Members { changed }, Reply::ReadIndex | Reply::Applied(Outcome::Members)) => {
+        (CallState::InnerTxn, reply) => contest::respond_to_change(to, reply),
+        (_, SequencerReply::Rejected(rejection)) => to.end(&rejection.status()),
+        (CallState::Members { changed }, SequencerReply::ReadIndex | SequencerReply::Applied(ApplyOutcome::Members)) => {
             cluster::respond_to_change(to, *changed);
         }
-        (state @ State::Login(_), Reply::Applied(Outcome::Auth { revision, response })) => {
-            auth::respond_to_login(to, std::mem::replace(state, State::Requested), revision, &response);
+        (state @ CallState::Login(_), SequencerReply::Applied(ApplyOutcome::Auth { revision, response })) => {
+            auth::respond_to_login(to, std::mem::replace(state, CallState::Requested), revision, &response);
         }
-        (_, Reply::Applied(outcome)) => respond_with_outcome(to, outcome),
-        (state, Reply::Remaining(left)) => lease::respond_to_time_to_live(to, state, left),
-        (_, Reply::Leases(ids)) => lease::respond_with_leases(to, &ids),
-        (State::Settings, Reply::Done) => settings::respond(to),
-        (_, Reply::Done) => to.respond(&Empty),
-        (_, Reply::Renewed(_) | Reply::ReadIndex) => unreachable!("other calls wait for these replies"),
+        (_, SequencerReply::Applied(outcome)) => respond_with_outcome(to, outcome),
+        (state, SequencerReply::Remaining(left)) => lease::respond_to_time_to_live(to, state, left),
+        (_, SequencerReply::Leases(ids)) => lease::respond_with_leases(to, &ids),
+        (CallState::Settings, SequencerReply::Done) => settings::respond(to),
+        (_, SequencerReply::Done) => to.respond(&EmptyResponse),
+        (_, SequencerReply::Renewed(_) | SequencerReply::ReadIndex) => unreachable!("other calls wait for these replies"),
     }
 }
 
-fn respond_with_outcome(to: &mut Responder<'_>, outcome: Outcome) {
+fn respond_with_outcome(to: &mut Responder<'_>, outcome: ApplyOutcome) {
     #[cfg(any(test, feature = "testing"))]
     if to.context.deny_every > 0 && to.view.kv.revision().unsigned_abs().is_multiple_of(to.context.deny_every)
     {
@@ -163,75 +163,75 @@ fn respond_with_outcome(to: &mut Responder<'_>, outcome: Outcome) {
         return;
     }
     match outcome {
-        Outcome::Nothing | Outcome::Members | Outcome::ClusterVersion { .. } => {
+        ApplyOutcome::Nothing | ApplyOutcome::Members | ApplyOutcome::ClusterVersion { .. } => {
             unreachable!("no client asks for the member's own entries")
         }
-        Outcome::Failed(error) => to.end(&status_of(error)),
-        Outcome::Put { revision, previous } => kv::respond_to_put(to, revision, previous),
-        Outcome::DeleteRange { revision, deleted, previous } => {
+        ApplyOutcome::Failed(error) => to.end(&status_of(error)),
+        ApplyOutcome::Put { revision, previous } => kv::respond_to_put(to, revision, previous),
+        ApplyOutcome::DeleteRange { revision, deleted, previous } => {
             kv::respond_to_delete_range(to, revision, deleted, previous);
         }
-        Outcome::Txn(response) => kv::respond_to_txn(to, response),
-        Outcome::Compaction { revision, .. } | Outcome::LeaseRevoke { revision, .. } => {
+        ApplyOutcome::Txn(response) => kv::respond_to_txn(to, response),
+        ApplyOutcome::Compaction { revision, .. } | ApplyOutcome::LeaseRevoke { revision, .. } => {
             to.respond(&HeaderOnly { header: to.header(revision) });
         }
-        Outcome::LeaseGrant { revision, id, ttl } => lease::respond_to_grant(to, revision, id, ttl),
-        Outcome::Alarms(alarms) => maintenance::respond_with_alarms(to, &alarms),
-        Outcome::Downgrade => downgrade::respond_to_downgrade(to),
-        Outcome::Auth { revision, response: reply } => auth::respond(to, revision, &reply),
+        ApplyOutcome::LeaseGrant { revision, id, ttl } => lease::respond_to_grant(to, revision, id, ttl),
+        ApplyOutcome::Alarms(alarms) => maintenance::respond_with_alarms(to, &alarms),
+        ApplyOutcome::Downgrade => downgrade::respond_to_downgrade(to),
+        ApplyOutcome::Auth { revision, response: reply } => auth::respond(to, revision, &reply),
     }
 }
 
 /// Runs a slice of a read. The last slice completes the call.
-pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
+pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
     let slice = match &mut call.state {
-        State::Range { .. } => kv::read_range(to, call, work),
-        State::Txn { .. } => kv::read_txn(to, call, work),
-        State::Responding(_) => kv::read_response(to, call, work),
-        State::Hash { walk, revision } => maintenance::read_hash(to, walk, *revision, work),
-        State::Size(walk) => usage::read_size(to, walk, work),
-        State::RangeStream(read) => kv::read_range_stream(to, read, work),
-        State::Snapshot(read) => maintenance::read_snapshot(to, read, work),
+        CallState::Range { .. } => kv::read_range(to, call, work),
+        CallState::Txn { .. } => kv::read_txn(to, call, work),
+        CallState::Responding(_) => kv::read_response(to, call, work),
+        CallState::Hash { walk, revision } => maintenance::read_hash(to, walk, *revision, work),
+        CallState::Size(walk) => usage::read_size(to, walk, work),
+        CallState::RangeStream(read) => kv::read_range_stream(to, read, work),
+        CallState::Snapshot(read) => maintenance::read_snapshot(to, read, work),
         // They are queued again when the member has data.
-        State::Contender(_) | State::Observer(_) if to.view.install == Install::NoData => Slice::NoSpace,
-        State::Contender(_) => steps::search(to, call, work),
-        State::Observer(_) => election::read(to, call, work),
-        State::Waiting { .. }
-        | State::ReadIndex { .. }
-        | State::Early { .. }
-        | State::CatchUp
-        | State::Message { .. }
-        | State::NoLeader { .. }
-        | State::Members { .. }
-        | State::Settings
-        | State::Requested
-        | State::Login(_)
-        | State::Password(_)
-        | State::TimeToLive { .. }
-        | State::Renewal { .. }
-        | State::Watch { .. }
-        | State::KeepAlive { .. }
-        | State::InnerTxn
-        | State::Withdrawal(_)
-        | State::Health => unreachable!("only reads have slices"),
+        CallState::Contender(_) | CallState::Observer(_) if to.view.install == InstallPhase::NoData => SliceOutcome::NoSpace,
+        CallState::Contender(_) => steps::search(to, call, work),
+        CallState::Observer(_) => election::read(to, call, work),
+        CallState::Waiting { .. }
+        | CallState::ReadIndex { .. }
+        | CallState::Early { .. }
+        | CallState::CatchUp
+        | CallState::Message { .. }
+        | CallState::NoLeader { .. }
+        | CallState::Members { .. }
+        | CallState::Settings
+        | CallState::Requested
+        | CallState::Login(_)
+        | CallState::Password(_)
+        | CallState::TimeToLive { .. }
+        | CallState::Renewal { .. }
+        | CallState::Watch { .. }
+        | CallState::KeepAlive { .. }
+        | CallState::InnerTxn
+        | CallState::Withdrawal(_)
+        | CallState::Health => unreachable!("only reads have slices"),
     };
     slice.or_fetch(work)
 }
 
 /// Resumes a contender or an observer that was waiting for a turn in which the sequencer accepts requests.
-pub(crate) fn resume(to: &mut Responder<'_>, state: State) {
+pub(crate) fn resume(to: &mut Responder<'_>, state: CallState) {
     match state {
-        State::Contender(call) => steps::resume(to, call),
-        State::Observer(observer) => election::watch(to, observer),
+        CallState::Contender(call) => steps::resume(to, call),
+        CallState::Observer(observer) => election::watch(to, observer),
         _ => unreachable!("other calls do not wait for it"),
     }
 }
 
 /// Handles messages of the watch hub for a call.
-pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: Key) {
+pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: SlabKey) {
     match scope.context.calls.get(call).map(|call| &call.state) {
-        Some(State::Contender(_)) => steps::wake(scope, call),
-        Some(State::Observer(_)) => election::deliver(scope, call),
+        Some(CallState::Contender(_)) => steps::wake(scope, call),
+        Some(CallState::Observer(_)) => election::deliver(scope, call),
         _ => {
             watch::deliver(scope, call);
         }

@@ -1,16 +1,16 @@
 //! The Settings service, an etchd extension with which an operator changes the settings of a running member.
 
-use crate::front::admission::Wanted;
-use crate::front::calls::State;
-use crate::front::request::{HandlerResult, Request, Responder};
+use crate::front::admission::RequiredAccess;
+use crate::front::calls::CallState;
+use crate::front::request::{HandlerResult, IncomingRequest, Responder};
 use etchd_sequencer::node::{Operator, SequencerRequest, SettingsChange};
 use etchd_state::api::codec::{Encode, decode_request};
 use etchd_state::api::requests::SettingsMessage;
 use etchd_state::api::responses::HeaderOnly;
 
-pub(crate) fn change(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn change(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let message: SettingsMessage = decode_request(request.message)?;
-    let admitted = request.admit(Wanted::Nothing)?;
+    let admitted = request.admit(RequiredAccess::Nothing)?;
     let connection = &admitted.connection;
     let by = Operator {
         client: connection.memory.client().name().clone(),
@@ -18,7 +18,7 @@ pub(crate) fn change(request: &mut Request<'_>) -> HandlerResult {
     };
     Ok(admitted.send_request(
         SequencerRequest::ChangeSettings(Box::new((SettingsChange::read(&message)?, by))),
-        State::Settings,
+        CallState::Settings,
     ))
 }
 

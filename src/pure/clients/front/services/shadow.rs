@@ -3,16 +3,16 @@
 use prost::Message;
 
 use super::usage::members;
-use crate::front::admission::Wanted;
-use crate::front::request::{HandlerResult, Request};
+use crate::front::admission::RequiredAccess;
+use crate::front::request::{HandlerResult, IncomingRequest};
 use etchd_state::api::codec::decode_request;
 use etchd_state::api::requests::EmptyRequest;
-use etchd_state::api::responses::Body;
+use etchd_state::api::responses::BodyBuilder;
 use etchd_state::shadow::ShadowReport;
 
-pub(crate) fn report(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn report(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
-    let mut admitted = request.admit(Wanted::Nothing)?;
+    let mut admitted = request.admit(RequiredAccess::Nothing)?;
     let view = admitted.view;
     let report = ShadowReport {
         verdict: view.verdict.as_deref().copied(),
@@ -23,7 +23,7 @@ pub(crate) fn report(request: &mut Request<'_>) -> HandlerResult {
         keeps_cluster_version: view.keeps_version,
         members: members(view),
     };
-    let mut body = Body::new(0);
+    let mut body = BodyBuilder::new(0);
     body.out().extend(report.encode_to_vec());
     admitted.respond_with_body(body);
     Ok(admitted.leave())

@@ -2,26 +2,26 @@
 
 use prost::Message;
 
-use crate::front::admission::Wanted;
-use crate::front::calls::{Slice, State};
-use crate::front::request::{HandlerResult, Request, Responder};
+use crate::front::admission::RequiredAccess;
+use crate::front::calls::{SliceOutcome, CallState};
+use crate::front::request::{HandlerResult, IncomingRequest, Responder};
 use etchd_sequencer::node::View;
-use etchd_state::api::responses::Body;
+use etchd_state::api::responses::BodyBuilder;
 use etchd_state::api::status::{Code, Status};
 use etchd_state::apply::alarms::kind;
 use etchd_state::usage::messages::{ListedMember, MemberState, TopRequest, TopResponse};
-use etchd_state::usage::{SizeWalk, Window};
+use etchd_state::usage::{SizeWalk, ReportWindow};
 use etchd_stdx::limits::usage::NAMES_KEPT;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 
 /// Units of work for adding up the periods of a report.
 const REPORT_UNITS: u32 = 2_000;
 
-pub(crate) fn top(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn top(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let TopRequest { window } = decode(request.message)?;
-    let mut admitted = request.admit(Wanted::Nothing)?;
+    let mut admitted = request.admit(RequiredAccess::Nothing)?;
     let (window, _) =
-        *Window::ALL.get(window as usize).ok_or_else(|| invalid("the window must be 0, 1 or 2"))?;
+        *ReportWindow::ALL.get(window as usize).ok_or_else(|| invalid("the window must be 0, 1 or 2"))?;
     admitted.context.scheduler.work.charge(REPORT_UNITS);
     let (config, view) = (&admitted.context.config, admitted.view);
     let own = view.members.iter().find(|member| member.id == config.member_id);
@@ -61,18 +61,18 @@ pub(super) fn members(view: &View) -> Vec<ListedMember> {
     listed.collect()
 }
 
-pub(crate) fn size(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn size(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let size = decode(request.message)?;
-    let admitted = request.admit(Wanted::Nothing)?;
+    let admitted = request.admit(RequiredAccess::Nothing)?;
     let walk = SizeWalk::new(size, admitted.view.kv.revision());
-    Ok(admitted.read(State::Size(Box::new(walk))))
+    Ok(admitted.read(CallState::Size(Box::new(walk))))
 }
 
 /// Runs a slice of Size.
-pub(crate) fn read_size(to: &mut Responder<'_>, walk: &mut SizeWalk, work: &mut Work) -> Slice {
-    let Step::Done(response) = walk.step(&to.view.kv, work) else { return Slice::More };
+pub(crate) fn read_size(to: &mut Responder<'_>, walk: &mut SizeWalk, work: &mut WorkBudget) -> SliceOutcome {
+    let SliceStep::Done(response) = walk.step(&to.view.kv, work) else { return SliceOutcome::More };
     respond(to, &response);
-    Slice::Done
+    SliceOutcome::Done
 }
 
 fn decode<M: Message + Default>(message: &[u8]) -> Result<M, Status> {
@@ -84,7 +84,7 @@ fn invalid(why: &str) -> Status {
 }
 
 fn respond(to: &mut Responder<'_>, response: &impl Message) {
-    let mut body = Body::new(0);
+    let mut body = BodyBuilder::new(0);
     body.out().extend(response.encode_to_vec());
     to.respond_with_body(body);
 }

@@ -2,18 +2,18 @@
 //!
 //! `pure/clients/watch` decides which watcher gets which event.
 
-use crate::front::admission::Wanted;
-use crate::front::calls::{Call, State};
-use crate::front::connections::connection::Connection;
+use crate::front::admission::RequiredAccess;
+use crate::front::calls::{Call, CallState};
+use crate::front::connections::connection::ClientConnection;
 use crate::front::connections::watch_holding::WatchHolding;
-use crate::front::request::{ConnectionScope, Request, Responder, record_piece};
-use crate::watch::{self, Encoder, HeaderIds, StreamKey, WatchCreate, WatchMessage};
-use etchd_protocol::session::{Bound, Piece, StreamId};
+use crate::front::request::{ConnectionScope, IncomingRequest, Responder, record_piece};
+use crate::watch::{self, WatchEncoder, HeaderIds, StreamKey, WatchCreate, WatchMessage};
+use etchd_protocol::session::{ClientLimit, ResponsePiece, StreamId};
 use etchd_state::api::codec::decode;
 use etchd_state::api::requests::{WatchCreateRequest, WatchRequest};
 use etchd_state::api::status::{self, Status};
 use etchd_stdx::limits;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 
 /// Watch messages up to this size are copied into one buffer. Larger ones are sent in pieces.
 const COPIED_BYTES_MAX: usize = 64 * 1024;
@@ -22,18 +22,18 @@ const COPIED_BYTES_MAX: usize = 64 * 1024;
 pub(crate) const REFILL_PARTS: usize = 8;
 
 /// Begins a stream of watches.
-pub(crate) fn open(request: &mut Request<'_>) -> Key {
+pub(crate) fn open(request: &mut IncomingRequest<'_>) -> SlabKey {
     let meta = std::mem::take(&mut request.meta);
     let to = request.without_admission();
     let hub_stream = to.context.watches.open(to.context.now);
     let watches = Box::new(WatchHolding::new(to.connection.memory.client()));
-    let call = to.open_call(State::Watch { hub_stream, meta, watches });
+    let call = to.open_call(CallState::Watch { hub_stream, meta, watches });
     to.context.watches.give(hub_stream, call);
     call
 }
 
 /// Handles a message of the watch stream with this call.
-pub(crate) fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(), Status> {
+pub(crate) fn handle_message(request: &mut IncomingRequest<'_>, call: SlabKey) -> Result<(), Status> {
     let message: WatchRequest = decode(request.message).map_err(Status::undecodable_message)?;
     let Some(hub_stream) = stream_of(&request.scope(), call) else { return Ok(()) };
     // Clients may always cancel their own watches, and request their progress.
@@ -55,7 +55,7 @@ pub(crate) fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(),
         }
     }
     let mut scope = request.scope();
-    if let Some(Call { state: State::Watch { watches, .. }, .. }) = scope.context.calls.get_mut(call) {
+    if let Some(Call { state: CallState::Watch { watches, .. }, .. }) = scope.context.calls.get_mut(call) {
         if let Some((id, key_bytes)) = changed {
             watches.note_keys(id, key_bytes);
         }
@@ -75,17 +75,17 @@ pub(crate) fn note_read(scope: &mut ConnectionScope<'_>) {
     }
 }
 
-fn stream_of(scope: &ConnectionScope<'_>, call: Key) -> Option<StreamKey> {
+fn stream_of(scope: &ConnectionScope<'_>, call: SlabKey) -> Option<StreamKey> {
     match scope.context.calls.get(call) {
-        Some(Call { state: State::Watch { hub_stream, .. }, .. }) => Some(*hub_stream),
+        Some(Call { state: CallState::Watch { hub_stream, .. }, .. }) => Some(*hub_stream),
         _ => None,
     }
 }
 
 /// Returns the id of the watch, if it was created.
-fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRequest) -> Option<i64> {
+fn create(request: &mut IncomingRequest<'_>, hub_stream: StreamKey, watch: WatchCreateRequest) -> Option<i64> {
     let (subscriber, is_json) = (request.subscriber(), request.meta.is_json);
-    let permitted = request.admit(Wanted::Watch(&watch.key, &watch.range_end));
+    let permitted = request.admit(RequiredAccess::Watch(&watch.key, &watch.range_end));
     let is_valid = if watch.filters.has_unknown { Err(status::INVALID_WATCH_FILTER) } else { Ok(()) };
     let permitted = permitted.and(is_valid).map_err(|status| status.to_string());
     let permitted = permitted.and_then(|()| count_watch(request, &watch.key));
@@ -106,12 +106,12 @@ fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRe
     if let Some(subscriber) = subscriber.filter(|_| id.is_some()) {
         context.watches.permitted.add(hub_stream, subscriber, is_json, &view.auth);
     }
-    context.recorder.counters.bounds_reached[Bound::Watches as usize] += context.watches.hub.drain_rejected();
+    context.recorder.counters.bounds_reached[ClientLimit::Watches as usize] += context.watches.hub.drain_rejected();
     id
 }
 
 /// Counts a watch request for its client and its key. Returns the reason if a limit rejects it.
-fn count_watch(request: &mut Request<'_>, key: &[u8]) -> Result<(), String> {
+fn count_watch(request: &mut IncomingRequest<'_>, key: &[u8]) -> Result<(), String> {
     let (origin, ConnectionScope { context, connection, view }) = (request.origin(), request.scope());
     let admitted = connection.memory.client().admit_watch(&view.settings.client_limits, context.now);
     context.recorder.watches(&origin, connection, key, admitted.is_err(), view, context.now);
@@ -120,7 +120,7 @@ fn count_watch(request: &mut Request<'_>, key: &[u8]) -> Result<(), String> {
 
 /// Sends the messages of a watch stream, and then holds back its requests while responses to them are unsent.
 /// Events have their own limit.
-pub(crate) fn deliver_and_pace(scope: &mut ConnectionScope<'_>, call: Key) {
+pub(crate) fn deliver_and_pace(scope: &mut ConnectionScope<'_>, call: SlabKey) {
     let has_space = deliver(scope, call);
     let Some(hub_stream) = stream_of(scope, call) else { return };
     let Some(call) = scope.context.calls.get(call) else { return };
@@ -131,13 +131,13 @@ pub(crate) fn deliver_and_pace(scope: &mut ConnectionScope<'_>, call: Key) {
 
 /// Sends the messages of a watch stream while it has space. Returns false if it ran out. The session then reports
 /// when there is space again.
-pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: Key) -> bool {
+pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: SlabKey) -> bool {
     let ConnectionScope { context, connection, view } = scope;
-    let Some(Call { origin, state: State::Watch { hub_stream, .. }, .. }) = context.calls.get(call) else {
+    let Some(Call { origin, state: CallState::Watch { hub_stream, .. }, .. }) = context.calls.get(call) else {
         return true;
     };
     let (origin, stream, hub_stream) = (*origin, origin.stream, *hub_stream);
-    let mut encoder = Encoder::new(HeaderIds {
+    let mut encoder = WatchEncoder::new(HeaderIds {
         cluster_id: context.config.cluster_id,
         member_id: context.config.member_id,
         raft_term: view.term,
@@ -169,7 +169,7 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: Key) -> bool {
 
 /// The number of bytes that may be queued on a watch stream. It is 0 until the client has read most of what it was
 /// sent, and then large. While it is 0, some bytes are queued, and the completion of their send reports the space.
-fn space_of(connection: &mut Connection, stream: StreamId, unsent_bytes_max: usize) -> usize {
+fn space_of(connection: &mut ClientConnection, stream: StreamId, unsent_bytes_max: usize) -> usize {
     let unsent = connection.session.stream_unsent(stream);
     if unsent > unsent_bytes_max / REFILL_PARTS {
         return 0;
@@ -177,14 +177,14 @@ fn space_of(connection: &mut Connection, stream: StreamId, unsent_bytes_max: usi
     connection.session.stream_space(stream).min(unsent_bytes_max - unsent)
 }
 
-fn send(connection: &mut Connection, stream: StreamId, message: &WatchMessage, encoder: &mut Encoder) {
+fn send(connection: &mut ClientConnection, stream: StreamId, message: &WatchMessage, encoder: &mut WatchEncoder) {
     if message.pieces_bytes() <= COPIED_BYTES_MAX {
         return connection.session.send_message(stream, encoder.whole(message));
     }
-    let mut pieces = vec![Piece::from(encoder.head(message).to_vec())];
+    let mut pieces = vec![ResponsePiece::from(encoder.head(message).to_vec())];
     pieces.extend(message.pieces().iter().map(|piece| match piece {
-        watch::Piece::Bytes(bytes) => Piece::Bytes(bytes.clone()),
-        watch::Piece::Record(record) => record_piece(record.clone()),
+        watch::MessagePiece::Bytes(bytes) => ResponsePiece::Bytes(bytes.clone()),
+        watch::MessagePiece::Record(record) => record_piece(record.clone()),
     }));
     connection.session.send_message_pieces(stream, pieces);
 }

@@ -1,23 +1,23 @@
 //! Tests of the identity with which a request is admitted, and of logins while users change.
 
-use super::super::admission::Wanted;
-use super::super::calls::Origin;
-use super::super::request::Request;
+use super::super::admission::RequiredAccess;
+use super::super::calls::CallOrigin;
+use super::super::request::IncomingRequest;
 use super::*;
 use etchd_consensus::peers::LeaseLeft;
-use etchd_protocol::session::{Meta, StreamId};
-use etchd_protocol::wire::grpc::head::Texts;
+use etchd_protocol::session::{RequestMetadata, StreamId};
+use etchd_protocol::wire::grpc::head::MetadataValues;
 use etchd_sequencer::node::SequencerRequest;
 use etchd_state::api::requests::{Permission, Secret};
 use etchd_state::api::responses::{AuthOutcome, LeaseTimeToLiveResponse, ResponseHeader};
 use etchd_state::api::status::{self, Status};
-use etchd_state::apply::Outcome;
-use etchd_state::auth::{Auth, PasswordHash, Role, User};
-use etchd_state::credentials::jwt::{Jwt, Options};
+use etchd_state::apply::ApplyOutcome;
+use etchd_state::auth::{AuthState, PasswordHash, Role, User};
+use etchd_state::credentials::jwt::{Jwt, JwtOptions};
 use etchd_state::credentials::{CredentialJob, SimpleTokens, password};
 
 /// Users `anna` and `ben` may each read the key of their name; anna's password is her name.
-fn users(revision: u64) -> Auth {
+fn users(revision: u64) -> AuthState {
     let role = |name: &str| Role {
         name: name.into(),
         permissions: vec![Permission {
@@ -34,12 +34,12 @@ fn users(revision: u64) -> Auth {
         no_password: false,
     };
     let users = vec![user("anna", "anna"), user("ben", "ben"), user("root", "root")];
-    Auth::restore(true, revision, users, vec![role("anna"), role("ben")])
+    AuthState::restore(true, revision, users, vec![role("anna"), role("ben")])
 }
 
-fn with_token(token: &str) -> Meta {
-    let texts = Texts { token: Some(token.as_bytes().into()), ..Texts::default() };
-    Meta { texts: Some(Arc::new(texts)), ..Meta::default() }
+fn with_token(token: &str) -> RequestMetadata {
+    let texts = MetadataValues { token: Some(token.as_bytes().into()), ..MetadataValues::default() };
+    RequestMetadata { texts: Some(Arc::new(texts)), ..RequestMetadata::default() }
 }
 
 fn world() -> World {
@@ -50,15 +50,15 @@ fn world() -> World {
 
 impl World {
     /// Admits a request with this metadata that wants to read a key.
-    fn reads(&mut self, connection: Key, meta: &Meta, key: &[u8]) -> Result<(), Status> {
-        self.admits(connection, Rpc::Range, meta, Wanted::Keys(key, b""))
+    fn reads(&mut self, connection: SlabKey, meta: &RequestMetadata, key: &[u8]) -> Result<(), Status> {
+        self.admits(connection, Rpc::Range, meta, RequiredAccess::Keys(key, b""))
     }
 
-    fn admits(&mut self, connection: Key, rpc: Rpc, meta: &Meta, wanted: Wanted<'_>) -> Result<(), Status> {
+    fn admits(&mut self, connection: SlabKey, rpc: Rpc, meta: &RequestMetadata, wanted: RequiredAccess<'_>) -> Result<(), Status> {
         let (mut result, view) = (None, &self.view);
         self.front.set_time(self.now);
         self.front.visit(connection, |context, connection| {
-            let origin = Origin {
+            let origin = CallOrigin {
                 connection: connection.key,
                 client: connection.client,
                 stream: StreamId(1),
@@ -69,7 +69,7 @@ impl World {
             };
             let mut scope = ConnectionScope { context, connection, view };
             let message = Bytes::new();
-            let mut request = Request::new(scope.responder(origin), meta.clone(), &message);
+            let mut request = IncomingRequest::new(scope.responder(origin), meta.clone(), &message);
             result = Some(request.admit(wanted).map(|_| ()));
         });
         result.expect("the connection is there")
@@ -108,7 +108,7 @@ fn a_watch_stops_with_the_permission_for_its_range_before_any_later_event() {
         let with_roles = |revision, roles: &[&str]| {
             let mut users: Vec<User> = users(1).users().cloned().collect();
             users[0].roles = roles.iter().map(|role| (*role).into()).collect();
-            Auth::restore(true, revision, users, self::users(1).roles().cloned().collect())
+            AuthState::restore(true, revision, users, self::users(1).roles().cloned().collect())
         };
         let mut tokens = SimpleTokens::new(Duration::from_secs(300));
         tokens.assign("t.1".into(), "anna".into(), world.now);
@@ -165,7 +165,7 @@ fn a_token_is_waited_for_until_its_login_is_applied() {
     assert_eq!(waiting.len(), 4);
     for requested in waiting {
         assert!(matches!(requested.request, SequencerRequest::ReadIndex));
-        let reply = FromSequencer::new(requested.ticket, Reply::ReadIndex);
+        let reply = FromSequencer::new(requested.ticket, SequencerReply::ReadIndex);
         world.front.handle_reply(reply, &world.view);
         world.settle();
     }
@@ -187,7 +187,7 @@ fn a_watch_is_not_rejected_for_a_token_that_could_not_be_checked() {
     world.send(client, &[headers(1, false, &fields), data(1, false, &create)].concat());
     let requested = world.front.poll_request().expect("the member may be behind");
     world.front.handle_reply(
-        FromSequencer::new(requested.ticket, Reply::Rejected(Rejection::TimedOut)),
+        FromSequencer::new(requested.ticket, SequencerReply::Rejected(RequestRejection::TimedOut)),
         &world.view,
     );
     world.settle();
@@ -214,11 +214,11 @@ fn a_use_is_reported_also_after_another_token_ended() {
 
 #[test]
 fn a_signed_token_expires_to_the_second() {
-    let options = Options { method: "HS256", public_key: b"", private_key: b"secret", ttl_seconds: 10 };
+    let options = JwtOptions { method: "HS256", public_key: b"", private_key: b"secret", ttl_seconds: 10 };
     let jwt = Jwt::new(&options).expect("the options are good");
     let meta = with_token(&jwt.sign("anna", 1, 1_000).expect("it can be signed"));
     let mut world = world();
-    world.front = Front::new(Config { jwt: Some(Arc::new(jwt)), ..config() });
+    world.front = ClientFrontend::new(FrontConfig { jwt: Some(Arc::new(jwt)), ..config() });
     let connection = world.connect();
     for (second, result) in [(1_000, Ok(())), (1_009, Ok(())), (1_010, Err(status::INVALID_AUTH_TOKEN))] {
         world.front.read_machine(|| second, Duration::default, Default::default, || u64::MAX, world.now);
@@ -231,11 +231,11 @@ fn a_signed_token_expires_to_the_second() {
 fn a_certificate_names_the_user_but_not_through_a_gateway() {
     let mut world = world();
     let connection = world.keys.insert(());
-    let peer = Peer { common_name: Some("anna".into()), ..Peer::default() };
+    let peer = RemotePeer { common_name: Some("anna".into()), ..RemotePeer::default() };
     world.front.handle_accepted(connection, 0, peer, world.now);
-    assert_eq!(world.reads(connection, &Meta::default(), b"anna"), Ok(()));
+    assert_eq!(world.reads(connection, &RequestMetadata::default(), b"anna"), Ok(()));
     assert_eq!(world.reads(connection, &with_token("t.1"), b"anna"), Err(status::INVALID_AUTH_TOKEN));
-    let forwarded = Meta { via_gateway: true, ..Meta::default() };
+    let forwarded = RequestMetadata { via_gateway: true, ..RequestMetadata::default() };
     let rejected = world.reads(connection, &forwarded, b"anna").expect_err("nobody asks");
     assert_eq!(rejected.code, Code::InvalidArgument, "{rejected:?}");
 }
@@ -249,7 +249,7 @@ fn a_request_that_has_waited_runs_as_its_own_client() {
         world.front.name_clients(listener, name);
     }
     let (anna, ben) = (world.connect(), world.keys.insert(()));
-    world.front.handle_accepted(ben, 1, Peer::default(), world.now);
+    world.front.handle_accepted(ben, 1, RemotePeer::default(), world.now);
     world.sent.insert(ben, (Vec::new(), false));
     world.send(ben, &hello(&[]));
     for client in [anna, ben] {
@@ -260,7 +260,7 @@ fn a_request_that_has_waited_runs_as_its_own_client() {
         |world: &World, code: Code| world.front.counters().rpcs()[Rpc::Range as usize].handled[code as usize];
     for request in waiting.into_iter().rev() {
         assert_eq!(handled(&world, Code::Ok), 0);
-        let reply = FromSequencer::new(request.ticket, Reply::ReadIndex);
+        let reply = FromSequencer::new(request.ticket, SequencerReply::ReadIndex);
         world.front.handle_reply(reply, &world.view);
     }
     assert_eq!((handled(&world, Code::Ok), handled(&world, Code::PermissionDenied)), (1, 1));
@@ -280,7 +280,7 @@ fn the_leaders_response_about_a_lease_is_passed_on_if_the_user_may_see_its_keys(
         assert!(matches!(requested.request, SequencerRequest::TimeToLive { lease: 5, with_keys: true }));
         let keys = vec![Bytes::from(key)];
         let left = LeaseLeft { ttl_seconds: 42, granted_ttl_seconds: 60, keys: keys.clone() };
-        let reply = FromSequencer::new(requested.ticket, Reply::Remaining(Some(left)));
+        let reply = FromSequencer::new(requested.ticket, SequencerReply::Remaining(Some(left)));
         world.front.handle_reply(reply, &world.view);
         world.settle();
         let response =
@@ -326,7 +326,7 @@ fn a_password_is_compared_again_if_users_changed_meanwhile() {
         world.view.auth = users(revision);
         let token = Secret("token.1".to_owned());
         let response = AuthOutcome::Authenticated { user: "anna".into(), token };
-        let reply = Reply::Applied(Outcome::Auth { revision: 1, response });
+        let reply = SequencerReply::Applied(ApplyOutcome::Auth { revision: 1, response });
         world.front.handle_reply(FromSequencer::new(requested.ticket, reply), &world.view);
         world.settle();
     }
@@ -342,10 +342,10 @@ fn a_password_is_compared_again_if_users_changed_meanwhile() {
 fn a_password_is_not_compared_for_a_client_that_has_gone() {
     let mut world = world();
     let login = r#"{"name":"anna","password":"wrong"}"#;
-    let gone: Vec<Key> = (0..20)
+    let gone: Vec<SlabKey> = (0..20)
         .map(|_| {
             let client = world.keys.insert(());
-            world.front.handle_accepted(client, 0, Peer::default(), world.now);
+            world.front.handle_accepted(client, 0, RemotePeer::default(), world.now);
             world.sent.insert(client, (Vec::new(), false));
             let head = format!(
                 "POST /v3/auth/authenticate HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n",
@@ -375,46 +375,46 @@ fn a_password_is_not_compared_for_a_client_that_has_gone() {
 /// change settings.
 #[test]
 fn settings_are_changed_by_root_or_from_the_same_machine() {
-    let operator = |world: &mut World, peer: Peer, meta: &Meta| {
+    let operator = |world: &mut World, peer: RemotePeer, meta: &RequestMetadata| {
         let connection = world.keys.insert(());
         world.front.handle_accepted(connection, 0, peer, world.now);
-        let result = world.admits(connection, Rpc::ChangeSettings, meta, Wanted::Nothing);
+        let result = world.admits(connection, Rpc::ChangeSettings, meta, RequiredAccess::Nothing);
         result.map_err(|status| status.message.into_owned())
     };
-    let (near, far) = (Peer { is_local: true, ..Peer::default() }, Peer::default());
+    let (near, far) = (RemotePeer { is_local: true, ..RemotePeer::default() }, RemotePeer::default());
     let mut world = World::new(usize::MAX);
-    assert_eq!(operator(&mut world, near.clone(), &Meta::default()), Ok(()));
+    assert_eq!(operator(&mut world, near.clone(), &RequestMetadata::default()), Ok(()));
     assert_eq!(
-        operator(&mut world, far.clone(), &Meta::default()),
+        operator(&mut world, far.clone(), &RequestMetadata::default()),
         Err(status::NOT_LOCAL.message.into_owned())
     );
     world.view.auth = users(1);
-    let named = |name: &str| Peer { common_name: Some(name.into()), ..far.clone() };
-    assert_eq!(operator(&mut world, named("root"), &Meta::default()), Ok(()));
+    let named = |name: &str| RemotePeer { common_name: Some(name.into()), ..far.clone() };
+    assert_eq!(operator(&mut world, named("root"), &RequestMetadata::default()), Ok(()));
     for peer in [near, named("anna")] {
-        assert!(operator(&mut world, peer, &Meta::default()).is_err());
+        assert!(operator(&mut world, peer, &RequestMetadata::default()).is_err());
     }
 }
 
 #[test]
 fn without_users_a_certificate_shows_the_usage_but_changes_nothing() {
-    let admitted = |world: &mut World, name: Option<&str>, meta: Meta| {
+    let admitted = |world: &mut World, name: Option<&str>, meta: RequestMetadata| {
         let connection = world.keys.insert(());
-        let peer = Peer { common_name: name.map(Into::into), is_encrypted: true, ..Peer::default() };
+        let peer = RemotePeer { common_name: name.map(Into::into), is_encrypted: true, ..RemotePeer::default() };
         world.front.handle_accepted(connection, 0, peer, world.now);
         [Rpc::UsageTop, Rpc::UsageSize, Rpc::ChangeSettings]
-            .map(|rpc| world.admits(connection, rpc, &meta, Wanted::Nothing).is_ok())
+            .map(|rpc| world.admits(connection, rpc, &meta, RequiredAccess::Nothing).is_ok())
     };
     let mut world = World::new(usize::MAX);
-    assert_eq!(admitted(&mut world, Some("anna"), Meta::default()), [true, true, false]);
-    assert_eq!(admitted(&mut world, None, Meta::default()), [false; 3]);
+    assert_eq!(admitted(&mut world, Some("anna"), RequestMetadata::default()), [true, true, false]);
+    assert_eq!(admitted(&mut world, None, RequestMetadata::default()), [false; 3]);
     assert_eq!(
-        admitted(&mut world, Some("anna"), Meta { is_forwarded: true, ..Meta::default() }),
+        admitted(&mut world, Some("anna"), RequestMetadata { is_forwarded: true, ..RequestMetadata::default() }),
         [false; 3]
     );
-    assert_eq!(admitted(&mut world, Some("anna"), Meta { via_gateway: true, ..Meta::default() }), [false; 3]);
+    assert_eq!(admitted(&mut world, Some("anna"), RequestMetadata { via_gateway: true, ..RequestMetadata::default() }), [false; 3]);
     world.view.auth = users(1);
-    assert_eq!(admitted(&mut world, Some("anna"), Meta::default()), [false; 3]);
+    assert_eq!(admitted(&mut world, Some("anna"), RequestMetadata::default()), [false; 3]);
 }
 
 #[test]
@@ -437,13 +437,13 @@ fn monitoring_needs_the_named_role_or_read_access_to_all_keys() {
             range_end: range_end.into(),
         };
         let role = Role { name: "anna".into(), permissions: grant.map(permission).into_iter().collect() };
-        world.view.auth = Auth::restore(true, 1, users(1).users().cloned().collect(), vec![role]);
+        world.view.auth = AuthState::restore(true, 1, users(1).users().cloned().collect(), vec![role]);
         for (name, expected) in [("anna", may_monitor), ("ben", false), ("unknown", false)] {
             let connection = world.keys.insert(());
-            let peer = Peer { common_name: Some(name.into()), is_encrypted: true, ..Peer::default() };
+            let peer = RemotePeer { common_name: Some(name.into()), is_encrypted: true, ..RemotePeer::default() };
             world.front.handle_accepted(connection, 0, peer, world.now);
             let admitted = [Rpc::UsageTop, Rpc::UsageSize, Rpc::ChangeSettings, Rpc::Snapshot]
-                .map(|rpc| world.admits(connection, rpc, &Meta::default(), Wanted::Nothing).is_ok());
+                .map(|rpc| world.admits(connection, rpc, &RequestMetadata::default(), RequiredAccess::Nothing).is_ok());
             assert_eq!(admitted, [expected, expected, false, false], "{name} {monitoring_role:?} {grant:?}");
         }
     }

@@ -16,7 +16,7 @@ const RESPONSE_BYTES: usize = KEYS * VALUE_BYTES;
 const UNSENT_BYTES_MAX: usize = limits::http2::CONNECTION_SEND_BYTES_MAX + 2 * RESPONSE_BYTES;
 
 /// A shard with a client that has not opened its connection's window.
-fn scene() -> (World, Store, Key) {
+fn scene() -> (World, Store, SlabKey) {
     let (mut world, mut store) = (World::new(usize::MAX), Store::new(1));
     for key in 0..KEYS {
         store.put(format!("k{key:02}").as_bytes(), &[b'v'; VALUE_BYTES], 0);
@@ -31,14 +31,14 @@ fn list() -> RangeRequest {
     RangeRequest { key: "k".into(), range_end: "l".into(), limit: KEYS as i64, ..RangeRequest::default() }
 }
 
-fn send_calls(world: &mut World, client: Key, path: &str, message: &[u8]) {
+fn send_calls(world: &mut World, client: SlabKey, path: &str, message: &[u8]) {
     let calls = (1..).step_by(2).take(CALLS).flat_map(|stream| call(stream, path, message));
     world.send(client, &calls.collect::<Vec<_>>());
     (0..CALLS).for_each(|_| world.settle());
 }
 
 /// Gives this reply to all requests to the sequencer in one turn.
-fn reply_to_all(world: &mut World, reply: impl Fn(&View) -> Reply) {
+fn reply_to_all(world: &mut World, reply: impl Fn(&View) -> SequencerReply) {
     let requests: Vec<_> = std::iter::from_fn(|| world.front.poll_request()).collect();
     assert_eq!(requests.len(), CALLS);
     for request in requests {
@@ -56,7 +56,7 @@ fn finish(world: &mut World) {
     }
 }
 
-fn assert_bounded_and_complete(world: &mut World, client: Key, unsent_bytes_max: usize) {
+fn assert_bounded_and_complete(world: &mut World, client: SlabKey, unsent_bytes_max: usize) {
     finish(world);
     let unsent = world.front.connections.get_mut(client).expect("it is connected").session.unsent_bytes();
     assert!((1..=unsent_bytes_max).contains(&unsent), "{unsent} bytes are queued");
@@ -81,7 +81,7 @@ fn reads_that_share_a_read_index_wait_for_the_client() {
     let (mut world, _, client) = scene();
     world.view.local_read_ok = false;
     send_calls(&mut world, client, "/etcdserverpb.KV/Range", &encode(&list()));
-    reply_to_all(&mut world, |_| Reply::ReadIndex);
+    reply_to_all(&mut world, |_| SequencerReply::ReadIndex);
     assert_bounded_and_complete(&mut world, client, UNSENT_BYTES_MAX);
 }
 
@@ -99,18 +99,18 @@ fn reads_from_disk_wait_for_the_client() {
 }
 
 /// Sends transactions that may write, and replies with the results of these ranges.
-fn apply_txns(world: &mut World, client: Key, ranges: Vec<RequestOp>) {
+fn apply_txns(world: &mut World, client: SlabKey, ranges: Vec<RequestOp>) {
     let reads = TxnRequest { success: ranges, ..TxnRequest::default() };
     let put = RequestOp::Put(PutRequest { key: "p".into(), ..PutRequest::default() });
     let txn = TxnRequest { failure: vec![put], ..reads.clone() };
     send_calls(world, client, "/etcdserverpb.KV/Txn", &encode(&txn));
     reply_to_all(world, |View { kv, .. }| {
         let mut state = ReadState { view: kv, revision: kv.revision(), compact_revision: 0 };
-        let Step::Done(Ok(response)) = TxnRun::new(reads.clone()).step(&mut state, &mut Work::new(u32::MAX))
+        let SliceStep::Done(Ok(response)) = TxnRun::new(reads.clone()).step(&mut state, &mut WorkBudget::new(u32::MAX))
         else {
             panic!("the keys are read");
         };
-        Reply::Applied(Outcome::Txn(response))
+        SequencerReply::Applied(ApplyOutcome::Txn(response))
     });
 }
 
@@ -140,7 +140,7 @@ fn deferred_reads_end_with_their_connection() {
     let (mut world, _, client) = scene();
     world.view.local_read_ok = false;
     send_calls(&mut world, client, "/etcdserverpb.KV/Range", &encode(&list()));
-    reply_to_all(&mut world, |_| Reply::ReadIndex);
+    reply_to_all(&mut world, |_| SequencerReply::ReadIndex);
     assert!(world.front.context.calls.len() > CALLS / 2);
     world.front.close(client, None);
     assert_eq!(world.front.context.calls.len(), 0);
@@ -169,7 +169,7 @@ fn txns_in_flight(ops: Vec<RequestOp>) -> usize {
     let in_flight = world.front.context.sequencer.in_flight.requests;
 
     let other = world.keys.insert(());
-    let peer = Peer { address: Some("10.0.0.2".into()), ..Peer::default() };
+    let peer = RemotePeer { address: Some("10.0.0.2".into()), ..RemotePeer::default() };
     world.front.handle_accepted(other, 0, peer, world.now);
     world.sent.insert(other, (Vec::new(), false));
     world.send(other, &hello(&[]));
@@ -180,7 +180,7 @@ fn txns_in_flight(ops: Vec<RequestOp>) -> usize {
         world.settle();
         let request = world.front.poll_request().expect("a reply makes room for another transaction");
         let response = TxnResponse { header: Default::default(), succeeded: true, responses: Vec::new() };
-        let reply = Reply::Applied(Outcome::Txn(response));
+        let reply = SequencerReply::Applied(ApplyOutcome::Txn(response));
         world.front.handle_reply(FromSequencer::new(request.ticket, reply), &world.view);
     }
     assert_eq!(world.front.context.sequencer.free().bytes, FREE_SPACE_BYTES);

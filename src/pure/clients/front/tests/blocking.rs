@@ -18,7 +18,7 @@ fn world(held_bytes_max: usize) -> World {
 }
 
 /// Connects a client that requests all keys on each of `streams` streams, and reads only the first window of each.
-fn pause_streams(world: &mut World, streams: u32) -> Key {
+fn pause_streams(world: &mut World, streams: u32) -> SlabKey {
     let client = world.connect();
     let requests =
         (0..streams).map(|at| request(1 + 2 * at, "/etcdserverpb.KV/RangeStream", [b"k", b"l"], 0));
@@ -85,7 +85,7 @@ fn without_a_leader_serializable_reads_pass_the_calls_that_wait() {
         while !requested.is_empty() {
             for ToSequencer { ticket, .. } in requested {
                 world.front.handle_reply(
-                    FromSequencer::new(ticket, Reply::Rejected(Rejection::TimedOut)),
+                    FromSequencer::new(ticket, SequencerReply::Rejected(RequestRejection::TimedOut)),
                     &world.view,
                 );
             }

@@ -7,14 +7,14 @@ use etchd_consensus::peers::LockRules;
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::{
     AuthOperation, AuthRoleDeleteRequest, CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest,
-    LockRequest, Operation, Permission, Secret,
+    LockRequest, LogOperation, Permission, Secret,
 };
-use etchd_state::apply::{Applier, Outcome};
-use etchd_state::auth::{Auth, Caller, PasswordHash, Role, User};
-use etchd_state::checkpoint::Replicated;
+use etchd_state::apply::{Applier, ApplyOutcome};
+use etchd_state::auth::{AuthState, Caller, PasswordHash, Role, User};
+use etchd_state::checkpoint::ReplicatedState;
 use etchd_state::credentials::{SimpleTokens, password};
 use etchd_stdx::prng::Prng;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{RangeQuery, RangeWalk};
 
 /// A shard with a sequencer that applies every entry at once, and clients that send JSON.
@@ -29,10 +29,10 @@ struct Contest {
 
 impl Contest {
     fn new() -> Contest {
-        Contest::with(Replicated::default())
+        Contest::with(ReplicatedState::default())
     }
 
-    fn with(replicated: Replicated) -> Contest {
+    fn with(replicated: ReplicatedState) -> Contest {
         let mut contest = Contest {
             world: World::new(usize::MAX),
             applier: Applier::new(Store::new(1), replicated, 2),
@@ -51,10 +51,10 @@ impl Contest {
         view.marks = self.applier.marks().clone();
     }
 
-    fn apply(&mut self, caller: Caller<'_>, operation: Operation) -> Outcome {
+    fn apply(&mut self, caller: Caller<'_>, operation: LogOperation) -> ApplyOutcome {
         let mut outcome = self.applier.begin(caller, operation);
         while outcome.is_none() {
-            if let Step::Done(done) = self.applier.step(&mut Work::new(u32::MAX)) {
+            if let SliceStep::Done(done) = self.applier.step(&mut WorkBudget::new(u32::MAX)) {
                 outcome = Some(done);
             }
         }
@@ -88,13 +88,13 @@ impl Contest {
                 let entry = log_payload::decode(&proposal.payload).expect("an entry");
                 self.callers.push((entry.username.clone(), entry.auth_revision));
                 let caller = Caller { name: &entry.username, revision: entry.auth_revision };
-                Reply::Applied(self.apply(caller, entry.operation))
+                SequencerReply::Applied(self.apply(caller, entry.operation))
             }
             SequencerRequest::ReadIndex => {
                 self.read_indexes += 1;
-                Reply::ReadIndex
+                SequencerReply::ReadIndex
             }
-            _ => Reply::Done,
+            _ => SequencerReply::Done,
         };
         FromSequencer::new(request.ticket, reply)
     }
@@ -105,17 +105,17 @@ impl Contest {
     }
 
     /// Sends a request from a new client, and does nothing else.
-    fn send(&mut self, path: &str, body: &str, token: &str) -> Key {
+    fn send(&mut self, path: &str, body: &str, token: &str) -> SlabKey {
         let key = self.receive(path, body, token);
         self.begin();
         key
     }
 
     /// Lets the shard read the request of a new client.
-    fn receive(&mut self, path: &str, body: &str, token: &str) -> Key {
+    fn receive(&mut self, path: &str, body: &str, token: &str) -> SlabKey {
         let world = &mut self.world;
         let key = world.keys.insert(());
-        world.front.handle_accepted(key, 0, Peer::default(), world.now);
+        world.front.handle_accepted(key, 0, RemotePeer::default(), world.now);
         world.sent.insert(key, (Vec::new(), false));
         let request = format!(
             "POST /v3/{path} HTTP/1.1\r\nHost: a\r\n{token}Content-Length: {}\r\n\r\n{body}",
@@ -131,41 +131,41 @@ impl Contest {
         world.front.begin_json(origin, &request, Vec::new(), &world.view, world.now);
     }
 
-    fn call(&mut self, path: &str, body: &str) -> Key {
+    fn call(&mut self, path: &str, body: &str) -> SlabKey {
         let key = self.send(path, body, "");
         self.settle();
         key
     }
 
     /// Disconnects a client, and lets the shard settle.
-    fn leave(&mut self, client: Key) {
+    fn leave(&mut self, client: SlabKey) {
         self.hang_up(client);
         self.settle();
     }
 
     /// Disconnects a client, and does nothing else.
-    fn hang_up(&mut self, client: Key) {
+    fn hang_up(&mut self, client: SlabKey) {
         self.world.front.handle_closed(client, true, &self.world.view, self.world.now);
     }
 
     /// The revision in the header of a client's response.
-    fn revision(&self, client: Key) -> i64 {
+    fn revision(&self, client: SlabKey) -> i64 {
         let response = self.response_of(client);
         let (_, rest) = response.split_once(r#""revision":""#).expect("it has a header");
         rest.split('"').next().and_then(|number| number.parse().ok()).expect("it is a number")
     }
 
     /// The values that an observer has received.
-    fn values(&self, observer: Key) -> Vec<String> {
+    fn values(&self, observer: SlabKey) -> Vec<String> {
         self.response_of(observer).split(r#""value":""#).skip(1).map(|rest| rest[..4].to_owned()).collect()
     }
 
     fn delete(&mut self, key: &str) {
         let delete = DeleteRangeRequest { key: key.to_owned().into(), ..DeleteRangeRequest::default() };
-        self.apply(Caller::default(), Operation::DeleteRange(delete));
+        self.apply(Caller::default(), LogOperation::DeleteRange(delete));
     }
 
-    fn response_of(&self, client: Key) -> String {
+    fn response_of(&self, client: SlabKey) -> String {
         let sent = String::from_utf8(self.world.sent[&client].0.clone()).expect("it is text");
         sent.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default()
     }
@@ -174,7 +174,7 @@ impl Contest {
     fn keys(&self) -> Vec<String> {
         let kv = &self.world.view.kv;
         let mut walk = RangeWalk::new(RangeQuery::plain(keys_of(b"l"), kv.revision()));
-        let Step::Done(found) = walk.step(kv, &mut Work::new(u32::MAX)) else { panic!("it is one slice") };
+        let SliceStep::Done(found) = walk.step(kv, &mut WorkBudget::new(u32::MAX)) else { panic!("it is one slice") };
         found.records.iter().map(|record| String::from_utf8_lossy(record.key()).into_owned()).collect()
     }
 
@@ -198,7 +198,7 @@ fn campaign(value: &str, lease: i64) -> String {
 const BOTH_SERVICES: [&str; 2] = ["lock/lock", "election/campaign"];
 
 /// Three clients hold the lock `l` with the leases 1 to 3, or wait for it.
-fn queue(contest: &mut Contest) -> [Key; 3] {
+fn queue(contest: &mut Contest) -> [SlabKey; 3] {
     [1, 2, 3].map(|lease| {
         contest.grant(lease);
         contest.call("lock/lock", &lock(lease))
@@ -237,7 +237,7 @@ fn a_waiter_that_has_lost_its_lease_is_notified_at_once() {
         contest.grant(2);
         contest.call(path, &lock(1));
         let waiting = contest.call(path, &lock(2));
-        contest.apply(Caller::default(), Operation::LeaseRevoke(LeaseRevokeRequest { id: 2 }));
+        contest.apply(Caller::default(), LogOperation::LeaseRevoke(LeaseRevokeRequest { id: 2 }));
         contest.settle();
         assert_eq!(contest.world.front.gauges().watch.streams, 0);
         assert_eq!(
@@ -303,7 +303,7 @@ fn keys_are_deleted_within_the_credits() {
     assert_eq!(contest.world.front.gauges().outstanding, 3);
     assert!(!contest.world.front.is_empty(), "a stop waits for them");
     let lost = contest.world.front.poll_request().expect("a deletion");
-    let reply = Reply::Rejected(Rejection::TimedOut);
+    let reply = SequencerReply::Rejected(RequestRejection::TimedOut);
     contest.world.front.handle_reply(FromSequencer::new(lost.ticket, reply), &contest.world.view);
     contest.settle();
     assert_eq!(contest.keys(), ["l/1"]);
@@ -330,8 +330,8 @@ fn steps_are_authorized_as_the_client() {
         role("writes", Permission::WRITE),
     ];
     let users = vec![user("both"), user("reads"), user("root"), user("writes")];
-    let auth = Auth::restore(true, 5, users, roles);
-    let mut contest = Contest::with(Replicated { auth, ..Replicated::default() });
+    let auth = AuthState::restore(true, 5, users, roles);
+    let mut contest = Contest::with(ReplicatedState { auth, ..ReplicatedState::default() });
     let mut tokens = SimpleTokens::new(Duration::from_secs(300));
     for name in ["both", "reads", "writes"] {
         tokens.assign(format!("{name}.1").into(), name.into(), contest.world.now);
@@ -378,10 +378,10 @@ fn steps_are_authorized_as_the_client() {
     assert!(contest.response_of(observer).contains(r#""key":"#));
     let deletion = AuthOperation::RoleDelete(AuthRoleDeleteRequest { role: "reads".into() });
     let root = Caller { name: "root", revision: 5 };
-    contest.apply(root, Operation::Auth(deletion));
+    contest.apply(root, LogOperation::Auth(deletion));
     let put =
         PutRequest { key: contest.keys().remove(0).into(), value: "new".into(), ..PutRequest::default() };
-    contest.apply(Caller { revision: 6, ..root }, Operation::Put(put));
+    contest.apply(Caller { revision: 6, ..root }, LogOperation::Put(put));
     contest.settle();
     let response = contest.response_of(observer);
     assert!(response.contains("permission denied") && !response.contains("bmV3"), "{response}");
@@ -513,7 +513,7 @@ fn beside_members_that_do_not_mark_only_the_clean_ups_of_etcd_are_made() {
     contest.leave(waiters[0]);
     contest.hang_up(waiters[1]);
     let lost = contest.hold_next();
-    contest.reply(FromSequencer::new(lost.ticket, Reply::Rejected(Rejection::TimedOut)));
+    contest.reply(FromSequencer::new(lost.ticket, SequencerReply::Rejected(RequestRejection::TimedOut)));
     contest.settle();
     assert_eq!(contest.keys(), ["l/1", "l/3"]);
     assert_eq!(contest.world.front.context.calls.len(), 0);
@@ -532,7 +532,7 @@ fn a_lost_clean_up_is_not_repeated_for_ever() {
         tries += 1;
         contest.world.wait(7);
         contest.world.settle();
-        contest.reply(FromSequencer::new(lost.ticket, Reply::Rejected(Rejection::TimedOut)));
+        contest.reply(FromSequencer::new(lost.ticket, SequencerReply::Rejected(RequestRejection::TimedOut)));
     }
     assert_eq!(tries, limits::locks::WITHDRAWAL_SECONDS.div_ceil(7));
 }
@@ -583,7 +583,7 @@ fn an_observer_goes_on_after_a_leader_that_came_and_went_between_two_turns() {
     let observer = contest.call("election/observe", r#"{"name":"bA=="}"#);
     for (key, value) in [("l/1", "111"), ("l/2", "222")] {
         let put = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
-        contest.apply(Caller::default(), Operation::Put(put));
+        contest.apply(Caller::default(), LogOperation::Put(put));
     }
     contest.delete("l/1");
     (0..4).for_each(|_| contest.settle());
@@ -607,16 +607,16 @@ fn a_waiting_line_finds_the_key_ahead() {
                     contest.delete(&key);
                 } else {
                     let put = PutRequest { key: key.into(), ..PutRequest::default() };
-                    contest.apply(Caller::default(), Operation::Put(put));
+                    contest.apply(Caller::default(), LogOperation::Put(put));
                 }
             }
             if prng.chance(1, 20) {
                 let compaction =
                     CompactionRequest { revision: contest.world.view.kv.revision(), physical: false };
-                contest.apply(Caller::default(), Operation::Compaction(compaction));
+                contest.apply(Caller::default(), LogOperation::Compaction(compaction));
             }
-            let step = lines.key_ahead(b"l", created, &contest.world.view.kv, &mut Work::new(20));
-            if let Step::Done(found) = step.expect("there is room") {
+            let step = lines.key_ahead(b"l", created, &contest.world.view.kv, &mut WorkBudget::new(20));
+            if let SliceStep::Done(found) = step.expect("there is room") {
                 break found;
             }
         };
@@ -632,21 +632,21 @@ fn a_waiting_line_finds_the_key_ahead() {
 #[test]
 fn the_work_for_a_waiter_does_not_grow_with_the_line() {
     const WAITERS: u32 = 2_000;
-    let (mut contest, mut lines, mut work) = (Contest::new(), WaitingLines::default(), Work::new(u32::MAX));
+    let (mut contest, mut lines, mut work) = (Contest::new(), WaitingLines::default(), WorkBudget::new(u32::MAX));
     let key = |nth: u32| format!("l/{:x}", nth.wrapping_mul(0x9e37_79b9));
     lines.join(b"l");
     for nth in 0..WAITERS {
         contest.apply(
             Caller::default(),
-            Operation::Put(PutRequest { key: key(nth).into(), ..PutRequest::default() }),
+            LogOperation::Put(PutRequest { key: key(nth).into(), ..PutRequest::default() }),
         );
         let found = lines.key_ahead(b"l", i64::from(nth) + 2, &contest.world.view.kv, &mut work);
-        assert_eq!(found, Ok(Step::Done(nth.checked_sub(1).map(|ahead| key(ahead).into()))));
+        assert_eq!(found, Ok(SliceStep::Done(nth.checked_sub(1).map(|ahead| key(ahead).into()))));
     }
     for nth in 1..WAITERS {
         contest.delete(&key(nth - 1));
         let found = lines.key_ahead(b"l", i64::from(nth) + 2, &contest.world.view.kv, &mut work);
-        assert_eq!(found, Ok(Step::Done(None)));
+        assert_eq!(found, Ok(SliceStep::Done(None)));
     }
     assert!(work.used() < 10 * WAITERS, "{} units", work.used());
 }

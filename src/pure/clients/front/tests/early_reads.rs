@@ -3,7 +3,7 @@
 use super::*;
 
 /// A follower at revision 2 with a client.
-fn follower() -> (World, Key) {
+fn follower() -> (World, SlabKey) {
     let mut world = World::new(usize::MAX);
     world.view.local_read_ok = false;
     let client = world.connect();
@@ -34,7 +34,7 @@ fn catch_up(world: &mut World, revision: i64) {
     world.view.kv = store.view();
     assert_eq!(world.front.gauges().outstanding, 1);
     let requested = world.front.poll_request().expect("the leader is asked");
-    world.front.handle_reply(FromSequencer::new(requested.ticket, Reply::ReadIndex), &world.view);
+    world.front.handle_reply(FromSequencer::new(requested.ticket, SequencerReply::ReadIndex), &world.view);
     world.settle();
 }
 

@@ -20,7 +20,7 @@ impl Crowd {
         crowd
     }
 
-    fn watch(&mut self, key: u8) -> Key {
+    fn watch(&mut self, key: u8) -> SlabKey {
         let client = self.world.connect();
         let fields = request::fields("/etcdserverpb.Watch/Watch", "localhost");
         let create = [0, 0, 0, 0, 7, 0x0a, 5, 0x0a, 1, key, 0x20, 1];
@@ -36,7 +36,7 @@ impl Crowd {
     }
 
     /// Runs one turn, and returns the connections that were sent something.
-    fn turn(&mut self) -> Vec<Key> {
+    fn turn(&mut self) -> Vec<SlabKey> {
         let world = &mut self.world;
         world.sent.values_mut().for_each(|(bytes, _)| bytes.clear());
         world.front.turn(&world.view, world.now);

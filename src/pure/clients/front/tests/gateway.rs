@@ -13,10 +13,10 @@ fn post(path: &str, body: &str) -> Vec<u8> {
 }
 
 /// Takes the next bytes to send. The socket reports their completion only if the client reads.
-fn send(front: &mut Front, view: &View, now: Monotonic, reads: bool) -> Vec<u8> {
+fn send(front: &mut ClientFrontend, view: &View, now: Monotonic, reads: bool) -> Vec<u8> {
     let mut transmit = Transmit::new(limits::shard::SEND_BYTES_MAX, limits::shard::SEND_PIECES_MAX);
     while let Some(outgoing) = front.poll_outgoing(&mut transmit, &mut usize::MAX.clone()) {
-        if let Outgoing::Send(key) = outgoing {
+        if let ConnectionAction::Send(key) = outgoing {
             let sent = transmit.slices().collect::<Vec<_>>().concat();
             if reads {
                 front.handle_sent(key, view, now);
@@ -63,7 +63,7 @@ fn lists_in_json_are_made_as_they_are_taken() {
         let (view, mut front, mut keys) = (view(&mut store), front(), Slab::default());
         for _ in 0..CLIENTS {
             let connection = keys.insert(());
-            front.handle_accepted(connection, 0, Peer::default(), now);
+            front.handle_accepted(connection, 0, RemotePeer::default(), now);
             front.handle_bytes(
                 connection,
                 &post("/v3/kv/range", r#"{"key":"aw==","range_end":"bA=="}"#),
@@ -85,7 +85,7 @@ fn lists_in_json_are_made_as_they_are_taken() {
 
         // A client that reads gets the whole list.
         let reader = keys.insert(());
-        front.handle_accepted(reader, 0, Peer::default(), now);
+        front.handle_accepted(reader, 0, RemotePeer::default(), now);
         front.handle_bytes(reader, &post("/v3/kv/range", r#"{"key":"aw==","range_end":"bA=="}"#), &view, now);
         let (origin, request) = front.poll_http().expect("a request has come");
         front.begin_json(origin, &request, Vec::new(), &view, now);
@@ -108,7 +108,7 @@ fn lists_in_json_are_made_as_they_are_taken() {
 /// Everything that a new client gets for one request.
 fn exchange(view: &View, path: &str, body: &str) -> Vec<u8> {
     let (mut front, key, now) = (front(), Slab::default().insert(()), Monotonic(1_000_000_000));
-    front.handle_accepted(key, 0, Peer::default(), now);
+    front.handle_accepted(key, 0, RemotePeer::default(), now);
     front.handle_bytes(key, &post(path, body), view, now);
     let (origin, request) = front.poll_http().expect("a request has come");
     front.begin_json(origin, &request, Vec::new(), view, now);

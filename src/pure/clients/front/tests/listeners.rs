@@ -1,16 +1,16 @@
 //! Tests of the rules that apply to a client on every protocol: gRPC, HTTP and WebSocket.
 
 use super::*;
-use etchd_protocol::session::Pressure;
+use etchd_protocol::session::MemoryPressure;
 use etchd_protocol::wire::h2::frame::{self, flag};
 use etchd_protocol::wire::h2::testkit::{self, fields};
 use etchd_protocol::wire::websocket::masked;
 use etchd_state::api::requests::{WatchCancelRequest, WatchCreateRequest, WatchRequest};
-use etchd_state::usage::Held;
+use etchd_state::usage::HeldResource;
 
 impl World {
     /// Accepts a client that sends nothing yet.
-    fn accept(&mut self, listener: usize, peer: Peer) -> Key {
+    fn accept(&mut self, listener: usize, peer: RemotePeer) -> SlabKey {
         let key = self.keys.insert(());
         self.front.handle_accepted(key, listener, peer, self.now);
         self.sent.insert(key, (Vec::new(), false));
@@ -20,7 +20,7 @@ impl World {
 
     /// Sends bytes in chunks of a receive buffer's size, until the connection is closed. HTTP requests go to the
     /// gateway.
-    fn upload(&mut self, key: Key, bytes: &[u8]) {
+    fn upload(&mut self, key: SlabKey, bytes: &[u8]) {
         for part in bytes.chunks(limits::shard::RECEIVE_BUFFER_BYTES) {
             self.send(key, part);
             if let Some((origin, request)) = self.front.poll_http() {
@@ -29,8 +29,8 @@ impl World {
         }
     }
 
-    fn held_by_client_of(&mut self, key: Key) -> u64 {
-        self.front.connections.get_mut(key).expect("it is open").memory.client().held(Held::Bytes)
+    fn held_by_client_of(&mut self, key: SlabKey) -> u64 {
+        self.front.connections.get_mut(key).expect("it is open").memory.client().held(HeldResource::Bytes)
     }
 }
 
@@ -52,7 +52,7 @@ fn a_stream_that_lasts_until_its_deadline_counts_as_cancelled() {
 #[test]
 fn a_request_over_http_is_awaited_until_its_client_leaves() {
     let mut world = World::new(usize::MAX);
-    let (second, first) = (world.connect(), world.accept(0, Peer::default()));
+    let (second, first) = (world.connect(), world.accept(0, RemotePeer::default()));
     let get = [(":method", "GET"), (":scheme", "http"), (":path", "/a"), (":authority", "a")];
     world.send(first, b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n");
     world.send(second, &[headers(1, true, &get), headers(3, true, &get)].concat());
@@ -67,7 +67,7 @@ fn a_request_over_http_is_awaited_until_its_client_leaves() {
 fn silent_connections_stay_until_descriptors_run_low() {
     let mut world = World::new(usize::MAX);
     world.front.connections.set_live_max(1_600);
-    let (grpc, idle) = (world.connect(), world.accept(0, Peer::default()));
+    let (grpc, idle) = (world.connect(), world.accept(0, RemotePeer::default()));
     world.send(idle, b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n");
     let (origin, _) = world.front.poll_http().expect("a request has come");
     world.front.respond_http(origin, world.now, 200, &[], Bytes::new());
@@ -76,7 +76,7 @@ fn silent_connections_stay_until_descriptors_run_low() {
     let mut accept = |world: &mut World, count: usize| {
         for _ in 0..count {
             world.now = world.now + Duration::from_micros(1);
-            silent.push(world.accept(0, Peer::default()));
+            silent.push(world.accept(0, RemotePeer::default()));
         }
         silent.iter().take_while(|key| world.is_closed(**key)).count()
     };
@@ -89,7 +89,7 @@ fn silent_connections_stay_until_descriptors_run_low() {
     assert_eq!(accept(&mut world, 1), 1_500, "but not the last one");
     world.wait(2);
     assert_eq!(accept(&mut world, 0), 1_599);
-    assert_eq!((world.reached(Bound::Descriptors), world.is_closed(grpc)), (1_599, false));
+    assert_eq!((world.reached(ClientLimit::Descriptors), world.is_closed(grpc)), (1_599, false));
 }
 
 #[test]
@@ -105,12 +105,12 @@ fn a_local_scraper_sees_names_only_on_the_client_port_or_with_the_flag() {
         (true, 1, false, "Via", true),
     ] {
         let mut world = World::new(usize::MAX);
-        world.front = Front::new(Config {
+        world.front = ClientFrontend::new(FrontConfig {
             metrics_expose_names,
-            listeners: vec![Serves::Clients, Serves::Metrics],
+            listeners: vec![ListenerRole::Clients, ListenerRole::Metrics],
             ..config()
         });
-        let client = world.accept(listener, Peer { is_local: true, is_encrypted, ..Peer::default() });
+        let client = world.accept(listener, RemotePeer { is_local: true, is_encrypted, ..RemotePeer::default() });
         world.send(client, format!("GET /metrics HTTP/1.1\r\nHost: a\r\n{field}: b\r\n\r\n").as_bytes());
         let (origin, _) = world.front.poll_http().expect("a request has come");
         assert_eq!(origin.may_see_usage, may_see, "{metrics_expose_names} {listener} {is_encrypted} {field}");
@@ -120,7 +120,7 @@ fn a_local_scraper_sees_names_only_on_the_client_port_or_with_the_flag() {
 #[test]
 fn settings_are_not_changed_through_a_proxy_and_a_change_names_its_client() {
     let mut world = World::new(usize::MAX);
-    let client = world.accept(0, Peer { is_local: true, address: Some("::1".into()), ..Peer::default() });
+    let client = world.accept(0, RemotePeer { is_local: true, address: Some("::1".into()), ..RemotePeer::default() });
     let path = Rpc::ChangeSettings.row().path;
     let forwarded = [&request::fields(path, "localhost")[..], &[("x-forwarded-for", "192.0.2.1")]].concat();
     world.send(client, &[hello(&[]), headers(1, false, &forwarded), data(1, true, &framed(b""))].concat());
@@ -174,20 +174,20 @@ fn unfinished_requests_count_for_their_client_on_every_listener() {
         world.view.settings.client_limits.bytes = Some(LIMIT);
         // All requests begin while the client is within its limit.
         let (begin, rest) = bytes.split_at(limits::shard::RECEIVE_BUFFER_BYTES);
-        let keys = [(); 10].map(|()| world.accept(0, Peer::default()));
+        let keys = [(); 10].map(|()| world.accept(0, RemotePeer::default()));
         keys.iter().for_each(|key| world.upload(*key, begin));
         let first = keys[0];
         world.upload(first, rest);
         assert!(world.held_by_client_of(first) >= text.len() as u64, "{listeners}");
         keys[1..].iter().for_each(|key| world.upload(*key, rest));
-        let (held, rejected) = (world.held_by_client_of(first), world.reached(Bound::ClientBytes));
+        let (held, rejected) = (world.held_by_client_of(first), world.reached(ClientLimit::ClientBytes));
         assert!(
             held < 2 * LIMIT && (6..=8).contains(&rejected),
             "{listeners}: {held} bytes, {rejected} refused"
         );
-        let other = world.accept(0, Peer { address: Some("192.0.2.1".into()), ..Peer::default() });
+        let other = world.accept(0, RemotePeer { address: Some("192.0.2.1".into()), ..RemotePeer::default() });
         world.upload(other, &bytes);
-        assert_eq!(world.reached(Bound::ClientBytes), rejected, "{listeners}: other clients go on");
+        assert_eq!(world.reached(ClientLimit::ClientBytes), rejected, "{listeners}: other clients go on");
     }
 }
 
@@ -211,7 +211,7 @@ fn the_limit_of_bytes_is_none_for_one_request_or_for_keepalives() {
         frames(&world.sent[&client].0).into_iter().find(|frame| frame.ends()).expect("one is refused");
     assert_eq!(
         (rejection.stream, fields(&rejection).pop()),
-        (5, Some(format!("grpc-message: {}", Pressure::CLIENT_TEXT)))
+        (5, Some(format!("grpc-message: {}", MemoryPressure::CLIENT_TEXT)))
     );
 }
 

@@ -2,7 +2,7 @@
 
 use super::shares::{RANGE, calls, open_stream};
 use super::*;
-use etchd_state::usage::ProcessorWaits;
+use etchd_state::usage::RunQueueWaits;
 use etchd_stdx::limits::pace::{
     BURST_UNITS, CROWDED_MILLISECONDS, MODEST_MILLISECONDS, UNIT_NANOSECONDS_MAX,
 };
@@ -15,10 +15,10 @@ const KEYS: u64 = 2 * BURST_UNITS;
 /// A shard with two clients, whose thread is busy all the time.
 struct Scene {
     world: World,
-    greedy: Key,
-    modest: Key,
+    greedy: SlabKey,
+    modest: SlabKey,
     next_stream: u32,
-    waits: ProcessorWaits,
+    waits: RunQueueWaits,
 }
 
 impl Scene {
@@ -29,7 +29,7 @@ impl Scene {
         let mut world = World { view: view(&mut store), ..World::new(usize::MAX) };
         world.view.settings.greedy_percent = percent;
         let [greedy, modest] = ["greedy", "modest"].map(|address| world.connect_from(address));
-        Scene { world, greedy, modest, next_stream: 1, waits: ProcessorWaits::default() }
+        Scene { world, greedy, modest, next_stream: 1, waits: RunQueueWaits::default() }
     }
 
     fn stream(&mut self, count: u32) -> u32 {
@@ -37,7 +37,7 @@ impl Scene {
         self.next_stream - 2 * count
     }
 
-    fn call(&mut self, connection: Key, path: &str, count: u32) {
+    fn call(&mut self, connection: SlabKey, path: &str, count: u32) {
         let first = self.stream(count);
         self.world.send(connection, &calls(path, b"x", first, count));
         (0..100).for_each(|_| self.world.settle());
@@ -61,7 +61,7 @@ impl Scene {
 
     /// Lets the greedy client send 200 gets in each millisecond, and `other` one, until the first pause or
     /// for 50 ms.
-    fn is_paced_beside(&mut self, other: Key, is_crowded: bool) -> bool {
+    fn is_paced_beside(&mut self, other: SlabKey, is_crowded: bool) -> bool {
         (0..50).any(|_| {
             self.tick(is_crowded);
             self.call(other, RANGE, 1);

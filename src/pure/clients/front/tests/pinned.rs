@@ -42,21 +42,21 @@ impl Scene {
     fn compact(&mut self) {
         self.put("padding", 0);
         self.store.compact(self.store.revision());
-        while self.store.clean(self.store.revision(), true, &mut Work::new(1_000)) == Step::More {}
+        while self.store.clean(self.store.revision(), true, &mut WorkBudget::new(1_000)) == SliceStep::More {}
         self.publish();
     }
 
     /// Makes a call on stream 1 of a new connection that reads only its first bytes.
-    fn stall(&mut self, request: &[u8]) -> Key {
+    fn stall(&mut self, request: &[u8]) -> SlabKey {
         let key = self.world.keys.insert(());
-        self.world.front.handle_accepted(key, 0, Peer::default(), self.world.now);
+        self.world.front.handle_accepted(key, 0, RemotePeer::default(), self.world.now);
         self.world.sent.insert(key, (Vec::new(), false));
         self.world.send(key, &[&hello(&[(setting::INITIAL_WINDOW_SIZE, 100)]), request].concat());
         key
     }
 
     /// Opens the windows, and returns all data of the stream.
-    fn read(&mut self, key: Key) -> Vec<u8> {
+    fn read(&mut self, key: SlabKey) -> Vec<u8> {
         self.world.send(key, &[window_update(0, 1 << 30), window_update(1, 1 << 30)].concat());
         (0..100).for_each(|_| self.world.settle());
         let frames = frames(&self.world.sent[&key].0).into_iter();
@@ -131,7 +131,7 @@ fn the_largest_responses_are_aborted_beyond_the_budget() {
         let client = scene.stall(&list());
         scene.fill(count, 0, 0);
         scene.compact();
-        assert_eq!(scene.world.reached(Bound::Pinned), 0, "a new response has a period of grace");
+        assert_eq!(scene.world.reached(ClientLimit::Pinned), 0, "a new response has a period of grace");
         scene.world.wait(2);
         client
     });
@@ -148,10 +148,10 @@ fn a_send_that_never_ends_is_aborted_with_its_connection() {
     let key = scene.world.keys.insert(());
     scene.world.sent.insert(key, (Vec::new(), false));
     let World { front, view, now, .. } = &mut scene.world;
-    front.handle_accepted(key, 0, Peer::default(), *now);
+    front.handle_accepted(key, 0, RemotePeer::default(), *now);
     front.handle_bytes(key, &[hello(&[]), list()].concat(), view, *now);
     let mut in_flight = Transmit::new(1 << 20, 64);
-    assert_eq!(front.poll_outgoing(&mut in_flight, &mut (1 << 20)), Some(Outgoing::Send(key)));
+    assert_eq!(front.poll_outgoing(&mut in_flight, &mut (1 << 20)), Some(ConnectionAction::Send(key)));
     scene.compact();
     scene.world.wait(2);
     assert!(!scene.world.is_closed(key) && scene.pinned() > 500_000);
@@ -171,7 +171,7 @@ fn a_stalled_snapshot_ends_only_if_it_holds_back_a_compaction() {
     assert_eq!(scene.world.front.oldest_pinned(), Some(-1));
     scene.store.compact(scene.store.revision());
     scene.publish();
-    assert_eq!((scene.world.front.oldest_pinned(), scene.world.reached(Bound::Pinned)), (None, 1));
+    assert_eq!((scene.world.front.oldest_pinned(), scene.world.reached(ClientLimit::Pinned)), (None, 1));
 }
 
 #[test]
@@ -200,6 +200,6 @@ fn copied_events_count_once_for_all_their_stalled_watchers() {
         (0..1_000).for_each(|key| _ = scene.store.put(format!("k{key}").as_bytes(), &[0; 1_000], 0));
         scene.put("padding", 0);
         scene.world.wait(2);
-        assert_eq!(scene.world.reached(Bound::Pinned) > 0, expects_aborts);
+        assert_eq!(scene.world.reached(ClientLimit::Pinned) > 0, expects_aborts);
     }
 }

@@ -2,8 +2,8 @@
 
 use super::*;
 use etchd_consensus::peers::LeaseLeft;
-use etchd_sequencer::node::{AccessLogSettings, Stages};
-use etchd_state::usage::Window;
+use etchd_sequencer::node::{AccessLogSettings, StageTimes};
+use etchd_state::usage::ReportWindow;
 use etchd_stdx::limits::request::PROPOSALS_OUTSTANDING_MAX;
 use etchd_stdx::limits::shares::{
     APPLY_UNITS_MAX, SHARED_APPLY_UNITS_MAX, TURN_UNITS, TURNS_WITHOUT_READS_MAX, WINDOW_PROPOSALS_MIN,
@@ -23,9 +23,9 @@ pub(super) fn open_stream(stream: u32, path: &str, messages: &[&[u8]]) -> Vec<u8
 }
 
 impl World {
-    pub(super) fn connect_from(&mut self, address: &str) -> Key {
+    pub(super) fn connect_from(&mut self, address: &str) -> SlabKey {
         let key = self.keys.insert(());
-        let peer = Peer { address: Some(address.into()), ..Peer::default() };
+        let peer = RemotePeer { address: Some(address.into()), ..RemotePeer::default() };
         self.front.handle_accepted(key, 0, peer, self.now);
         self.sent.insert(key, (Vec::new(), false));
         self.send(key, &hello(&[]));
@@ -44,13 +44,13 @@ impl World {
 
     fn apply(&mut self, puts: Vec<ToSequencer>) {
         for put in puts {
-            let reply = Reply::Applied(Outcome::Put { revision: 9, previous: None });
+            let reply = SequencerReply::Applied(ApplyOutcome::Put { revision: 9, previous: None });
             self.front.handle_reply(FromSequencer::new(put.ticket, reply), &self.view);
         }
     }
 
     /// Lets these connections write once, so that their clients count as active.
-    fn introduce(&mut self, connections: &[Key]) {
+    fn introduce(&mut self, connections: &[SlabKey]) {
         connections.iter().for_each(|connection| self.send(*connection, &calls(PUT, b"k", 1, 1)));
         let puts = self.requested();
         self.apply(puts);
@@ -88,7 +88,7 @@ fn a_flood_of_keepalives_leaves_space_for_another_client() {
     let requested = world.requested();
     assert_eq!(requested.len(), most);
     for ToSequencer { ticket, .. } in requested {
-        world.front.handle_reply(FromSequencer::new(ticket, Reply::Renewed(5)), &world.view);
+        world.front.handle_reply(FromSequencer::new(ticket, SequencerReply::Renewed(5)), &world.view);
     }
     assert!((1..=most).contains(&world.requested().len()), "the next ones follow");
     let modest = world.connect_from("modest");
@@ -124,14 +124,14 @@ fn a_client_whose_writes_are_expensive_to_apply_has_few_in_flight_and_is_charged
         let [greedy, other] = ["greedy", other].map(|address| world.connect_from(address));
         world.introduce(&[greedy, other]);
         world.send(greedy, &calls(PUT, b"k", 3, 1));
-        let reply = Reply::Applied(Outcome::Put { revision: 9, previous: None });
+        let reply = SequencerReply::Applied(ApplyOutcome::Put { revision: 9, previous: None });
         let reply = FromSequencer {
             units: 2 * AVERAGE as u32,
             ..FromSequencer::new(world.requested()[0].ticket, reply)
         };
         world.front.handle_reply(reply, &world.view);
         world.report();
-        let report = world.front.context.config.usage_stats.report(Window::Now, 9, world.now);
+        let report = world.front.context.config.usage_stats.report(ReportWindow::Now, 9, world.now);
         let greedy_row = report.clients.iter().find(|row| *row.name == *b"greedy").expect("it has written");
         assert!(greedy_row.nanoseconds > 1_000_000, "it has caused most of the millisecond");
         world.send(greedy, &calls(PUT, b"k", 5, 100));
@@ -151,11 +151,11 @@ fn the_work_of_applying_a_delete_or_a_transaction_counts_for_its_prefix() {
         world.send(client, &call(41, path, message));
         let reply = FromSequencer::new(
             world.requested()[0].ticket,
-            Reply::Applied(Outcome::Put { revision: 9, previous: None }),
+            SequencerReply::Applied(ApplyOutcome::Put { revision: 9, previous: None }),
         );
         world.front.handle_reply(FromSequencer { units: 100_000, ..reply }, &world.view);
         world.report();
-        let report = world.front.context.config.usage_stats.report(Window::Now, 9, world.now);
+        let report = world.front.context.config.usage_stats.report(ReportWindow::Now, 9, world.now);
         let time_of = |prefix: &[u8]| {
             report.prefixes.iter().find(|row| *row.name == *prefix).map(|row| row.nanoseconds)
         };
@@ -167,8 +167,8 @@ fn the_work_of_applying_a_delete_or_a_transaction_counts_for_its_prefix() {
 fn a_connection_requests_one_list_about_leases_at_a_time_and_its_client_is_charged_for_it() {
     let left = LeaseLeft { keys: vec![Bytes::new(); 5_000], ..LeaseLeft::default() };
     for (method, message, reply) in [
-        ("LeaseLeases", &b""[..], Reply::Leases(vec![1; 5_000])),
-        ("LeaseTimeToLive", b"\x08\x07\x10\x01", Reply::Remaining(Some(left))),
+        ("LeaseLeases", &b""[..], SequencerReply::Leases(vec![1; 5_000])),
+        ("LeaseTimeToLive", b"\x08\x07\x10\x01", SequencerReply::Remaining(Some(left))),
     ] {
         let mut world = World::new(usize::MAX);
         let [lister, other] = ["lister", "other"].map(|address| world.connect_from(address));
@@ -182,7 +182,7 @@ fn a_connection_requests_one_list_about_leases_at_a_time_and_its_client_is_charg
         world.front.handle_reply(FromSequencer::new(ticket, reply), &world.view);
         assert_eq!(world.requested().len(), 1, "{method}");
         world.report();
-        let clients = world.front.context.config.usage_stats.report(Window::Now, 9, world.now).clients;
+        let clients = world.front.context.config.usage_stats.report(ReportWindow::Now, 9, world.now).clients;
         assert!(
             clients[0].name == b"lister" && clients[0].nanoseconds > 10 * clients[1].nanoseconds,
             "{method}"
@@ -211,7 +211,7 @@ fn keepalives_pass_their_own_clients_writes_and_so_do_deletes_during_an_alarm() 
 #[test]
 fn all_connections_of_a_client_share_its_part_of_a_turn() {
     let mut world = World::new(usize::MAX);
-    let greedy: Vec<Key> = (0..8).map(|_| world.connect_from("greedy")).collect();
+    let greedy: Vec<SlabKey> = (0..8).map(|_| world.connect_from("greedy")).collect();
     let modest = world.connect_from("modest");
     world.introduce(&[greedy[0], modest]);
     world.settle();
@@ -237,7 +237,7 @@ fn short_responses_leave_in_turns_by_client() {
         let mut transmit = Transmit::new(limits::shard::SEND_BYTES_MAX, limits::shard::SEND_PIECES_MAX);
         world.front.poll_outgoing(&mut transmit, &mut 0)
     });
-    assert_eq!(order, [0, 3, 1, 2].map(|nth| Some(Outgoing::Send(connections[nth]))));
+    assert_eq!(order, [0, 3, 1, 2].map(|nth| Some(ConnectionAction::Send(connections[nth]))));
 }
 
 #[test]
@@ -246,7 +246,7 @@ fn long_reads_take_turns_by_client_and_are_not_starved_by_requests() {
     (0..3_000).for_each(|key| _ = store.put(format!("k/{key:04}").as_bytes(), b"", 0));
     store.end_txn();
     let mut world = World { view: view(&mut store), ..World::new(usize::MAX) };
-    let connections: Vec<Key> =
+    let connections: Vec<SlabKey> =
         (0..21).map(|nth| world.connect_from(if nth < 20 { "greedy" } else { "modest" })).collect();
     for connection in &connections {
         world.front.turn(&world.view, world.now);
@@ -255,7 +255,7 @@ fn long_reads_take_turns_by_client_and_are_not_starved_by_requests() {
     while world.handled(Rpc::Range, Code::Ok) == 0 {
         world.front.read(&world.view);
     }
-    let is_reading = |connection: &&Key| {
+    let is_reading = |connection: &&SlabKey| {
         world.front.context.calls.iter().any(|(_, call)| call.origin.connection == **connection)
     };
     assert_eq!(
@@ -317,7 +317,7 @@ fn the_board_gets_clients_and_prefixes_also_of_connections_that_are_gone() {
     world.front.handle_closed(gone, true, &world.view, world.now);
     world.send(staying, &open_stream(1, "/etcdserverpb.Watch/Watch", &[b"\x0a\x06\x0a\x04/w/1"]));
     world.report();
-    let report = world.front.context.config.usage_stats.report(Window::Now, 9, world.now);
+    let report = world.front.context.config.usage_stats.report(ReportWindow::Now, 9, world.now);
     let shown = |row: &etchd_state::usage::messages::UsageRow| {
         format!("{} {} {} {}", row.name.escape_ascii(), row.requests, row.watches, row.open_watches)
     };
@@ -337,9 +337,9 @@ fn a_line_of_the_access_log_has_the_time_of_each_stage() {
     world.send(client, &request(3, PUT, [b"/x/secret", b"value"], 0));
     let begun = world.now;
     let at = |milliseconds| begun + Duration::from_millis(milliseconds);
-    let stages = Some(Box::new(Stages { write_began: at(1), durable: at(3), committed: at(6) }));
+    let stages = Some(Box::new(StageTimes { write_began: at(1), durable: at(3), committed: at(6) }));
     let (ticket, reply) =
-        (world.requested()[0].ticket, Reply::Applied(Outcome::Put { revision: 9, previous: None }));
+        (world.requested()[0].ticket, SequencerReply::Applied(ApplyOutcome::Put { revision: 9, previous: None }));
     world.front.set_time(at(10));
     world.front.handle_reply(FromSequencer { ticket, reply, stages, units: 0 }, &world.view);
     assert_eq!(world.front.take_records(at(10)).lines, [], "the answer has not left yet");

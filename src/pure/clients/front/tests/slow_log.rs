@@ -2,9 +2,9 @@
 
 use super::shares::{PUT, RANGE};
 use super::*;
-use etchd_sequencer::node::Rejection;
+use etchd_sequencer::node::RequestRejection;
 
-fn world() -> (World, Key) {
+fn world() -> (World, SlabKey) {
     let mut world = World::new(usize::MAX);
     world.view.settings.slow_request = Duration::from_millis(300);
     let client = world.connect_from("10.0.0.7");
@@ -15,10 +15,10 @@ impl World {
     /// Sends a request, has the sequencer reply after the given delay, and returns the report.
     fn delay(
         &mut self,
-        client: Key,
+        client: SlabKey,
         request: &[u8],
         milliseconds: u64,
-        reply: Reply,
+        reply: SequencerReply,
     ) -> Option<SlowRequests> {
         self.send(client, request);
         let ticket = self.requested()[0].ticket;
@@ -36,7 +36,7 @@ fn the_slowest_write_of_each_second_is_reported_with_its_client_and_prefix() {
     let mut stream = (1..).step_by(2);
     let mut put = |key: &[u8], milliseconds| {
         let put = request(stream.next().unwrap(), PUT, [key, b"value"], 0);
-        world.delay(client, &put, milliseconds, Reply::Applied(Outcome::Put { revision: 9, previous: None }))
+        world.delay(client, &put, milliseconds, SequencerReply::Applied(ApplyOutcome::Put { revision: 9, previous: None }))
     };
     assert_eq!(put(b"/fast/key", 300), None);
     let first = put(b"/a/secret", 301).expect("it is slow");
@@ -56,7 +56,7 @@ fn failed_requests_are_reported_with_their_keys() {
     world.view.local_read_ok = false;
     for (stream, path, key) in [(1, PUT, b"/a/put"), (3, RANGE, b"/a/get")] {
         let request = request(stream, path, [key, b""], 0);
-        let slow = world.delay(client, &request, 7_000, Reply::Rejected(Rejection::TimedOut)).expect(path);
+        let slow = world.delay(client, &request, 7_000, SequencerReply::Rejected(RequestRejection::TimedOut)).expect(path);
         assert_eq!((slow.key.as_deref(), slow.response_bytes), (Some(&key[..]), 0));
     }
 }
@@ -78,7 +78,7 @@ fn reads_are_reported_with_their_keys_and_the_size_of_the_whole_response() {
         [(1, [&b"/list/000001"[..], b""], 12), (3, [b"/list/", b"/list0"], listed)]
     {
         let read = [request(stream, RANGE, range, 0), window_update(stream, 1 << 24)].concat();
-        let slow = world.delay(client, &read, 1_000, Reply::ReadIndex).expect("it is slow");
+        let slow = world.delay(client, &read, 1_000, SequencerReply::ReadIndex).expect("it is slow");
         assert_eq!(slow.key.as_deref(), Some(range[0]));
         assert!(slow.response_bytes > bytes_min, "{slow:?}");
     }

@@ -3,7 +3,7 @@
 use aws_lc_rs::digest::{SHA256, digest};
 
 use super::*;
-use etchd_protocol::wire::protobuf::{Reader, Value};
+use etchd_protocol::wire::protobuf::{FieldReader, FieldValue};
 
 /// A shard over a compacted key space of some MiB.
 fn world() -> World {
@@ -24,7 +24,7 @@ fn send_request(stream: u32) -> Vec<u8> {
 }
 
 /// The messages of a stream: each blob, and its `remaining_bytes`.
-fn parts(world: &World, key: Key) -> Vec<(Vec<u8>, u64)> {
+fn parts(world: &World, key: SlabKey) -> Vec<(Vec<u8>, u64)> {
     let data =
         frames(&world.sent[&key].0).into_iter().filter(|frame| frame.kind == kind::DATA && frame.stream == 1);
     let body = data.flat_map(|frame| frame.payload).collect::<Vec<u8>>();
@@ -33,12 +33,12 @@ fn parts(world: &World, key: Key) -> Vec<(Vec<u8>, u64)> {
         let length = u32::from_be_bytes(head[1..].try_into().expect("four bytes")) as usize;
         let Some((message, after)) = message.split_at_checked(length) else { break };
         rest = after;
-        let (mut reader, mut part) = (Reader::new(message), (Vec::new(), 0));
+        let (mut reader, mut part) = (FieldReader::new(message), (Vec::new(), 0));
         while let Some(field) = reader.next().expect("a message") {
             match (field.number, field.value) {
-                (2, Value::Varint(remaining)) => part.1 = remaining,
-                (3, Value::Bytes(blob)) => part.0 = blob.to_vec(),
-                (number, value) => assert_eq!((number, value), (4, Value::Bytes(b"3.7.0"))),
+                (2, FieldValue::Varint(remaining)) => part.1 = remaining,
+                (3, FieldValue::Bytes(blob)) => part.0 = blob.to_vec(),
+                (number, value) => assert_eq!((number, value), (4, FieldValue::Bytes(b"3.7.0"))),
             }
         }
         parts.push(part);
@@ -93,7 +93,7 @@ fn snapshots_of_one_connection_have_turns() {
         world.send(key, &send_request(1 + 2 * stream));
     }
     let begun =
-        world.front.context.calls.iter().filter(|(_, call)| matches!(call.state, State::Snapshot(_))).count();
+        world.front.context.calls.iter().filter(|(_, call)| matches!(call.state, CallState::Snapshot(_))).count();
     assert!((2..10).contains(&begun), "{begun}");
     assert!(world.front.gauges().held_bytes < 4 << 20, "{}", world.front.gauges().held_bytes);
 }

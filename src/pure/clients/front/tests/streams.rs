@@ -4,8 +4,8 @@ use super::*;
 use etchd_state::api::requests::{
     Permission, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
 };
-use etchd_state::auth::{Auth, PasswordHash, Role, User};
-use etchd_state::credentials::jwt::{Jwt, Options};
+use etchd_state::auth::{AuthState, PasswordHash, Role, User};
+use etchd_state::credentials::jwt::{Jwt, JwtOptions};
 use etchd_stdx::limits::pinned::WATCH_STALL_SECONDS;
 use etchd_stdx::limits::watch::{CANCEL_GRACE_SECONDS, DENIED_HOLD_SECONDS};
 
@@ -17,17 +17,17 @@ const QUOTA_BYTES: u64 = 1 << 30;
 struct Fixture {
     world: World,
     store: Store,
-    client: Key,
+    client: SlabKey,
     token: String,
 }
 
 impl Fixture {
-    fn new(peer: Peer) -> Fixture {
-        let options = Options { method: "HS256", public_key: b"", private_key: b"secret", ttl_seconds: 10 };
+    fn new(peer: RemotePeer) -> Fixture {
+        let options = JwtOptions { method: "HS256", public_key: b"", private_key: b"secret", ttl_seconds: 10 };
         let jwt = Jwt::new(&options).expect("the options are valid");
         let token = jwt.sign("anna", 2, 0).expect("it can be signed");
         let (mut world, mut store) = (World::new(usize::MAX), Store::new(1));
-        world.front = Front::new(Config { jwt: Some(Arc::new(jwt)), ..config() });
+        world.front = ClientFrontend::new(FrontConfig { jwt: Some(Arc::new(jwt)), ..config() });
         world.view.kv = store.view();
         world.view.settings.quota_bytes = Some(QUOTA_BYTES);
         let client = world.keys.insert(());
@@ -38,7 +38,7 @@ impl Fixture {
 
     /// Anna has logged in, and may read `a`.
     fn logged_in() -> Fixture {
-        let mut fixture = Fixture::new(Peer::default());
+        let mut fixture = Fixture::new(RemotePeer::default());
         fixture.set_user(Some("first"), &["a"]);
         fixture
     }
@@ -59,7 +59,7 @@ impl Fixture {
             no_password: false,
         });
         let revision = self.world.view.auth.revision() + 1;
-        self.world.view.auth = Auth::restore(true, revision, user.into_iter().collect(), vec![role]);
+        self.world.view.auth = AuthState::restore(true, revision, user.into_iter().collect(), vec![role]);
         self.world.settle();
     }
 
@@ -137,7 +137,7 @@ fn a_watch_outlives_a_new_password_but_not_a_recreation_that_one_view_hides() {
         fixture.open(WATCH);
         fixture.watch("a", 0);
         let revision = fixture.world.view.auth.revision() + hidden_revisions;
-        fixture.world.view.auth = Auth::restore(true, revision, Vec::new(), Vec::new());
+        fixture.world.view.auth = AuthState::restore(true, revision, Vec::new(), Vec::new());
         fixture.set_user(Some("second"), &["a"]);
         fixture.put("a", "secret");
         assert_eq!((fixture.has_got(DENIED), fixture.has_got("secret")), (is_cancelled, !is_cancelled));
@@ -152,7 +152,7 @@ fn a_voter_that_is_left_behind_serves_no_stale_reads() {
         [(Rpc::Range, encode(&get)), (Rpc::RangeStream, encode(&get)), (Rpc::Txn, encode(&txn))]
     {
         for is_left_behind in [false, true] {
-            let mut fixture = Fixture::new(Peer::default());
+            let mut fixture = Fixture::new(RemotePeer::default());
             fixture.put("a", "stale");
             fixture.world.view.is_left_behind = is_left_behind;
             fixture.world.send(fixture.client, &[hello(&[]), call(1, rpc.row().path, &message)].concat());
@@ -165,7 +165,7 @@ fn a_voter_that_is_left_behind_serves_no_stale_reads() {
 #[test]
 fn an_observer_does_not_outlive_the_recreation_of_its_user() {
     for (password, is_ended) in [(Some("first"), false), (None, true)] {
-        let mut fixture = Fixture::new(Peer::default());
+        let mut fixture = Fixture::new(RemotePeer::default());
         fixture.set_user(Some("first"), &["e/"]);
         fixture.open("/v3electionpb.Election/Observe");
         fixture.world.send(fixture.client, &data(1, true, &framed(b"\x0a\x01e")));
@@ -212,7 +212,7 @@ fn the_gateway_holds_a_watch_until_it_is_compacted() {
 #[test]
 fn enabling_authentication_ends_a_stream_unless_its_certificate_permits_a_watch() {
     for (name, is_permitted) in [(None, false), (Some("ben"), false), (Some("anna"), true)] {
-        let mut fixture = Fixture::new(Peer { common_name: name.map(Arc::from), ..Peer::default() });
+        let mut fixture = Fixture::new(RemotePeer { common_name: name.map(Arc::from), ..RemotePeer::default() });
         fixture.open(WATCH);
         fixture.watch("a", 0);
         fixture.watch("b", 0);
@@ -229,7 +229,7 @@ fn enabling_authentication_ends_a_stream_unless_its_certificate_permits_a_watch(
 
 #[test]
 fn enabling_authentication_ends_an_anonymous_observer() {
-    let mut fixture = Fixture::new(Peer::default());
+    let mut fixture = Fixture::new(RemotePeer::default());
     let observe = call(1, "/v3electionpb.Election/Observe", b"\x0a\x01e");
     fixture.world.send(fixture.client, &[hello(&[]), observe].concat());
     fixture.world.settle();
@@ -267,7 +267,7 @@ fn an_outdated_signed_token_gains_nothing_from_a_keepalive_stream() {
 
 /// A watcher has read a few of 300 large events when all of them are compacted.
 fn overtaken() -> Fixture {
-    let mut fixture = Fixture::new(Peer::default());
+    let mut fixture = Fixture::new(RemotePeer::default());
     (0..300).for_each(|_| fixture.put("a", &"v".repeat(10_000)));
     fixture.put("a", "last");
     fixture.open(WATCH);

@@ -9,18 +9,18 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Returns the response of a member that knows one other member.
 fn response_of(request: &[u8]) -> String {
     let now = Monotonic(1);
-    let mut peers = Peers::new(config(0));
+    let mut peers = PeerTransport::new(config(0));
     peers.set_members(now, &[contact(1)], &[id(2)]);
     let connection = peers.handle_accepted(now);
     peers.handle_bytes(now, connection, request);
     let mut written = Vec::new();
     while let Some(effect) = peers.poll_effect(now) {
         match effect {
-            Effect::Write { connection: to, pieces } if to == connection => {
+            PeerEffect::Write { connection: to, pieces } if to == connection => {
                 written.extend(pieces.concat());
                 peers.handle_written(now, connection);
             }
-            Effect::Requested { request, query } => {
+            PeerEffect::Requested { request, query } => {
                 let text = format!("{query:?}");
                 peers.respond(now, request, &PeerResponse::Failed { status: 408, text });
             }
@@ -101,20 +101,20 @@ fn a_stream_begins_with_an_endless_response() {
 #[test]
 fn a_newer_stream_replaces_the_older() {
     let now = Monotonic(1);
-    let mut peers = Peers::new(config(0));
+    let mut peers = PeerTransport::new(config(0));
     peers.set_members(now, &[contact(1)], &[]);
     let mut request = |kind: &str| {
         let connection = peers.handle_accepted(now);
         let line = format!("GET /raft/stream/{kind}/a1 HTTP/1.1\r\nHost: m0\r\nX-Raft-To: a0\r\n");
         peers.handle_bytes(now, connection, format!("{line}{MEMBER}\r\n").as_bytes());
         let effects = std::iter::from_fn(|| peers.poll_effect(now));
-        let closed: Vec<Effect> = effects.filter(|effect| matches!(effect, Effect::Close(_))).collect();
+        let closed: Vec<PeerEffect> = effects.filter(|effect| matches!(effect, PeerEffect::Close(_))).collect();
         (connection, closed)
     };
     let (older, nothing) = request("msgapp");
     assert_eq!(nothing, []);
     assert_eq!(request("message").1, [], "another kind");
-    assert_eq!(request("msgapp").1, [Effect::Close(older)]);
+    assert_eq!(request("msgapp").1, [PeerEffect::Close(older)]);
 }
 
 #[test]
@@ -170,8 +170,8 @@ fn queries_are_understood() {
         let requested = network.members[1].send_request(network.now, id(0), query.clone());
         network.run(SECOND);
         let cluster = query.concerns_cluster().then_some(0xc1);
-        let reply = Ok(Reply { status, cluster, body: Bytes::copy_from_slice(body) });
-        let responded = Effect::Responded { query: requested, reply };
+        let reply = Ok(PeerReply { status, cluster, body: Bytes::copy_from_slice(body) });
+        let responded = PeerEffect::Responded { query: requested, reply };
         assert!(network.was_reported(1, &responded), "{query:?}: {:?}", network.reported[1]);
     }
 }
@@ -185,20 +185,20 @@ fn a_query_to_nobody_fails() {
     assert!(
         network.was_reported(
             1,
-            &Effect::Responded { query: rejected, reply: Err(CallFailed::ConnectionRefused) }
+            &PeerEffect::Responded { query: rejected, reply: Err(CallFailed::ConnectionRefused) }
         )
     );
     network.start(0, &[]);
     network.cut = [(0, 1)].into();
     let lost = network.members[1].send_request(network.now, id(0), PeerQuery::Members);
     network.run(10 * SECOND);
-    assert!(network.was_reported(1, &Effect::Responded { query: lost, reply: Err(CallFailed::Lost) }));
+    assert!(network.was_reported(1, &PeerEffect::Responded { query: lost, reply: Err(CallFailed::Lost) }));
 }
 
 /// Clients that connect and send nothing do not block others for long.
 #[test]
 fn idle_connections_make_space() {
-    let mut peers = Peers::new(config(0));
+    let mut peers = PeerTransport::new(config(0));
     let first = peers.handle_accepted(Monotonic(1));
     peers.handle_bytes(Monotonic(1), first, b"POST /raft HTTP/1.1\r\nHost: m0\r\n");
     peers.handle_bytes(Monotonic(1), first, format!("{MEMBER}Content-Length: 1\r\n\r\n").as_bytes());
@@ -253,7 +253,7 @@ fn noise_never_panics() {
     ];
     for _ in 0..3_000 {
         let now = Monotonic(1);
-        let mut peers = Peers::new(config(0));
+        let mut peers = PeerTransport::new(config(0));
         peers.set_members(now, &[contact(1)], &[]);
         peers.send(now, vec![Message { to: id(1), ..Message::default() }]);
         peers.handle_timeout(now);
@@ -261,11 +261,11 @@ fn noise_never_panics() {
         for _ in 0..30 {
             while let Some(effect) = peers.poll_effect(now) {
                 match effect {
-                    Effect::Dial { connection, .. } => {
+                    PeerEffect::Dial { connection, .. } => {
                         peers.handle_connected(now, connection);
                         connections.push(connection);
                     }
-                    Effect::Write { connection, .. } => peers.handle_written(now, connection),
+                    PeerEffect::Write { connection, .. } => peers.handle_written(now, connection),
                     _ => {}
                 }
             }

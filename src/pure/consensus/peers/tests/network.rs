@@ -25,9 +25,9 @@ type End = (usize, ConnectionId);
 
 pub(crate) struct Network {
     pub now: Monotonic,
-    pub members: Vec<Peers>,
+    pub members: Vec<PeerTransport>,
     /// The effects of each member, except for those that concern connections.
-    pub reported: Vec<Vec<(Monotonic, Effect)>>,
+    pub reported: Vec<Vec<(Monotonic, PeerEffect)>>,
     /// The limits on unacknowledged bytes that connections were given.
     pub limits: Vec<Duration>,
     /// Members whose process does not run.
@@ -69,18 +69,18 @@ pub(crate) fn id(member: usize) -> MemberId {
     MemberId(0xa0 + member as u64)
 }
 
-pub(crate) fn contact(member: usize) -> Contact {
-    Contact { id: id(member), urls: vec![url(member)] }
+pub(crate) fn contact(member: usize) -> MemberContact {
+    MemberContact { id: id(member), urls: vec![url(member)] }
 }
 
-pub(crate) fn config(member: usize) -> Config {
-    Config {
+pub(crate) fn config(member: usize) -> PeerConfig {
+    PeerConfig {
         member: id(member),
         cluster: 0xc1,
         version: "3.7.0".to_owned(),
         urls: vec![url(member)],
         election_timeout: Duration::from_secs(1),
-        timeouts: Timeouts::default(),
+        timeouts: PeerTimeouts::default(),
         avoids_leading: member == 2,
     }
 }
@@ -90,7 +90,7 @@ impl Network {
     pub(crate) fn new(members: usize, seed: u64) -> Network {
         let mut network = Network {
             now: Monotonic(1),
-            members: (0..members).map(|member| Peers::new(config(member))).collect(),
+            members: (0..members).map(|member| PeerTransport::new(config(member))).collect(),
             reported: vec![Vec::new(); members],
             limits: Vec::new(),
             stopped: BTreeSet::new(),
@@ -110,7 +110,7 @@ impl Network {
             count: 0,
             prng: Prng::new(seed),
         };
-        let all: Vec<Contact> = (0..members).map(contact).collect();
+        let all: Vec<MemberContact> = (0..members).map(contact).collect();
         for peers in &mut network.members {
             peers.set_members(network.now, &all, &[]);
         }
@@ -153,11 +153,11 @@ impl Network {
         }
         // The connection ids continue after a restart. Otherwise the new process would receive events that
         // are meant for the old one.
-        let old = std::mem::replace(&mut self.members[member], Peers::new(config(member)));
+        let old = std::mem::replace(&mut self.members[member], PeerTransport::new(config(member)));
         self.members[member].core.connections.last_id = old.core.connections.last_id;
     }
 
-    pub(crate) fn start(&mut self, member: usize, members: &[Contact]) {
+    pub(crate) fn start(&mut self, member: usize, members: &[MemberContact]) {
         self.stopped.remove(&member);
         self.members[member].set_members(self.now, members, &[]);
     }
@@ -165,49 +165,49 @@ impl Network {
     /// Returns the messages that a member received.
     pub(crate) fn delivered(&self, member: usize) -> Vec<Message> {
         let delivered = self.reported[member].iter().filter_map(|(_, effect)| match effect {
-            Effect::Deliver(message) => Some(message.clone()),
+            PeerEffect::Deliver(message) => Some(message.clone()),
             _ => None,
         });
         delivered.collect()
     }
 
-    pub(crate) fn was_reported(&self, member: usize, effect: &Effect) -> bool {
+    pub(crate) fn was_reported(&self, member: usize, effect: &PeerEffect) -> bool {
         self.reported[member].iter().any(|(_, reported)| reported == effect)
     }
 
     fn carry_out(&mut self, member: usize) {
         while let Some(effect) = self.members[member].poll_effect(self.now) {
             match effect {
-                Effect::Dial { connection, url } => self.connect((member, connection), &url),
-                Effect::Write { connection, pieces } => {
+                PeerEffect::Dial { connection, url } => self.connect((member, connection), &url),
+                PeerEffect::Write { connection, pieces } => {
                     self.write((member, connection), &pieces.concat().into())
                 }
-                Effect::Close(connection) => self.close((member, connection)),
-                Effect::LimitUnacknowledged(_, time) => self.limits.push(time),
-                Effect::Pause(connection) => drop(self.paused.insert((member, connection), Vec::new())),
-                Effect::Resume(connection) => {
+                PeerEffect::Close(connection) => self.close((member, connection)),
+                PeerEffect::LimitUnacknowledged(_, time) => self.limits.push(time),
+                PeerEffect::Pause(connection) => drop(self.paused.insert((member, connection), Vec::new())),
+                PeerEffect::Resume(connection) => {
                     let waiting = self.paused.remove(&(member, connection)).expect("it was paused");
                     waiting.iter().for_each(|(from, bytes)| self.write(*from, bytes));
                 }
-                Effect::Requested { request, query } if !self.holds_responses => {
+                PeerEffect::Requested { request, query } if !self.holds_responses => {
                     self.respond(member, request, &query);
                 }
-                Effect::Probed(probe) => {
+                PeerEffect::Probed(probe) => {
                     let own = self.clock(member);
                     self.members[member].compare_clock(self.now, probe, own);
                 }
-                Effect::Snapshot(SnapshotEvent::Wanted(to)) => {
+                PeerEffect::Snapshot(SnapshotEvent::Wanted(to)) => {
                     let part = self.database.split_off(self.database.len().saturating_sub(50_000));
                     self.members[member].send_snapshot_part(to, &part.into());
                 }
-                Effect::Snapshot(SnapshotEvent::Part { connection, bytes }) => {
+                PeerEffect::Snapshot(SnapshotEvent::Part { connection, bytes }) => {
                     self.snapshots.extend_from_slice(&bytes);
                     self.unkept.push((connection, bytes.len()));
                     if !self.is_disk_stuck {
                         self.keep(member);
                     }
                 }
-                Effect::Snapshot(SnapshotEvent::Ends(connection)) => {
+                PeerEffect::Snapshot(SnapshotEvent::Ends(connection)) => {
                     self.members[member].respond_to_snapshot(self.now, connection, Ok(()));
                 }
                 reported => self.reported[member].push((self.now, reported)),

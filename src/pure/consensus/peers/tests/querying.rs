@@ -19,17 +19,17 @@ fn send_request(network: &mut Network, query: PeerQuery) -> QueryId {
 /// Takes the queries that have arrived at the first member.
 fn arrived(network: &mut Network) -> Vec<(PeerRequest, PeerQuery)> {
     let requested = network.reported[0].drain(..).filter_map(|(_, effect)| match effect {
-        Effect::Requested { request, query } => Some((request, query)),
+        PeerEffect::Requested { request, query } => Some((request, query)),
         _ => None,
     });
     requested.collect()
 }
 
 /// Takes the second member's query results.
-fn results(network: &mut Network) -> BTreeMap<QueryId, Result<Reply, CallFailed>> {
+fn results(network: &mut Network) -> BTreeMap<QueryId, Result<PeerReply, CallFailed>> {
     let mut results = BTreeMap::new();
     for (_, effect) in network.reported[1].drain(..) {
-        if let Effect::Responded { query, reply } = effect {
+        if let PeerEffect::Responded { query, reply } = effect {
             assert_eq!(results.insert(query, reply), None, "a question has one result");
         }
     }

@@ -30,8 +30,8 @@ pub(super) struct Disk {
     pub(super) hard_state: HardState,
     pub(super) before: (Term, LogIndex),
     pub(super) entries: Vec<Entry>,
-    pub(super) done: Ticket,
-    pub(super) queue: VecDeque<Persist>,
+    pub(super) done: PersistTicket,
+    pub(super) queue: VecDeque<PersistRequest>,
     pub(super) is_stopped: bool,
 }
 
@@ -41,7 +41,7 @@ impl Disk {
     }
 
     /// Writes the first `count` entries of a write.
-    fn write(&mut self, order: &Persist, count: usize) {
+    fn write(&mut self, order: &PersistRequest, count: usize) {
         if let Some(meta) = &order.snapshot {
             self.before = (meta.term, meta.index);
             self.entries = Vec::new();
@@ -77,7 +77,7 @@ pub(super) struct Member {
     /// Entries that were handed out to be applied.
     backlog: VecDeque<Entry>,
     /// Messages that wait for the disk.
-    held: VecDeque<(Ticket, Message)>,
+    held: VecDeque<(PersistTicket, Message)>,
     /// Indexes and terms of the log as Raft has it.
     log: BTreeMap<u64, Term>,
     lives: u64,
@@ -117,11 +117,11 @@ impl Cluster {
         Cluster { seed, bug, ..Cluster::default() }
     }
 
-    fn config(&self, id: u64, lives: u64) -> Config {
-        Config {
+    fn config(&self, id: u64, lives: u64) -> RaftConfig {
+        RaftConfig {
             election_ticks: ELECTION_TICKS,
             uncommitted_bytes_max: 1 << 20,
-            ..Config::standard(MemberId(id), self.seed ^ id << 32 ^ lives)
+            ..RaftConfig::standard(MemberId(id), self.seed ^ id << 32 ^ lives)
         }
     }
 
@@ -190,7 +190,7 @@ impl Cluster {
             member.raft = Some(Raft::bootstrap(config, founders.collect()));
             return;
         }
-        member.disk.done = Ticket(0);
+        member.disk.done = PersistTicket(0);
         member.state = member.checkpoint.clone();
         let (disk, State { applied, conf }) = (&member.disk, &member.state);
         let mut hard_state = disk.hard_state;
@@ -201,7 +201,7 @@ impl Cluster {
         }
         let log = disk.entries.iter().map(|entry| (entry.index.0, entry.term));
         member.log = log.chain([(disk.before.1.0, disk.before.0)]).collect();
-        let start = Start {
+        let start = StartState {
             conf_state: conf.clone(),
             hard_state,
             before: disk.before,
@@ -242,9 +242,9 @@ impl Cluster {
     pub(super) fn drain(&mut self, id: u64) {
         while let Some(effect) = self.raft(id).and_then(next_effect) {
             match effect {
-                Effect::Persist(order) => self.persist(id, order),
-                Effect::Send { message, after } => self.send(id, message, after),
-                Effect::SendSnapshot { mut message, after } => {
+                RaftEffect::Persist(order) => self.persist(id, order),
+                RaftEffect::Send { message, after } => self.send(id, message, after),
+                RaftEffect::SendSnapshot { mut message, after } => {
                     let State { applied, conf } = &self.members[&id].state;
                     let least = message.snapshot.as_ref().expect("it says what it needs").index;
                     assert!(least <= applied.1, "what Raft counts as applied is");
@@ -252,12 +252,12 @@ impl Cluster {
                     message.snapshot = Some(meta);
                     self.send(id, message, after);
                 }
-                Effect::Apply { entries } => self.members.get_mut(&id).unwrap().backlog.extend(entries),
-                Effect::ReadReady { context, index } => self.read_ready(id, context, index),
-                Effect::ReadDropped { context } => {
+                RaftEffect::Apply { entries } => self.members.get_mut(&id).unwrap().backlog.extend(entries),
+                RaftEffect::ReadReady { context, index } => self.read_ready(id, context, index),
+                RaftEffect::ReadDropped { context } => {
                     self.dropped_reads.insert(context);
                 }
-                Effect::LeaderChanged { term, leader } => self.leader_changed(id, term, leader),
+                RaftEffect::LeaderChanged { term, leader } => self.leader_changed(id, term, leader),
             }
         }
         if let Some(raft) = self.raft(id) {
@@ -268,7 +268,7 @@ impl Cluster {
         self.check_leader(id);
     }
 
-    fn persist(&mut self, id: u64, order: Persist) {
+    fn persist(&mut self, id: u64, order: PersistRequest) {
         let bug = self.bug;
         let member = self.members.get_mut(&id).unwrap();
         if let Some(meta) = &order.snapshot {
@@ -290,7 +290,7 @@ impl Cluster {
         }
         if bug == Some(Bug::ReportsEarly) && order.snapshot.is_none() {
             let (term, index) = order.entries.last().map_or(member.disk.last(), |e| (e.term, e.index));
-            let persisted = Persisted { ticket: order.ticket, term, index };
+            let persisted = PersistedPosition { ticket: order.ticket, term, index };
             member.disk.queue.push_back(order);
             member.raft.as_mut().unwrap().handle_persisted(persisted).unwrap();
             member.disk.done = persisted.ticket;
@@ -331,7 +331,7 @@ impl Cluster {
         }
         if bug != Some(Bug::ReportsEarly) || disk.queue.is_empty() {
             let (term, index) = disk.last();
-            let persisted = Persisted { ticket: disk.done, term, index };
+            let persisted = PersistedPosition { ticket: disk.done, term, index };
             let reported = member.raft.as_mut().unwrap().handle_persisted(persisted);
             assert!(reported.is_ok() || bug.is_some(), "{reported:?}: {persisted:?}");
             installed
@@ -351,7 +351,7 @@ impl Cluster {
         }
     }
 
-    fn send(&mut self, id: u64, message: Message, after: Option<Ticket>) {
+    fn send(&mut self, id: u64, message: Message, after: Option<PersistTicket>) {
         match after.filter(|_| self.bug != Some(Bug::SendsEarly)) {
             Some(after) => self.members.get_mut(&id).unwrap().held.push_back((after, message)),
             None => self.network.push_back(message),
@@ -439,7 +439,7 @@ impl Cluster {
         let begun = self.history.last_key_value().map_or(0, |(index, _)| *index);
         let bug = self.bug;
         let Some(raft) = self.raft(id) else { return };
-        if bug == Some(Bug::ReadsAlone) && raft.role() == Role::Leader {
+        if bug == Some(Bug::ReadsAlone) && raft.role() == RaftRole::Leader {
             let index = raft.committed();
             self.reads.insert(context, (begun, None));
             return self.read_ready(id, context, index);
@@ -480,7 +480,7 @@ impl Cluster {
     }
 
     fn check_leader(&mut self, id: u64) {
-        let Some(raft) = self.raft(id).filter(|raft| raft.role() == Role::Leader) else { return };
+        let Some(raft) = self.raft(id).filter(|raft| raft.role() == RaftRole::Leader) else { return };
         let (term, me) = (raft.term(), Some(MemberId(id)));
         if self.leaders.get(&term) != Some(&id) {
             self.leader_changed(id, term, me);
@@ -516,7 +516,7 @@ impl Cluster {
     /// Returns the leader with the latest term.
     pub(super) fn leader(&self) -> Option<u64> {
         let leading = self.members.iter().filter_map(|(id, member)| {
-            let raft = member.raft.as_ref().filter(|raft| raft.role() == Role::Leader)?;
+            let raft = member.raft.as_ref().filter(|raft| raft.role() == RaftRole::Leader)?;
             Some((raft.term(), *id))
         });
         leading.max().map(|(_, id)| id)

@@ -12,8 +12,8 @@ const WINDOW: u64 = (INFLIGHT_BYTES_MAX / MIB) as u64;
 
 /// Creates the leader of three members, with this many further entries of 1 MiB from index 4 on.
 fn leader_with(entries: usize) -> Raft {
-    let start = Start { before: (Term(1), LogIndex(2)), ..start_of_three() };
-    let config = Config { uncommitted_bytes_max: usize::MAX, ..config() };
+    let start = StartState { before: (Term(1), LogIndex(2)), ..start_of_three() };
+    let config = RaftConfig { uncommitted_bytes_max: usize::MAX, ..config() };
     let mut raft = elected(Raft::restart(config, start).unwrap());
     raft.propose(vec![Bytes::from(vec![1; MIB]); entries]).unwrap();
     raft
@@ -21,7 +21,7 @@ fn leader_with(entries: usize) -> Raft {
 
 fn sent(raft: &mut Raft, to: MemberId, kind: MessageKind) -> Vec<Message> {
     let messages = std::iter::from_fn(|| next_effect(raft)).filter_map(|effect| match effect {
-        Effect::Send { message, .. } | Effect::SendSnapshot { message, .. } => Some(message),
+        RaftEffect::Send { message, .. } | RaftEffect::SendSnapshot { message, .. } => Some(message),
         _ => None,
     });
     messages.filter(|message| (message.to, message.kind) == (to, kind)).collect()
@@ -59,7 +59,7 @@ fn a_turn_sends_a_member_that_catches_up_only_a_part_of_its_window() {
     let mut raft = leader_with(40);
     for index in 4..4 + WINDOW {
         let entries = std::iter::from_fn(|| raft.poll_effect()).flat_map(|effect| match effect {
-            Effect::Send { message, .. } if message.to == OTHER => message.entries,
+            RaftEffect::Send { message, .. } if message.to == OTHER => message.entries,
             _ => Vec::new(),
         });
         assert_eq!(Vec::from_iter(entries.map(|entry| entry.index.0)), [index]);
@@ -214,7 +214,7 @@ fn a_follower_forwards_what_the_stream_takes() {
 #[test]
 fn a_learner_forgets_a_silent_leader() {
     let conf_state = ConfState { voters: vec![OTHER], learners: vec![ME] };
-    let start = Start { conf_state, before: (Term(1), LogIndex(2)), ..start_of_three() };
+    let start = StartState { conf_state, before: (Term(1), LogIndex(2)), ..start_of_three() };
     let mut raft = Raft::restart(config(), start).unwrap();
     for (ticks, expected) in [(9, Some(OTHER)), (9, Some(OTHER)), (20, None), (9, Some(OTHER))] {
         raft.handle_message(OTHER, from_other(MessageKind::Heartbeat, 1)).unwrap();
@@ -252,7 +252,7 @@ fn a_leader_keeps_leading_if_the_disks_of_the_others_are_as_slow() {
 fn what_a_majority_has_is_applied_before_the_own_disk_has_it_but_no_change_of_members() {
     let applied = |raft: &mut Raft| -> Vec<u64> {
         let entries = std::iter::from_fn(|| raft.poll_effect()).flat_map(|effect| match effect {
-            Effect::Apply { entries } => entries,
+            RaftEffect::Apply { entries } => entries,
             _ => Vec::new(),
         });
         entries.map(|entry| entry.index.0).collect()

@@ -11,8 +11,8 @@ pub(super) const ME: MemberId = MemberId(7);
 pub(super) const OTHER: MemberId = MemberId(8);
 pub(super) const THIRD: MemberId = MemberId(9);
 
-pub(super) fn config() -> Config {
-    Config { uncommitted_bytes_max: 1_000, ..Config::standard(ME, 1) }
+pub(super) fn config() -> RaftConfig {
+    RaftConfig { uncommitted_bytes_max: 1_000, ..RaftConfig::standard(ME, 1) }
 }
 
 pub(super) fn entry(term: u64, index: u64, payload: &'static [u8]) -> Entry {
@@ -23,8 +23,8 @@ pub(super) fn state(term: u64, vote: MemberId, commit: u64) -> HardState {
     HardState { term: Term(term), vote, commit: LogIndex(commit) }
 }
 
-pub(super) fn on_disk(ticket: u64, term: u64, index: u64) -> Persisted {
-    Persisted { ticket: Ticket(ticket), term: Term(term), index: LogIndex(index) }
+pub(super) fn on_disk(ticket: u64, term: u64, index: u64) -> PersistedPosition {
+    PersistedPosition { ticket: PersistTicket(ticket), term: Term(term), index: LogIndex(index) }
 }
 
 /// Returns one line for each effect, so that a test reads as a list.
@@ -32,7 +32,7 @@ pub(super) fn poll(raft: &mut Raft) -> Vec<String> {
     std::iter::from_fn(|| next_effect(raft)).map(|effect| show(&effect)).collect()
 }
 
-fn show(effect: &Effect) -> String {
+fn show(effect: &RaftEffect) -> String {
     let list = |entries: &[Entry]| {
         let one = |e: &Entry| {
             let kind = if e.kind == EntryKind::Normal { "" } else { "conf " };
@@ -41,7 +41,7 @@ fn show(effect: &Effect) -> String {
         entries.iter().map(one).collect::<Vec<_>>().join(" ")
     };
     match effect {
-        Effect::Persist(Persist { ticket, hard_state: h, entries, snapshot }) => {
+        RaftEffect::Persist(PersistRequest { ticket, hard_state: h, entries, snapshot }) => {
             let snapshot =
                 snapshot.as_ref().map_or(String::new(), |meta| format!("snapshot {} ", meta.index.0));
             let (term, vote, commit) = (h.term.0, h.vote.0, h.commit.0);
@@ -51,13 +51,13 @@ fn show(effect: &Effect) -> String {
                 list(entries)
             )
         }
-        Effect::Apply { entries } => format!("apply [{}]", list(entries)),
-        Effect::ReadReady { context, index } => format!("read {context} at {}", index.0),
-        Effect::ReadDropped { context } => format!("read {context} dropped"),
-        Effect::LeaderChanged { term, leader } => {
+        RaftEffect::Apply { entries } => format!("apply [{}]", list(entries)),
+        RaftEffect::ReadReady { context, index } => format!("read {context} at {}", index.0),
+        RaftEffect::ReadDropped { context } => format!("read {context} dropped"),
+        RaftEffect::LeaderChanged { term, leader } => {
             format!("leader {} of term {}", leader.map_or(0, |l| l.0), term.0)
         }
-        Effect::Send { message, after } | Effect::SendSnapshot { message, after } => {
+        RaftEffect::Send { message, after } | RaftEffect::SendSnapshot { message, after } => {
             let Message { kind, to, term, index, reject, .. } = message;
             let no = if *reject { " no" } else { "" };
             let after = after.map_or(String::new(), |ticket| format!(" after #{}", ticket.0));
@@ -84,15 +84,15 @@ pub(super) fn leader() -> Raft {
 /// Creates one of three members, with two entries of term 1 that are committed and applied.
 pub(super) fn one_of_three() -> Raft {
     let entries = vec![entry(1, 1, b"a"), entry(1, 2, b"b")];
-    Raft::restart(config(), Start { entries, ..start_of_three() }).unwrap()
+    Raft::restart(config(), StartState { entries, ..start_of_three() }).unwrap()
 }
 
-pub(super) fn start_of_three() -> Start {
-    Start {
+pub(super) fn start_of_three() -> StartState {
+    StartState {
         conf_state: ConfState { voters: vec![ME, OTHER, THIRD], learners: vec![] },
         hard_state: state(1, MemberId::NONE, 2),
         applied: LogIndex(2),
-        ..Start::default()
+        ..StartState::default()
     }
 }
 
@@ -111,7 +111,7 @@ pub(super) fn leader_of_three() -> Raft {
 }
 
 pub(super) fn elected(mut raft: Raft) -> Raft {
-    while raft.role() == Role::Follower {
+    while raft.role() == RaftRole::Follower {
         raft.handle_tick();
     }
     poll(&mut raft);
@@ -119,7 +119,7 @@ pub(super) fn elected(mut raft: Raft) -> Raft {
     poll(&mut raft);
     raft.handle_persisted(on_disk(1, 1, 2)).unwrap();
     raft.handle_message(OTHER, from_other(MessageKind::VoteResponse, 2)).unwrap();
-    assert_eq!(raft.role(), Role::Leader);
+    assert_eq!(raft.role(), RaftRole::Leader);
     poll(&mut raft);
     raft.handle_persisted(on_disk(2, 2, 3)).unwrap();
     let acknowledged = Message { index: LogIndex(3), ..from_other(MessageKind::AppendResponse, 2) };
@@ -136,7 +136,7 @@ fn changes_of_members_keep_the_bytes_of_etcd() {
         ConfChange { id: 5, kind: ConfChangeKind::AddLearnerNode, member: OTHER, ..ConfChange::default() };
     raft.propose_conf_change(&learner).unwrap();
     assert_eq!(raft.propose_conf_change(&learner), Err(ProposeRejected::ConfChangePending));
-    let Some(Effect::Persist(order)) = raft.poll_effect() else { panic!("it is written first") };
+    let Some(RaftEffect::Persist(order)) = raft.poll_effect() else { panic!("it is written first") };
     assert_eq!(
         (order.entries[0].kind, &order.entries[0].payload),
         (EntryKind::ConfChange, &learner.encode())
@@ -184,10 +184,10 @@ fn a_leader_that_is_removed_steps_down_with_a_write_open() {
     poll(&mut raft);
     raft.apply_conf_change(Some(&change)).unwrap();
     raft.handle_applied(LogIndex(4));
-    assert_eq!(raft.role(), Role::Follower);
+    assert_eq!(raft.role(), RaftRole::Follower);
     raft.handle_persisted(on_disk(5, 2, 5)).unwrap();
     (0..50).for_each(|_| raft.handle_tick());
-    assert_eq!(raft.role(), Role::Follower);
+    assert_eq!(raft.role(), RaftRole::Follower);
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn a_member_that_has_not_responded_to_the_new_leader_learns_of_its_removal() {
     poll(&mut raft);
     raft.apply_conf_change(Some(&change)).unwrap();
     let last = std::iter::from_fn(|| raft.poll_effect()).find_map(|effect| match effect {
-        Effect::Send { message, .. } if message.to == THIRD => Some(message),
+        RaftEffect::Send { message, .. } if message.to == THIRD => Some(message),
         _ => None,
     });
     let last = last.expect("the removed member gets a message");
@@ -211,7 +211,7 @@ fn a_member_that_has_not_responded_to_the_new_leader_learns_of_its_removal() {
 
 #[test]
 fn who_joins_keeps_its_leader_while_it_applies_changes_from_before_it_came() {
-    let mut raft = Raft::restart(config(), Start::default()).unwrap();
+    let mut raft = Raft::restart(config(), StartState::default()).unwrap();
     let change = ConfChange { member: THIRD, ..ConfChange::default() };
     let founder = Entry { kind: EntryKind::ConfChange, payload: change.encode(), ..entry(1, 1, b"") };
     let message = Message { commit: LogIndex(1), ..append(1, 0, 0, vec![founder]) };
@@ -228,7 +228,7 @@ fn a_sole_voter_says_nothing_before_its_term_is_on_disk() {
     let conf_state = ConfState { voters: vec![ME], learners: vec![OTHER] };
     let entries = vec![entry(1, 1, b"a")];
     let start =
-        Start { conf_state, hard_state: state(1, ME, 1), entries, applied: LogIndex(1), ..Start::default() };
+        StartState { conf_state, hard_state: state(1, ME, 1), entries, applied: LogIndex(1), ..StartState::default() };
     let mut raft = Raft::restart(config(), start).unwrap();
     (0..30).for_each(|_| raft.handle_tick());
     let sent = poll(&mut raft);
@@ -259,10 +259,10 @@ fn a_sole_voter_does_not_campaign_with_a_write_open() {
     (0..50).for_each(|_| raft.handle_tick());
     let now = from_other(MessageKind::TimeoutNow, 9);
     assert_eq!(raft.handle_message(OTHER, now), Err(MessageRejected::NotReady));
-    assert_eq!(raft.role(), Role::Follower);
+    assert_eq!(raft.role(), RaftRole::Follower);
     (0..30).for_each(|_| raft.handle_tick());
     raft.handle_persisted(on_disk(4, 2, 3)).unwrap();
-    assert_eq!((raft.role(), raft.term()), (Role::Leader, Term(10)));
+    assert_eq!((raft.role(), raft.term()), (RaftRole::Leader, Term(10)));
 }
 
 #[test]
@@ -347,17 +347,17 @@ fn noise_of_peers_stops_nobody() {
                 raft.handle_tick();
             }
             while let Some(effect) = raft.poll_effect() {
-                if let Effect::Persist(order) = effect {
+                if let RaftEffect::Persist(order) = effect {
                     ticket = order.ticket.0;
                     let end = order.snapshot.map(|meta| (meta.term, meta.index));
                     let end = order.entries.last().map(|entry| (entry.term, entry.index)).or(end);
                     if let Some((term, index)) = end {
-                        last = Persisted { ticket: order.ticket, term, index };
+                        last = PersistedPosition { ticket: order.ticket, term, index };
                     }
                 }
             }
             if ticket > 0 && last.index > LogIndex(0) && prng.chance(1, 2) {
-                raft.handle_persisted(Persisted { ticket: Ticket(ticket), ..last }).unwrap();
+                raft.handle_persisted(PersistedPosition { ticket: PersistTicket(ticket), ..last }).unwrap();
             }
         }
     }
@@ -399,7 +399,7 @@ fn noise(prng: &mut Prng) -> Message {
 fn an_early_read_waits_for_the_own_entry() {
     let mut raft = one_of_three();
     assert_eq!(raft.read_index(1), Err(ReadRejected));
-    while raft.role() == Role::Follower {
+    while raft.role() == RaftRole::Follower {
         raft.handle_tick();
     }
     raft.handle_message(OTHER, from_other(MessageKind::PreVoteResponse, 2)).unwrap();
@@ -417,8 +417,8 @@ fn an_early_read_waits_for_the_own_entry() {
     let requested = heartbeats(&mut raft);
     assert_eq!(requested.len(), 2, "each read asks whether this one still leads");
     raft.handle_message(OTHER, response_of(&requested[1])).unwrap();
-    let effects: Vec<Effect> = std::iter::from_fn(|| raft.poll_effect()).collect();
-    let [Effect::Send { message, .. }, Effect::ReadReady { context: 2, index: LogIndex(3) }] = &effects[..]
+    let effects: Vec<RaftEffect> = std::iter::from_fn(|| raft.poll_effect()).collect();
+    let [RaftEffect::Send { message, .. }, RaftEffect::ReadReady { context: 2, index: LogIndex(3) }] = &effects[..]
     else {
         panic!("both are answered: {effects:?}");
     };
@@ -430,7 +430,7 @@ fn an_early_read_waits_for_the_own_entry() {
 fn heartbeats(raft: &mut Raft) -> Vec<Bytes> {
     let effects = std::iter::from_fn(|| raft.poll_effect());
     let context = |effect| match effect {
-        Effect::Send { message, .. } if message.kind == MessageKind::Heartbeat && message.to == OTHER => {
+        RaftEffect::Send { message, .. } if message.kind == MessageKind::Heartbeat && message.to == OTHER => {
             Some(message.context)
         }
         _ => None,
@@ -447,9 +447,9 @@ fn response_of(heartbeat: &Bytes) -> Message {
 /// `later_bytes` in each tick.
 fn ticks_until_stuck(payload: Vec<u8>, later_bytes: usize) -> usize {
     let mut raft = elected({
-        let config = Config { uncommitted_bytes_max: 100 << 20, ..config() };
+        let config = RaftConfig { uncommitted_bytes_max: 100 << 20, ..config() };
         let entries = vec![entry(1, 1, b"a"), entry(1, 2, b"b")];
-        Raft::restart(config, Start { entries, ..start_of_three() }).unwrap()
+        Raft::restart(config, StartState { entries, ..start_of_three() }).unwrap()
     });
     raft.propose([Bytes::from(payload)]).unwrap();
     let is_stuck = |raft: &mut Raft| {
@@ -518,7 +518,7 @@ fn a_late_rejection_does_not_bring_entries_again() {
     let effects = std::iter::from_fn(|| raft.poll_effect());
     let appended: Vec<Message> = effects
         .filter_map(|effect| match effect {
-            Effect::Send { message, .. } if message.kind == MessageKind::Append => Some(message),
+            RaftEffect::Send { message, .. } if message.kind == MessageKind::Append => Some(message),
             _ => None,
         })
         .filter(|message| message.to == OTHER)
@@ -530,7 +530,7 @@ fn a_late_rejection_does_not_bring_entries_again() {
 /// The acknowledgement was sent before the snapshot arrived, but is received afterwards.
 #[test]
 fn a_late_acknowledgement_does_not_bring_the_snapshot_again() {
-    let start = Start { before: (Term(1), LogIndex(2)), ..start_of_three() };
+    let start = StartState { before: (Term(1), LogIndex(2)), ..start_of_three() };
     let mut raft = elected(Raft::restart(config(), start).unwrap());
     let third =
         |index| Message { from: THIRD, index: LogIndex(index), ..from_other(MessageKind::AppendResponse, 2) };
@@ -584,13 +584,13 @@ fn a_report_that_is_out_of_date_counts_only_for_what_stays() {
 fn bootstrap_goes_as_in_etcd() {
     let members = vec![(OTHER, Bytes::from_static(b"{\"id\":8}")), (ME, Bytes::from_static(b"{\"id\":7}"))];
     let mut raft = Raft::bootstrap(config(), members);
-    let Some(Effect::Persist(first)) = raft.poll_effect() else { panic!("the members come first") };
+    let Some(RaftEffect::Persist(first)) = raft.poll_effect() else { panic!("the members come first") };
     let change = ConfChange::decode(&first.entries[0].payload).unwrap();
     assert_eq!(
         (change.kind, change.member, &change.context[..]),
         (ConfChangeKind::AddNode, ME, &b"{\"id\":7}"[..])
     );
-    assert_eq!(show(&Effect::Persist(first)), "persist #1 term 1 vote 0 commit 2 [conf 1@1 conf 2@1]");
+    assert_eq!(show(&RaftEffect::Persist(first)), "persist #1 term 1 vote 0 commit 2 [conf 1@1 conf 2@1]");
     // The entries are committed from the beginning, but not on this disk yet. So there is nothing to apply,
     // and no campaign begins.
     (0..50).for_each(|_| raft.handle_tick());
@@ -599,11 +599,11 @@ fn bootstrap_goes_as_in_etcd() {
     raft.handle_persisted(on_disk(1, 1, 2)).unwrap();
     assert_eq!(poll(&mut raft), ["apply [conf 1@1 conf 2@1]"]);
     (0..50).for_each(|_| raft.handle_tick());
-    assert_eq!(raft.role(), Role::Follower, "changes of members are applied before a campaign");
+    assert_eq!(raft.role(), RaftRole::Follower, "changes of members are applied before a campaign");
     raft.apply_conf_change(Some(&change)).unwrap();
     raft.handle_applied(LogIndex(2));
     (0..20).for_each(|_| raft.handle_tick());
-    assert_eq!(raft.role(), Role::PreCandidate);
+    assert_eq!(raft.role(), RaftRole::PreCandidate);
 }
 
 #[test]
@@ -629,11 +629,11 @@ fn one_member_needs_nobody() {
 #[test]
 fn the_tail_of_a_restart_commits_with_the_own_entry() {
     let entries = [(1, 1), (2, 2), (2, 3), (4, 4), (4, 5)].map(|(term, index)| entry(term, index, b"a"));
-    let start = Start {
+    let start = StartState {
         conf_state: ConfState::sole(ME),
         hard_state: state(4, ME, 3),
         entries: entries.to_vec(),
-        ..Start::default()
+        ..StartState::default()
     };
     let mut raft = Raft::restart(config(), start).unwrap();
     assert_eq!(poll(&mut raft), ["apply [1@1 2@2 3@2]"]);
@@ -685,11 +685,11 @@ fn a_start_that_can_not_be_is_rejected() {
     for (hard_state, applied) in [(state(2, ME, 3), 0), (state(2, ME, 1), 2), (state(1, ME, 1), 0)] {
         let (entries, applied) = (entries.clone(), LogIndex(applied));
         let start =
-            Start { conf_state: ConfState::sole(ME), hard_state, entries, applied, ..Start::default() };
+            StartState { conf_state: ConfState::sole(ME), hard_state, entries, applied, ..StartState::default() };
         assert_eq!(Raft::restart(config(), start).err(), Some(StartRejected::Log));
     }
     let start =
-        Start { conf_state: ConfState { voters: Vec::new(), learners: vec![ME] }, ..Start::default() };
+        StartState { conf_state: ConfState { voters: Vec::new(), learners: vec![ME] }, ..StartState::default() };
     assert_eq!(Raft::restart(config(), start).err(), Some(StartRejected::NoVoter));
 }
 
@@ -723,7 +723,7 @@ fn conf_changes_are_encoded_as_by_etcd() {
 }
 
 /// Returns the next effect, of this turn or of the turns that follow immediately.
-pub(super) fn next_effect(raft: &mut Raft) -> Option<Effect> {
+pub(super) fn next_effect(raft: &mut Raft) -> Option<RaftEffect> {
     loop {
         match raft.poll_effect() {
             None if raft.is_busy() => raft.resume(),
@@ -734,8 +734,8 @@ pub(super) fn next_effect(raft: &mut Raft) -> Option<Effect> {
 
 #[test]
 fn a_member_that_avoids_leading_stands_beside_a_candidate_that_can_not_win() {
-    let start = Start { entries: vec![entry(1, 1, b"a"), entry(1, 2, b"b")], ..start_of_three() };
-    let mut raft = Raft::restart(Config { avoids_leading: true, ..config() }, start).unwrap();
+    let start = StartState { entries: vec![entry(1, 1, b"a"), entry(1, 2, b"b")], ..start_of_three() };
+    let mut raft = Raft::restart(RaftConfig { avoids_leading: true, ..config() }, start).unwrap();
     let mut stands = false;
     for tick in 0..40 {
         if tick % 10 == 0 {
@@ -744,11 +744,11 @@ fn a_member_that_avoids_leading_stands_beside_a_candidate_that_can_not_win() {
         raft.handle_tick();
         while let Some(effect) = next_effect(&mut raft) {
             match effect {
-                Effect::Persist(Persist { ticket, .. }) => {
+                RaftEffect::Persist(PersistRequest { ticket, .. }) => {
                     let (term, index) = raft.engine.raft_log.store.last();
-                    raft.handle_persisted(Persisted { ticket, term, index }).unwrap();
+                    raft.handle_persisted(PersistedPosition { ticket, term, index }).unwrap();
                 }
-                Effect::Send { message, .. } => stands |= message.kind == MessageKind::PreVote,
+                RaftEffect::Send { message, .. } => stands |= message.kind == MessageKind::PreVote,
                 _ => {}
             }
         }

@@ -4,11 +4,11 @@ use super::member::{ME, OTHER, THIRD, config, entry, from_other, on_disk, poll};
 use crate::raft::*;
 use etchd_stdx::types::{LogIndex, Term};
 
-const FLOOR: Floor = Floor { term: Term(4), last: (Term(3), LogIndex(2)) };
+const FLOOR: VoteFloor = VoteFloor { term: Term(4), last: (Term(3), LogIndex(2)) };
 
-fn repairing(floor: Option<Floor>) -> Raft {
-    let repair = Some(Repair::new(floor, [OTHER, THIRD].into_iter()));
-    let mut raft = Raft::restart(Config { repair, ..config() }, Start::default()).unwrap();
+fn repairing(floor: Option<VoteFloor>) -> Raft {
+    let repair = Some(RepairState::new(floor, [OTHER, THIRD].into_iter()));
+    let mut raft = Raft::restart(RaftConfig { repair, ..config() }, StartState::default()).unwrap();
     assert!(poll(&mut raft).contains(&"PreVote to 9 term 1 index 0".to_owned()));
     raft
 }
@@ -39,7 +39,7 @@ fn it_follows_nobody_until_all_voters_have_reported_their_terms() {
         Err(MessageRejected::Repairing)
     );
     report_term(&mut raft, THIRD, 6);
-    assert_eq!((raft.term(), raft.repair().unwrap().floor()), (Term(6), Some(Floor::above(Term(6)))));
+    assert_eq!((raft.term(), raft.repair().unwrap().floor()), (Term(6), Some(VoteFloor::above(Term(6)))));
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn it_ends_the_former_term_by_a_transfer_and_then_by_an_election() {
     let mut raft = repairing(Some(FLOOR));
     report_term(&mut raft, THIRD, 4);
     _ = raft.handle_message(OTHER, from_other(MessageKind::Heartbeat, 4));
-    let Some(Effect::Send { message, .. }) = raft.poll_effect() else { panic!("nothing is sent") };
+    let Some(RaftEffect::Send { message, .. }) = raft.poll_effect() else { panic!("nothing is sent") };
     assert_eq!((message.kind, message.from, message.to), (MessageKind::TransferLeader, THIRD, OTHER));
     (0..11).for_each(|_| raft.handle_tick());
     (0..2).for_each(|_| _ = raft.handle_message(OTHER, from_other(MessageKind::Heartbeat, 4)));

@@ -43,7 +43,7 @@ impl Scenario {
             // Only this member's clock runs, until it campaigns.
             ["campaign", id] => {
                 let raft = self.raft(number(id)?)?;
-                while raft.role() == Role::Follower {
+                while raft.role() == RaftRole::Follower {
                     raft.handle_tick();
                 }
             }

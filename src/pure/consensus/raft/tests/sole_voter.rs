@@ -7,13 +7,13 @@ use crate::raft::*;
 use etchd_stdx::types::{LogIndex, Term};
 
 /// Starts from data in which this member has led term 2 alone.
-fn restarted(config: Config) -> Raft {
-    let start = Start {
+fn restarted(config: RaftConfig) -> Raft {
+    let start = StartState {
         conf_state: ConfState::sole(ME),
         hard_state: state(2, ME, 2),
         before: (Term(2), LogIndex(2)),
         applied: LogIndex(2),
-        ..Start::default()
+        ..StartState::default()
     };
     Raft::restart(config, start).unwrap()
 }
@@ -21,7 +21,7 @@ fn restarted(config: Config) -> Raft {
 /// The ticks after which the member leads, or `None` if a hundred are too few.
 fn ticks_to_lead(raft: &mut Raft) -> Option<u32> {
     (0..100).find(|_| {
-        let leads = raft.role() == Role::Leader;
+        let leads = raft.role() == RaftRole::Leader;
         raft.handle_tick();
         leads
     })
@@ -34,12 +34,12 @@ fn vote_request() -> Message {
 #[test]
 fn it_listens_for_one_election_timeout_unless_it_is_forced() {
     assert_eq!(ticks_to_lead(&mut restarted(config())), Some(10));
-    assert_eq!(ticks_to_lead(&mut restarted(Config { forces_sole_vote: true, ..config() })), Some(0));
+    assert_eq!(ticks_to_lead(&mut restarted(RaftConfig { forces_sole_vote: true, ..config() })), Some(0));
 }
 
 #[test]
 fn earlier_silence_shortens_the_wait_until_a_peer_is_heard() {
-    let listened = |listened_ticks| restarted(Config { listened_ticks, ..config() });
+    let listened = |listened_ticks| restarted(RaftConfig { listened_ticks, ..config() });
     assert_eq!([7, 10, 99].map(|ticks| ticks_to_lead(&mut listened(ticks))), [Some(3), Some(0), Some(0)]);
     let mut raft = listened(7);
     raft.handle_unknown_peer(OTHER);
@@ -105,7 +105,7 @@ fn it_ignores_other_leaders_once_it_has_led_alongside_them() {
 #[test]
 fn the_other_voter_learns_of_its_removal_only_when_the_commit_is_durable() {
     let conf_state = ConfState { voters: vec![ME, OTHER], learners: vec![] };
-    let start = Start { conf_state, entries: vec![entry(1, 1, b"a"), entry(1, 2, b"b")], ..start_of_three() };
+    let start = StartState { conf_state, entries: vec![entry(1, 1, b"a"), entry(1, 2, b"b")], ..start_of_three() };
     let mut raft = elected(Raft::restart(config(), start).unwrap());
     let removal = ConfChange { kind: ConfChangeKind::RemoveNode, member: OTHER, ..ConfChange::default() };
     raft.propose_conf_change(&removal).unwrap();

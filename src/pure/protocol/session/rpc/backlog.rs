@@ -4,8 +4,8 @@
 //! lease keepalives. The application can therefore have the window extended, up to a limit. Meanwhile no long
 //! message is admitted, so only short ones can reach that limit.
 
-use super::Rpc;
-use crate::wire::h2::account::Pressure;
+use super::RpcSession;
+use crate::wire::h2::account::MemoryPressure;
 use etchd_stdx::limits::http2::{CONNECTION_WINDOW_BYTES, EXTRA_WINDOW_BYTES_MAX};
 
 /// Waiting messages may hold this much of the window before anything is done about it.
@@ -15,13 +15,13 @@ const SEARCHED_EVENTS_PER_STREAM: usize = 16;
 
 /// The share of the connection's window that waiting events account for.
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(super) struct WindowBacklog {
     bytes: usize,
     /// The part of `bytes` that was already returned to the client.
     extension: usize,
 }
 
-impl Backlog {
+impl WindowBacklog {
     #[inline]
     pub(super) fn add(&mut self, bytes: usize) {
         self.bytes += bytes;
@@ -32,12 +32,12 @@ impl Backlog {
     }
 }
 
-impl Rpc {
+impl RpcSession {
     pub(crate) fn extend_window(&mut self) {
-        let Backlog { bytes, extension } = &mut self.backlog;
+        let WindowBacklog { bytes, extension } = &mut self.backlog;
         let wanted = bytes.saturating_sub(HELD_BYTES_MAX).min(EXTRA_WINDOW_BYTES_MAX);
         if wanted > *extension
-            && self.connection.pressure == Pressure::default()
+            && self.connection.pressure == MemoryPressure::default()
             && !self.connection.is_closed()
         {
             self.connection.credit((wanted - std::mem::replace(extension, wanted)) as i64);

@@ -5,20 +5,20 @@ use std::mem;
 
 use bytes::Bytes;
 
-use super::{Call, Phase, Rpc};
-use crate::session::events::What;
-use crate::session::json::{Exchange, HttpWriter, JsonCall};
+use super::{StreamCall, CallPhase, RpcSession};
+use crate::session::events::EventKind;
+use crate::session::json::{JsonExchange, HttpWriter, JsonCall};
 use crate::session::{Code, RpcKind, SessionEvent};
-use crate::wire::grpc::message::{Framed, PREFIX_BYTES};
+use crate::wire::grpc::message::{FramedMessage, PREFIX_BYTES};
 use crate::wire::h2::account::MemoryPurpose;
-use crate::wire::h2::connection::Connection;
-use crate::wire::h2::error::{Bound, Code as ResetCode};
+use crate::wire::h2::connection::H2Connection;
+use crate::wire::h2::error::{ClientLimit, H2ErrorCode as ResetCode};
 use crate::wire::h2::streams::StreamId;
-use crate::wire::h2::transmit::Piece;
+use crate::wire::h2::transmit::ResponsePiece;
 use crate::wire::hpack::encoder;
 use crate::wire::http::Request;
 use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, JSON_PART_BYTES, STREAM_SEND_BYTES_MAX};
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 
 /// The bytes of JSON that are written ahead of the client. The rest of a response stays in the form in which the
 /// application passed it.
@@ -26,7 +26,7 @@ const WRITTEN_BYTES_MAX: usize = 2 * JSON_PART_BYTES;
 
 /// The state of a non-gRPC request.
 #[derive(Debug)]
-pub(super) struct Http {
+pub(super) struct HttpCall {
     /// The request without its body, until the application takes it.
     request: Option<Request>,
     /// The bytes of `request`.
@@ -37,12 +37,12 @@ pub(super) struct Http {
     /// True if the response has no body, because the method is HEAD.
     is_bodyless: bool,
     /// The RPC as which the application treats the request.
-    json: Option<Exchange>,
+    json: Option<JsonExchange>,
     /// The memory that `json` is charged for, and its purpose.
     charged: (MemoryPurpose, usize),
 }
 
-impl Http {
+impl HttpCall {
     pub(super) fn message_bytes(&self) -> usize {
         self.body.capacity()
     }
@@ -67,30 +67,30 @@ impl Http {
     }
 }
 
-impl Call {
-    pub(super) fn http(&self) -> Option<&Http> {
+impl StreamCall {
+    pub(super) fn http(&self) -> Option<&HttpCall> {
         self.cold.as_ref()?.http.as_deref()
     }
 
-    fn http_mut(&mut self) -> Option<&mut Http> {
+    fn http_mut(&mut self) -> Option<&mut HttpCall> {
         self.cold.as_mut()?.http.as_deref_mut()
     }
 
-    pub(super) fn json_mut(&mut self) -> Option<&mut Exchange> {
+    pub(super) fn json_mut(&mut self) -> Option<&mut JsonExchange> {
         self.http_mut()?.json.as_mut()
     }
 }
 
-impl Rpc {
+impl RpcSession {
     /// Begins a request whose headers have arrived.
-    pub(super) fn open_http(&mut self, key: Key, request: Request, end: bool) {
+    pub(super) fn open_http(&mut self, key: SlabKey, request: Request, end: bool) {
         let length = request.field("content-length").and_then(|value| std::str::from_utf8(value).ok());
         let length = length.and_then(|length| length.parse().ok());
         let request_bytes = request.head_memory();
         let expects =
             request.field("expect").is_some_and(|value| value.eq_ignore_ascii_case(b"100-continue"));
         let call = self.connection.app_mut(key).expect("just opened");
-        call.cold().http = Some(Box::new(Http {
+        call.cold().http = Some(Box::new(HttpCall {
             request_bytes,
             body: Vec::new(),
             body_bytes: length,
@@ -101,7 +101,7 @@ impl Rpc {
         }));
         self.connection.account.charge(MemoryPurpose::Requests, request_bytes);
         if length.is_some_and(|length| length > self.http_body_bytes_max) {
-            self.reject_http(key, Bound::MessageBytes);
+            self.reject_http(key, ClientLimit::MessageBytes);
         } else if end {
             // A few bytes of HPACK can expand to a long header list, so even a complete request is checked against
             // the memory limits.
@@ -116,7 +116,7 @@ impl Rpc {
     }
 
     /// Handles a part of the body.
-    pub(super) fn take_body(&mut self, key: Key, bytes: &[u8], end: bool) {
+    pub(super) fn take_body(&mut self, key: SlabKey, bytes: &[u8], end: bool) {
         self.connection.credit(bytes.len() as i64);
         let Some(call) = self.connection.app_mut(key) else { return };
         let before = call.message_bytes();
@@ -128,7 +128,7 @@ impl Rpc {
         let after = call.message_bytes();
         self.connection.account.change(MemoryPurpose::Messages, before, after);
         if !fits {
-            self.reject_http(key, Bound::MessageBytes);
+            self.reject_http(key, ClientLimit::MessageBytes);
         } else if end {
             self.end_http(key);
         } else {
@@ -138,29 +138,29 @@ impl Rpc {
     }
 
     /// Handles the end of a request: the application can take it.
-    pub(super) fn end_http(&mut self, key: Key) {
+    pub(super) fn end_http(&mut self, key: SlabKey) {
         let Some(stream) = self.connection.stream_of(key) else { return };
         let call = self.connection.app_mut(key).expect("alive");
-        if call.phase != Phase::Waiting {
+        if call.phase != CallPhase::Waiting {
             return;
         }
-        call.phase = Phase::Reported;
+        call.phase = CallPhase::Reported;
         let before = call.message_bytes();
         let long = mem::take(&mut call.cold().long);
         let body = mem::take(&mut call.http_mut().expect("called for such a request").body);
         self.connection.account.change(MemoryPurpose::Messages, before, 0);
         self.release_long(long);
-        self.push_held(stream, What::Http, body.into_boxed_slice());
+        self.push_held(stream, EventKind::Http, body.into_boxed_slice());
     }
 
     /// Queues an event that holds as much of the connection's window as its message is long.
-    fn push_held(&mut self, stream: StreamId, what: What, bytes: Box<[u8]>) {
+    fn push_held(&mut self, stream: StreamId, what: EventKind, bytes: Box<[u8]>) {
         self.connection.credit(-((PREFIX_BYTES + bytes.len()) as i64));
-        self.push_message(stream, what, Framed { flag: 0, bytes });
+        self.push_message(stream, what, FramedMessage { flag: 0, bytes });
     }
 
     /// Gives a complete request to the application.
-    pub(super) fn give_http(&mut self, key: Key, stream: StreamId, body: Box<[u8]>) -> Option<SessionEvent> {
+    pub(super) fn give_http(&mut self, key: SlabKey, stream: StreamId, body: Box<[u8]>) -> Option<SessionEvent> {
         let call = self.connection.app_mut(key).expect("found alive");
         call.delivered = true;
         let http = call.http_mut()?;
@@ -172,10 +172,10 @@ impl Rpc {
     }
 
     /// Rejects a request whose body is too long, or whose client holds too much memory.
-    pub(super) fn reject_http(&mut self, key: Key, bound: Bound) {
+    pub(super) fn reject_http(&mut self, key: SlabKey, bound: ClientLimit) {
         self.connection.bounds.note(bound);
-        let status = if bound == Bound::ClientBytes { 429 } else { 413 };
-        let http = self.connection.app(key).and_then(Call::http);
+        let status = if bound == ClientLimit::ClientBytes { 429 } else { 413 };
+        let http = self.connection.app(key).and_then(StreamCall::http);
         let path = http.and_then(|http| http.request.as_ref()).map_or("", |request| &request.path);
         let (status, kind, text) = (self.rejection)(path, status);
         self.write_response(key, status, &[("Content-Type", kind)], Bytes::from(text));
@@ -183,12 +183,12 @@ impl Rpc {
 
     pub(crate) fn respond(&mut self, stream: StreamId, status: u16, fields: &[(&str, &str)], body: Bytes) {
         let Some(key) = self.find_outstanding(stream) else { return };
-        if self.connection.app(key).and_then(Call::http).is_some_and(|http| http.json.is_none()) {
+        if self.connection.app(key).and_then(StreamCall::http).is_some_and(|http| http.json.is_none()) {
             self.write_response(key, status, fields, body);
         }
     }
 
-    fn write_response(&mut self, key: Key, status: u16, fields: &[(&str, &str)], body: Bytes) {
+    fn write_response(&mut self, key: SlabKey, status: u16, fields: &[(&str, &str)], body: Bytes) {
         let http = self.settle_http(key);
         let is_bodyless = http.is_some_and(|http| http.is_bodyless);
         HttpStream { connection: &mut self.connection, key, is_bodyless }.respond(status, fields, body);
@@ -196,10 +196,10 @@ impl Rpc {
 
     /// Records that the application has given its final response, and releases the request's memory. Returns the
     /// request's HTTP state.
-    fn settle_http(&mut self, key: Key) -> Option<Box<Http>> {
+    fn settle_http(&mut self, key: SlabKey) -> Option<Box<HttpCall>> {
         let call = self.connection.app_mut(key)?;
         let http = call.cold().http.take();
-        let ended = Call { phase: Phase::Responded, delivered: call.delivered, ..Call::default() };
+        let ended = StreamCall { phase: CallPhase::Responded, delivered: call.delivered, ..StreamCall::default() };
         let call = mem::replace(call, ended);
         self.forget(&call);
         let released = http.as_ref().map_or(0, |http| http.request_bytes);
@@ -226,36 +226,36 @@ impl Rpc {
         let messages = mem::take(&mut json.messages);
         let call = self.connection.app_mut(key).expect("found alive");
         let Some(http) = call.http_mut().filter(|http| http.json.is_none()) else { return };
-        http.json = Some(Exchange::new(stream, json, Default::default()));
+        http.json = Some(JsonExchange::new(stream, json, Default::default()));
         if !is_endless {
             let message = messages.into_iter().next_back().unwrap_or_default();
-            self.push_held(stream, What::Call, message.to_vec().into_boxed_slice());
+            self.push_held(stream, EventKind::Call, message.to_vec().into_boxed_slice());
             return;
         }
         http.charged = (MemoryPurpose::Watches, 0);
-        self.push(stream, What::Request);
+        self.push(stream, EventKind::Request);
         for message in messages {
-            self.push_held(stream, What::Message, message.to_vec().into_boxed_slice());
+            self.push_held(stream, EventKind::Message, message.to_vec().into_boxed_slice());
         }
-        self.push(stream, What::HalfClosed);
+        self.push(stream, EventKind::HalfClosed);
     }
 
     /// True if the stream belongs to a JSON RPC.
-    pub(super) fn has_json(&self, key: Key) -> bool {
-        self.connection.app(key).and_then(Call::http).is_some_and(|http| http.json.is_some())
+    pub(super) fn has_json(&self, key: SlabKey) -> bool {
+        self.connection.app(key).and_then(StreamCall::http).is_some_and(|http| http.json.is_some())
     }
 
     /// Applies `change` to the response of a JSON RPC, and writes as much as the client can take. Returns false,
     /// and does nothing, for a gRPC stream.
-    pub(super) fn respond_json(&mut self, key: Key, change: impl FnOnce(&mut Exchange)) -> bool {
-        let Some(json) = self.connection.app_mut(key).and_then(Call::json_mut) else { return false };
+    pub(super) fn respond_json(&mut self, key: SlabKey, change: impl FnOnce(&mut JsonExchange)) -> bool {
+        let Some(json) = self.connection.app_mut(key).and_then(StreamCall::json_mut) else { return false };
         change(json);
         self.write_json(key);
         true
     }
 
     /// Ends the response of a JSON RPC after its messages.
-    pub(super) fn end_json(&mut self, key: Key, code: Code, text: &str) {
+    pub(super) fn end_json(&mut self, key: SlabKey, code: Code, text: &str) {
         // The exchange goes on until the client has taken everything.
         let http = self.settle_http(key);
         self.connection.app_mut(key).expect("alive").cold().http = http;
@@ -263,8 +263,8 @@ impl Rpc {
     }
 
     /// Aborts the response to a non-gRPC request before all of it was sent.
-    pub(super) fn cut_http(&mut self, key: Key, reset: ResetCode, code: Code, text: &str) {
-        let json = self.connection.app_mut(key).and_then(Call::json_mut);
+    pub(super) fn cut_http(&mut self, key: SlabKey, reset: ResetCode, code: Code, text: &str) {
+        let json = self.connection.app_mut(key).and_then(StreamCall::json_mut);
         if json.is_some_and(|json| !json.has_begun()) {
             return self.end_json(key, code, text);
         }
@@ -274,8 +274,8 @@ impl Rpc {
     }
 
     /// Writes more of a JSON response, until `WRITTEN_BYTES_MAX` are unsent.
-    fn write_json(&mut self, key: Key) {
-        let Some(http) = self.connection.app_mut(key).and_then(Call::http_mut) else { return };
+    fn write_json(&mut self, key: SlabKey) {
+        let Some(http) = self.connection.app_mut(key).and_then(StreamCall::http_mut) else { return };
         let Some(mut json) = http.json.take() else { return };
         let (is_bodyless, (purpose, charged)) = (http.is_bodyless, http.charged);
         http.charged = (purpose, 0);
@@ -291,7 +291,7 @@ impl Rpc {
         }
         let charged = json.held_bytes();
         self.connection.account.charge(purpose, charged);
-        let http = self.connection.app_mut(key).and_then(Call::http_mut).expect("its answer is not over");
+        let http = self.connection.app_mut(key).and_then(StreamCall::http_mut).expect("its answer is not over");
         http.json = Some(json);
         http.charged = (purpose, charged);
     }
@@ -300,26 +300,26 @@ impl Rpc {
     /// `Writable` event.
     pub(super) fn pass_space(&mut self, stream: StreamId) -> bool {
         let Some(key) = self.connection.find(stream) else { return true };
-        if self.connection.app(key).and_then(Call::http).is_none() {
+        if self.connection.app(key).and_then(StreamCall::http).is_none() {
             return true;
         }
         self.write_json(key);
         let unsent = self.json_unwritten(key) + self.connection.stream_unsent(key);
-        let Some(json) = self.connection.app_mut(key).and_then(Call::json_mut) else { return false };
+        let Some(json) = self.connection.app_mut(key).and_then(StreamCall::json_mut) else { return false };
         unsent <= STREAM_SEND_BYTES_MAX / 2 && mem::take(&mut json.wants_space)
     }
 
     /// The bytes of a JSON response that are not written yet.
-    pub(super) fn json_unwritten(&self, key: Key) -> usize {
-        let http = self.connection.app(key).and_then(Call::http);
-        http.and_then(|http| http.json.as_ref()).map_or(0, Exchange::unwritten_bytes)
+    pub(super) fn json_unwritten(&self, key: SlabKey) -> usize {
+        let http = self.connection.app(key).and_then(StreamCall::http);
+        http.and_then(|http| http.json.as_ref()).map_or(0, JsonExchange::unwritten_bytes)
     }
 }
 
 /// Writes a response to an HTTP/2 stream.
 struct HttpStream<'a> {
-    connection: &'a mut Connection<Call>,
-    key: Key,
+    connection: &'a mut H2Connection<StreamCall>,
+    key: SlabKey,
     is_bodyless: bool,
 }
 
@@ -329,7 +329,7 @@ impl HttpWriter for HttpStream<'_> {
         let is_over = self.is_bodyless || body.is_empty();
         self.connection.send_head(self.key, &block, is_over);
         if !is_over {
-            self.connection.send_piece(self.key, Piece::Bytes(body));
+            self.connection.send_piece(self.key, ResponsePiece::Bytes(body));
             self.connection.send_end(self.key, None);
         }
     }

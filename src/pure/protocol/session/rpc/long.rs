@@ -10,9 +10,9 @@ use std::mem;
 use std::time::Duration;
 
 use super::super::events::pop;
-use super::{Call, Phase, Rpc};
+use super::{StreamCall, CallPhase, RpcSession};
 use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, KEPT_EVENTS, LONG_MESSAGE_BYTES_AT_ONCE};
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 /// Milliseconds for which a client may send nothing of the admitted messages while others wait. After that
@@ -27,7 +27,7 @@ const LONG_MESSAGE_DOUBLINGS_MAX: u32 = 6;
 /// None --window too small--> Queued --turn--> Admitted --message whole, or stream over--> None
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Long {
+pub(super) enum LongMessage {
     #[default]
     None,
     Queued,
@@ -41,7 +41,7 @@ pub(super) struct LongMessages {
     /// The bytes of those that are admitted now.
     admitted_bytes: usize,
     /// The streams whose messages wait to be admitted. Some of the streams may have ended.
-    waiting: VecDeque<Key>,
+    waiting: VecDeque<SlabKey>,
     /// How often the admitted messages have stalled.
     doublings: u32,
     /// While messages wait, the time of the next check for a stall.
@@ -65,26 +65,26 @@ impl LongMessages {
     }
 }
 
-impl Rpc {
+impl RpcSession {
     /// Admits a message that does not fit into its stream's window, or queues it.
-    pub(super) fn open_window(&mut self, key: Key) {
+    pub(super) fn open_window(&mut self, key: SlabKey) {
         let Some(call) = self.connection.app(key) else { return };
         let window = self.connection.stream_window(key);
         let missing = self.missing_bytes(call, window);
-        if missing == 0 || call.phase == Phase::Responded {
+        if missing == 0 || call.phase == CallPhase::Responded {
             return;
         }
         let long = call.long();
-        self.long.is_excused |= matches!(long, Long::Admitted(_));
+        self.long.is_excused |= matches!(long, LongMessage::Admitted(_));
         match long {
-            Long::None if missing > window => {
-                self.set_long(key, Long::Queued);
+            LongMessage::None if missing > window => {
+                self.set_long(key, LongMessage::Queued);
                 self.long.waiting.push_back(key);
                 if self.long.waiting.len() > 2 * self.connection.streams_live() + KEPT_EVENTS {
                     let connection = &self.connection;
                     self.long
                         .waiting
-                        .retain(|key| connection.app(*key).is_some_and(|call| call.long() == Long::Queued));
+                        .retain(|key| connection.app(*key).is_some_and(|call| call.long() == LongMessage::Queued));
                 }
                 self.admit_long();
                 if !self.long.waiting.is_empty() && self.long.check_at.is_none() {
@@ -92,29 +92,29 @@ impl Rpc {
                 }
             }
             // Padding has used up a part of the window, and may use more.
-            Long::Admitted(_) if window < missing.min(FRAME_BYTES_MAX) => {
+            LongMessage::Admitted(_) if window < missing.min(FRAME_BYTES_MAX) => {
                 self.connection.lend_window(key, missing - window + FRAME_BYTES_MAX);
             }
-            Long::None | Long::Queued | Long::Admitted(_) => {}
+            LongMessage::None | LongMessage::Queued | LongMessage::Admitted(_) => {}
         }
     }
 
     /// The bytes of a message, or of an HTTP request body, that are still expected.
-    fn missing_bytes(&self, call: &Call, window: usize) -> usize {
+    fn missing_bytes(&self, call: &StreamCall, window: usize) -> usize {
         match call.http() {
             Some(http) => http.missing_bytes(window, self.http_body_bytes_max),
             None => call.assembler.missing_bytes(),
         }
     }
 
-    fn set_long(&mut self, key: Key, long: Long) {
+    fn set_long(&mut self, key: SlabKey, long: LongMessage) {
         self.connection.app_mut(key).expect("called for a live stream").cold().long = long;
     }
 
     /// Admits long messages in the order in which they began. None is admitted while the window is extended.
     pub(super) fn admit_long(&mut self) {
         while let Some(key) = self.long.waiting.front().copied() {
-            if let Some(call) = self.connection.app(key).filter(|call| call.long() == Long::Queued) {
+            if let Some(call) = self.connection.app(key).filter(|call| call.long() == LongMessage::Queued) {
                 let window = self.connection.stream_window(key);
                 let missing = self.missing_bytes(call, window);
                 let others = self.long.admitted_bytes;
@@ -123,7 +123,7 @@ impl Rpc {
                     return;
                 }
                 let admitted = u32::try_from(missing).expect("messages stay below 4 GiB");
-                self.set_long(key, Long::Admitted(admitted));
+                self.set_long(key, LongMessage::Admitted(admitted));
                 self.long.admitted_bytes += missing;
                 self.connection.lend_window(key, missing.saturating_sub(window));
             }
@@ -151,8 +151,8 @@ impl Rpc {
     }
 
     /// Releases a long message's admitted bytes when it is complete or its stream has ended.
-    pub(super) fn release_long(&mut self, long: Long) {
-        if let Long::Admitted(bytes) = long {
+    pub(super) fn release_long(&mut self, long: LongMessage) {
+        if let LongMessage::Admitted(bytes) = long {
             self.long.admitted_bytes -= bytes as usize;
             self.long.is_excused = true;
             self.admit_long();

@@ -1,13 +1,13 @@
 //! Lets some events overtake the calls that wait.
 
-use super::super::Meta;
-use super::super::events::{What, pop};
-use super::{MemoryPurpose, Rpc, SessionEvent};
+use super::super::RequestMetadata;
+use super::super::events::{EventKind, pop};
+use super::{MemoryPurpose, RpcSession, SessionEvent};
 
-impl Rpc {
+impl RpcSession {
     pub(crate) fn poll_overtaking(
         &mut self,
-        may_overtake: impl Fn(u16, &Meta, &[u8]) -> bool,
+        may_overtake: impl Fn(u16, &RequestMetadata, &[u8]) -> bool,
     ) -> Option<SessionEvent> {
         if let Some(stream) = self.poll_space() {
             return Some(SessionEvent::Writable { stream });
@@ -29,7 +29,7 @@ impl Rpc {
                 }
                 None => {
                     let next = pop(&mut self.events)?;
-                    if matches!(next.what, What::Call | What::Http) {
+                    if matches!(next.what, EventKind::Call | EventKind::Http) {
                         self.held_calls.push_back(next);
                         continue;
                     }
@@ -43,9 +43,9 @@ impl Rpc {
     }
 
     /// Whether the first unchecked held call may overtake, or `None` if there is none.
-    fn next_held_overtakes(&mut self, may_overtake: impl Fn(u16, &Meta, &[u8]) -> bool) -> Option<bool> {
+    fn next_held_overtakes(&mut self, may_overtake: impl Fn(u16, &RequestMetadata, &[u8]) -> bool) -> Option<bool> {
         let held = self.held_calls.get(self.held_in_order)?;
-        if held.what != What::Call || held.is_compressed {
+        if held.what != EventKind::Call || held.is_compressed {
             return Some(false);
         }
         let call = self.connection.find(held.stream).and_then(|key| self.connection.app(key));

@@ -2,24 +2,24 @@
 
 use std::mem;
 
-use super::{Call, Phase, ResetCode, Rpc};
-use crate::session::events::What;
+use super::{StreamCall, CallPhase, ResetCode, RpcSession};
+use crate::session::events::EventKind;
 use crate::wire::grpc::gzip;
-use crate::wire::grpc::head::Encoding;
+use crate::wire::grpc::head::MessageEncoding;
 use crate::wire::grpc::message::prefix;
 use crate::wire::grpc::status::{self, Code, Status, TRAILERS_OK};
 use crate::wire::h2::streams::StreamId;
-use crate::wire::h2::transmit::Piece;
+use crate::wire::h2::transmit::ResponsePiece;
 use etchd_stdx::limits::http2::{COPIED_PIECE_BYTES_MAX, COPIED_SHARED_PIECE_BYTES_MAX};
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 
-impl Rpc {
+impl RpcSession {
     pub(crate) fn send_unary(&mut self, stream: StreamId, message: &[u8]) {
         let Some(key) = self.connection.find(stream) else { return };
         let call = self.connection.app(key).expect("found alive");
-        let plain = call.encoding == Encoding::Identity && !call.head_sent && call.is_plain();
+        let plain = call.encoding == MessageEncoding::Identity && !call.head_sent && call.is_plain();
         // A unary request that the application knows has no incomplete message, so nothing is lost with it.
-        if plain && call.phase == Phase::Reported {
+        if plain && call.phase == CallPhase::Reported {
             let head = prefix(false, message.len());
             if self.connection.send_whole(key, status::HEAD, &head, message, TRAILERS_OK) {
                 return;
@@ -31,7 +31,7 @@ impl Rpc {
 
     pub(crate) fn send_message(&mut self, stream: StreamId, message: &[u8]) {
         let Some(key) = self.find_outstanding(stream) else { return };
-        if self.respond_json(key, |json| json.append(vec![Piece::from(message.to_vec())])) {
+        if self.respond_json(key, |json| json.append(vec![ResponsePiece::from(message.to_vec())])) {
             return;
         }
         let gzip = self.begin_response(key);
@@ -40,14 +40,14 @@ impl Rpc {
         }
     }
 
-    pub(crate) fn send_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
+    pub(crate) fn send_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
         let Some(key) = self.find_outstanding(stream) else { return };
         if self.has_json(key) {
             self.respond_json(key, |json| json.append(pieces));
             return;
         }
         let gzip = self.begin_response(key);
-        let length = pieces.iter().map(Piece::len).sum();
+        let length = pieces.iter().map(ResponsePiece::len).sum();
         if gzip {
             let mut message = Vec::with_capacity(length);
             pieces.iter().for_each(|piece| message.extend_from_slice(piece.as_slice()));
@@ -64,7 +64,7 @@ impl Rpc {
         if self.respond_json(key, |json| json.begin_message(length)) {
             return true;
         }
-        if self.connection.app(key).expect("found alive").encoding == Encoding::Gzip {
+        if self.connection.app(key).expect("found alive").encoding == MessageEncoding::Gzip {
             return false;
         }
         self.begin_response(key);
@@ -73,7 +73,7 @@ impl Rpc {
         true
     }
 
-    pub(crate) fn append_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
+    pub(crate) fn append_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
         let Some(key) = self.find_outstanding(stream) else { return };
         if self.has_json(key) {
             self.respond_json(key, |json| json.append_pieces(pieces));
@@ -83,11 +83,11 @@ impl Rpc {
     }
 
     /// Queues pieces of a message. Short ones are copied into one buffer.
-    fn queue_pieces(&mut self, key: Key, pieces: Vec<Piece>) {
+    fn queue_pieces(&mut self, key: SlabKey, pieces: Vec<ResponsePiece>) {
         for piece in pieces {
             let copied_max = match piece {
-                Piece::Bytes(_) => COPIED_PIECE_BYTES_MAX,
-                Piece::Shared(..) => COPIED_SHARED_PIECE_BYTES_MAX,
+                ResponsePiece::Bytes(_) => COPIED_PIECE_BYTES_MAX,
+                ResponsePiece::Shared(..) => COPIED_SHARED_PIECE_BYTES_MAX,
             };
             if piece.len() <= copied_max {
                 self.connection.send_copied(key, |copied| copied.extend_from_slice(piece.as_slice()));
@@ -111,24 +111,24 @@ impl Rpc {
         self.connection.find(stream).and_then(|key| self.connection.stream_progress(key))
     }
 
-    pub(crate) fn visit_unsent(&mut self, stream: StreamId, mut visit: impl FnMut(&mut [Piece])) {
+    pub(crate) fn visit_unsent(&mut self, stream: StreamId, mut visit: impl FnMut(&mut [ResponsePiece])) {
         let Some(key) = self.connection.find(stream) else { return };
         visit(self.connection.queued_pieces(key));
-        if let Some(json) = self.connection.app_mut(key).and_then(Call::json_mut) {
+        if let Some(json) = self.connection.app_mut(key).and_then(StreamCall::json_mut) {
             json.pieces().for_each(visit);
         }
     }
 
     /// Finds a live stream that has no final response yet.
-    pub(in super::super) fn find_outstanding(&mut self, stream: StreamId) -> Option<Key> {
+    pub(in super::super) fn find_outstanding(&mut self, stream: StreamId) -> Option<SlabKey> {
         let key = self.connection.find(stream)?;
-        self.connection.app(key).filter(|call| call.phase != Phase::Responded).map(|_| key)
+        self.connection.app(key).filter(|call| call.phase != CallPhase::Responded).map(|_| key)
     }
 
     /// Sends the response headers if they were not sent yet. Returns true if the messages must be compressed.
-    fn begin_response(&mut self, key: Key) -> bool {
+    fn begin_response(&mut self, key: SlabKey) -> bool {
         let call = self.connection.app_mut(key).expect("found alive");
-        let gzip = call.encoding == Encoding::Gzip;
+        let gzip = call.encoding == MessageEncoding::Gzip;
         if !mem::replace(&mut call.head_sent, true) {
             let block = status::head_block(call.subtype(), gzip);
             self.connection.send_head(key, &block, false);
@@ -136,14 +136,14 @@ impl Rpc {
         gzip
     }
 
-    pub(super) fn end_response(&mut self, key: Key, code: Code, text: &str) {
+    pub(super) fn end_response(&mut self, key: SlabKey, code: Code, text: &str) {
         if self.has_json(key) {
             return self.end_json(key, code, text);
         }
         let call = self.connection.app_mut(key).expect("called for a live stream");
         // The request's memory is no longer needed.
-        let ended = Call {
-            phase: Phase::Responded,
+        let ended = StreamCall {
+            phase: CallPhase::Responded,
             route: call.route,
             kind: call.kind,
             encoding: call.encoding,
@@ -151,7 +151,7 @@ impl Rpc {
             head_sent: call.head_sent,
             in_parts: call.in_parts,
             deadline: call.deadline,
-            ..Call::default()
+            ..StreamCall::default()
         };
         let call = mem::replace(call, ended);
         self.forget(&call);
@@ -166,12 +166,12 @@ impl Rpc {
     /// Aborts a response and drops its queued data. If part of a message was already sent, the stream is reset, as
     /// in grpc-go, because trailers in the middle of a message would look like a server error. Otherwise the
     /// status is sent.
-    pub(super) fn cut_response(&mut self, key: Key, reset: ResetCode, code: Code, text: &str) {
+    pub(super) fn cut_response(&mut self, key: SlabKey, reset: ResetCode, code: Code, text: &str) {
         let call = self.connection.app(key).expect("called for a live stream");
         if call.http().is_some() {
             return self.cut_http(key, reset, code, text);
         }
-        let is_unfinished = call.in_parts && call.phase != Phase::Responded;
+        let is_unfinished = call.in_parts && call.phase != CallPhase::Responded;
         let is_in_message = is_unfinished || self.connection.stream_unsent(key) > 0;
         self.ended_streams += 1;
         if is_in_message && self.connection.has_sent_data(key) {
@@ -184,17 +184,17 @@ impl Rpc {
     }
 
     /// Ends a request that violated a rule of gRPC. The application gets an event if it knows the request.
-    pub(super) fn fail(&mut self, key: Key, status: &Status) {
+    pub(super) fn fail(&mut self, key: SlabKey, status: &Status) {
         let Some(stream) = self.connection.stream_of(key) else { return };
         let call = self.connection.app(key).expect("alive");
-        let (reported, delivered) = (call.phase == Phase::Reported, call.delivered);
+        let (reported, delivered) = (call.phase == CallPhase::Reported, call.delivered);
         self.cut_response(key, ResetCode::Internal, status.code, &status.text);
         if reported {
             // This counts as a reset by the client, because work was wasted.
             self.connection.charge_reset();
         }
         if delivered && reported {
-            self.push(stream, What::Cancelled);
+            self.push(stream, EventKind::Cancelled);
         }
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::session::json::tests::WRITER;
-use crate::session::{HttpRequest, HttpVersion, JsonCall, Meta};
+use crate::session::{HttpRequest, HttpVersion, JsonCall, RequestMetadata};
 use crate::wire::h2::testkit::block;
 use etchd_stdx::limits::http2::JSON_PART_BYTES;
 
@@ -31,15 +31,15 @@ fn kept(client: &mut Client) -> usize {
 
 fn begin(client: &mut Client, stream: StreamId, kind: RpcKind) {
     let (meta, messages, fields) =
-        (Meta::default(), vec![Bytes::from_static(b"abc")], vec![("A", "b".into())]);
+        (RequestMetadata::default(), vec![Bytes::from_static(b"abc")], vec![("A", "b".into())]);
     let (deadline, writer) = (Some(DEADLINE), WRITER);
     client.session.begin_json(stream, JsonCall { route: 7, kind, meta, messages, deadline, fields, writer });
 }
 
 /// The bytes in DATA frames, and whether the last one has ended the stream.
-fn body_of(frames: &[Frame]) -> (Vec<u8>, bool) {
+fn body_of(frames: &[TestFrame]) -> (Vec<u8>, bool) {
     let data = frames.iter().filter(|frame| frame.kind == kind::DATA);
-    (data.flat_map(|frame| frame.payload.clone()).collect(), frames.iter().any(Frame::ends))
+    (data.flat_map(|frame| frame.payload.clone()).collect(), frames.iter().any(TestFrame::ends))
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn a_long_response_by_json_is_written_as_it_is_taken() {
     while !ended {
         while given < BYTES && client.session.stream_space(stream) > 0 {
             let part = client.session.stream_space(stream).min(BYTES - given);
-            client.session.append_pieces(stream, vec![Piece::from(vec![0; part])]);
+            client.session.append_pieces(stream, vec![ResponsePiece::from(vec![0; part])]);
             given += part;
             if given == BYTES {
                 client.session.send_status(stream, Code::Ok, "");
@@ -200,7 +200,7 @@ fn a_long_response_by_json_is_written_as_it_is_taken() {
 
 #[test]
 fn a_listener_of_grpc_rejects_other_requests() {
-    let config = Config { protocols: Protocols::Grpc, ..Config::new(resolve) };
+    let config = SessionConfig { protocols: AcceptedProtocols::Grpc, ..SessionConfig::new(resolve) };
     let mut client = Client { session: Session::new(config, Monotonic(0)), now: Monotonic(0) };
     client.send(&[hello(&[]), requested(1, true, "GET", "/health", &[])].concat());
     assert!(client.words().iter().any(|word| word.starts_with("1 [:status: 415")));
@@ -241,7 +241,7 @@ fn short_blocks_that_stand_for_long_lists_are_bounded() {
     for stream in (1..40).step_by(2) {
         client.send(&raw(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, stream, &long));
     }
-    assert_eq!((client.events().len(), reached(&mut client, Bound::KeptBytes)), (3, 17));
+    assert_eq!((client.events().len(), reached(&mut client, ClientLimit::KeptBytes)), (3, 17));
 }
 
 #[test]

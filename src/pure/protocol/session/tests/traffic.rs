@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use flate2::read::GzDecoder;
 
-use super::super::{Bound, Code, Config, Protocol, RpcKind, Session, SessionEvent, StreamId, Transmit};
-use crate::wire::grpc::head::Resolved;
+use super::super::{ClientLimit, Code, SessionConfig, SessionProtocol, RpcKind, Session, SessionEvent, StreamId, Transmit};
+use crate::wire::grpc::head::ResolvedPath;
 use crate::wire::h2::frame::{FrameHead, HEAD_BYTES, PREFACE, flag, kind};
-use crate::wire::hpack::{Decoder, FieldSink};
+use crate::wire::hpack::{HpackDecoder, FieldSink};
 use etchd_stdx::limits::http2::{CONTINUATION_FRAMES_MAX, HEADER_BLOCK_BYTES_MAX, HEADER_LIST_BYTES_MAX};
 use etchd_stdx::time::Monotonic;
 
@@ -64,13 +64,13 @@ impl FieldSink for ListBytes {
 }
 
 /// A resolver that only knows which of etcd's RPCs are streaming.
-fn resolve(path: &[u8]) -> Resolved {
+fn resolve(path: &[u8]) -> ResolvedPath {
     let kind = match path.rsplit(|byte| *byte == b'/').next() {
         Some(b"Watch" | b"LeaseKeepAlive") => RpcKind::ClientStream,
         Some(b"Snapshot" | b"RangeStream" | b"Observe") => RpcKind::ServerStream,
         _ => RpcKind::Unary,
     };
-    Resolved::Rpc { route: 0, kind }
+    ResolvedPath::Rpc { route: 0, kind }
 }
 
 /// Replays one connection, and records how close it came to each limit.
@@ -79,7 +79,7 @@ struct Replay {
     transmit: Transmit,
     /// Client bytes that do not form a complete frame yet.
     rest: Vec<u8>,
-    decoder: Decoder,
+    decoder: HpackDecoder,
     block: Vec<u8>,
     continuations: usize,
     peaks: BTreeMap<&'static str, (usize, usize)>,
@@ -90,10 +90,10 @@ struct Replay {
 impl Replay {
     fn new(now: Monotonic) -> Replay {
         Replay {
-            session: Session::new(Config::new(resolve), now),
+            session: Session::new(SessionConfig::new(resolve), now),
             transmit: Transmit::new(256 * 1024, 64),
             rest: Vec::new(),
-            decoder: Decoder::default(),
+            decoder: HpackDecoder::default(),
             block: Vec::new(),
             continuations: 0,
             peaks: BTreeMap::new(),
@@ -183,7 +183,7 @@ impl Replay {
     }
 
     fn note_levels(&mut self, now: Monotonic) {
-        let Protocol::Http2(rpc) = &mut self.session.protocol else { return };
+        let SessionProtocol::Http2(rpc) = &mut self.session.protocol else { return };
         for (name, used, bound) in rpc.levels(now) {
             self.peak(name, used, bound);
         }
@@ -197,12 +197,12 @@ impl Replay {
 
 /// Replays a recording, and returns the peak usage of each limit. `expected` lists the limits that the client
 /// exceeded on purpose.
-fn replay(name: &str, compressed: &[u8], expected: &[Bound]) -> BTreeMap<&'static str, (usize, usize)> {
+fn replay(name: &str, compressed: &[u8], expected: &[ClientLimit]) -> BTreeMap<&'static str, (usize, usize)> {
     let mut bytes = Vec::new();
     GzDecoder::new(compressed).read_to_end(&mut bytes).expect("the recording is whole");
     let mut live: BTreeMap<u8, Replay> = BTreeMap::new();
     let mut peaks: BTreeMap<&'static str, (usize, usize)> = BTreeMap::new();
-    let (mut totals, mut calls) = ([0; Bound::ALL.len()], 0);
+    let (mut totals, mut calls) = ([0; ClientLimit::ALL.len()], 0);
     for (number, now, record) in records(&bytes) {
         live.values_mut().for_each(|replay| replay.wait(now));
         if matches!(record, Record::Begin) {
@@ -230,7 +230,7 @@ fn replay(name: &str, compressed: &[u8], expected: &[Bound]) -> BTreeMap<&'stati
     }
     println!("{name}: {calls} calls, used at most: {peaks:?}");
     assert!(calls > 500, "{name}: only {calls} calls: the recording is not what it should be");
-    for ((bound, bound_name), count) in Bound::ALL.iter().zip(totals) {
+    for ((bound, bound_name), count) in ClientLimit::ALL.iter().zip(totals) {
         let wanted = expected.contains(bound);
         assert!(
             (count > 0) == wanted,
@@ -266,5 +266,5 @@ fn grpc_js_reaches_no_bound() {
 /// The script that all clients run. One of its cases is a message that is too long.
 #[test]
 fn tonic_reaches_no_bound() {
-    replay("tonic", include_bytes!("../../../../../tests/traffic/tonic.gz"), &[Bound::MessageBytes]);
+    replay("tonic", include_bytes!("../../../../../tests/traffic/tonic.gz"), &[ClientLimit::MessageBytes]);
 }

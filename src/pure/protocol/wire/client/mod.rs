@@ -11,9 +11,9 @@ use std::collections::VecDeque;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
-use crate::wire::grpc::message::{self, Assembler};
+use crate::wire::grpc::message::{self, MessageAssembler};
 use crate::wire::h2::frame::{self, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PREFACE, flag, kind, setting};
-use crate::wire::hpack::{Decoder, FieldSink, encoder};
+use crate::wire::hpack::{HpackDecoder, FieldSink, encoder};
 use etchd_stdx::limits::discovery::RESPONSE_BYTES_MAX;
 use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX};
 
@@ -21,11 +21,11 @@ use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX};
 const WINDOW_BYTES: u32 = 4 << 20;
 
 /// The result of a call: a message or an error status.
-pub type CallResult = Result<Box<[u8]>, Rejection>;
+pub type CallResult = Result<Box<[u8]>, GrpcError>;
 
 /// A status other than OK.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rejection {
+pub struct GrpcError {
     /// The status code. A server may send one that gRPC does not define.
     pub code: u32,
     /// The status message.
@@ -39,10 +39,10 @@ pub type ConnectionError = &'static str;
 pub const TOO_LONG: ConnectionError = "the server's response is too large";
 
 /// One connection to a server.
-pub struct Client {
+pub struct GrpcClient {
     authority: String,
     is_secure: bool,
-    decoder: Decoder,
+    decoder: HpackDecoder,
     output: Vec<u8>,
     input: Vec<u8>,
     /// The stream of the last call; 0 before the first call.
@@ -69,31 +69,31 @@ pub struct Client {
     is_silent: bool,
     /// True if the server has sent GOAWAY and accepts no further calls.
     is_leaving: bool,
-    reading: Reading,
+    reading: PartialResponse,
     /// The `grpc-status-details-bin` field of the last response.
     details: Vec<u8>,
 }
 
 /// The response being received.
 #[derive(Default)]
-struct Reading {
-    body: Assembler,
+struct PartialResponse {
+    body: MessageAssembler,
     message: Option<Box<[u8]>>,
     /// An incomplete header block that continues in the next frame, and whether the stream ends after it.
     block: Option<(Vec<u8>, bool)>,
-    fields: Fields,
+    fields: ResponseFields,
 }
 
 /// The header and trailer fields that the client uses.
 #[derive(Default)]
-struct Fields {
+struct ResponseFields {
     http_status: Vec<u8>,
     status: Option<Vec<u8>>,
     text: Vec<u8>,
     details: Vec<u8>,
 }
 
-impl FieldSink for Fields {
+impl FieldSink for ResponseFields {
     fn classify(&self, _: &[u8], _: &[u8]) -> u32 {
         0
     }
@@ -111,19 +111,19 @@ impl FieldSink for Fields {
     }
 }
 
-impl Client {
+impl GrpcClient {
     /// A new connection. `authority` is the name of the server, for example `example.com:2379`.
-    pub fn new(authority: String, is_secure: bool) -> Client {
+    pub fn new(authority: String, is_secure: bool) -> GrpcClient {
         let mut output = PREFACE.to_vec();
         frame::write_settings(
             &mut output,
             &[(setting::ENABLE_PUSH, 0), (setting::INITIAL_WINDOW_SIZE, WINDOW_BYTES)],
         );
         frame::write_window_update(&mut output, 0, WINDOW_BYTES);
-        Client {
+        GrpcClient {
             authority,
             is_secure,
-            decoder: Decoder::default(),
+            decoder: HpackDecoder::default(),
             output,
             input: Vec::new(),
             stream: 0,
@@ -138,7 +138,7 @@ impl Client {
             responses: VecDeque::new(),
             is_silent: false,
             is_leaving: false,
-            reading: Reading::default(),
+            reading: PartialResponse::default(),
             details: Vec::new(),
         }
     }
@@ -207,7 +207,7 @@ impl Client {
         frame::write_headers(&mut self.output, self.stream, &block, false);
         self.unsent = [&message::prefix(false, message.len())[..], message].concat().into();
         (self.windows[1], self.unreturned[1]) = (self.initial_window, 0);
-        self.reading = Reading::default();
+        self.reading = PartialResponse::default();
         self.is_waiting = true;
         self.is_streaming = is_streaming;
         self.send();
@@ -380,7 +380,7 @@ impl Client {
             return Ok(None);
         }
         // Blocks on other streams are decoded, too, because the HPACK table has to stay up to date.
-        let mut others = Fields::default();
+        let mut others = ResponseFields::default();
         let is_ours = self.is_ours(head);
         let fields = if is_ours { &mut self.reading.fields } else { &mut others };
         if !self.decoder.decode(&block, fields).map_err(|_| MALFORMED)? {
@@ -390,7 +390,7 @@ impl Client {
             return Ok(None);
         }
         self.is_waiting = false;
-        let Reading { message, fields, .. } = std::mem::take(&mut self.reading);
+        let PartialResponse { message, fields, .. } = std::mem::take(&mut self.reading);
         self.details = fields.details;
         let Some(status) = fields.status else {
             return Err(if fields.http_status == b"200" {
@@ -404,7 +404,7 @@ impl Client {
             (Some(0), Some(message)) => Ok(message),
             (Some(0), None) if self.is_streaming => return Err("the server closed the stream"),
             (Some(0), None) => return Err("the server's response has no message"),
-            (code, _) => Err(Rejection { code: code.ok_or(MALFORMED)?, text: plain(&fields.text) }),
+            (code, _) => Err(GrpcError { code: code.ok_or(MALFORMED)?, text: plain(&fields.text) }),
         }))
     }
 }

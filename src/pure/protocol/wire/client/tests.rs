@@ -1,19 +1,19 @@
 //! Tests the client against etchd's own server, and against a server that violates the protocol.
 
-use super::{CallResult, Client, ConnectionError};
-use crate::session::{Code, Config, ResetCode, RpcKind, Session, SessionEvent, Transmit};
-use crate::wire::grpc::head::Resolved;
+use super::{CallResult, GrpcClient, ConnectionError};
+use crate::session::{Code, SessionConfig, ResetCode, RpcKind, Session, SessionEvent, Transmit};
+use crate::wire::grpc::head::ResolvedPath;
 use crate::wire::grpc::message::prefix;
 use crate::wire::h2::frame::{flag, kind, setting, write_goaway, write_ping, write_settings};
 use crate::wire::h2::testkit::{block, data, raw};
 use etchd_stdx::limits::discovery::RESPONSE_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 
-fn resolve(path: &[u8]) -> Resolved {
+fn resolve(path: &[u8]) -> ResolvedPath {
     match path {
-        b"/t.S/Echo" => Resolved::Rpc { route: 1, kind: RpcKind::Unary },
-        b"/t.S/Fail" => Resolved::Rpc { route: 2, kind: RpcKind::Unary },
-        _ => Resolved::UnknownService,
+        b"/t.S/Echo" => ResolvedPath::Rpc { route: 1, kind: RpcKind::Unary },
+        b"/t.S/Fail" => ResolvedPath::Rpc { route: 2, kind: RpcKind::Unary },
+        _ => ResolvedPath::UnknownService,
     }
 }
 
@@ -24,7 +24,7 @@ struct Server {
 }
 
 impl Server {
-    fn response_of(&mut self, client: &mut Client) -> CallResult {
+    fn response_of(&mut self, client: &mut GrpcClient) -> CallResult {
         let now = Monotonic(0);
         loop {
             for part in client.take_output().chunks(self.bytes) {
@@ -58,8 +58,8 @@ impl Server {
 #[test]
 fn calls_one_after_the_other() {
     for bytes in [1, 7, 64 * 1024] {
-        let mut server = Server { session: Session::new(Config::new(resolve), Monotonic(0)), bytes };
-        let mut client = Client::new("x:1".to_owned(), false);
+        let mut server = Server { session: Session::new(SessionConfig::new(resolve), Monotonic(0)), bytes };
+        let mut client = GrpcClient::new("x:1".to_owned(), false);
         for length in [0, 1, 9_000, 16_000] {
             let message = vec![b'x'; length];
             client.call("/t.S/Echo", &[("token", "t")], &message).expect("there is room");
@@ -76,7 +76,7 @@ fn calls_one_after_the_other() {
 
 /// The result of a call to which the server responds with `frames`.
 fn after_call(frames: &[&[u8]]) -> Result<Option<CallResult>, ConnectionError> {
-    let mut client = Client::new("x:1".to_owned(), true);
+    let mut client = GrpcClient::new("x:1".to_owned(), true);
     client.call("/t.S/Echo", &[], b"").expect("there is room");
     client.receive(&frames.concat())
 }
@@ -135,7 +135,7 @@ fn servers_that_break_the_rules() {
 
 #[test]
 fn what_the_server_requests() {
-    let mut client = Client::new("x:1".to_owned(), true);
+    let mut client = GrpcClient::new("x:1".to_owned(), true);
     client.take_output();
     let mut requested = Vec::new();
     write_settings(&mut requested, &[(setting::INITIAL_WINDOW_SIZE, 10)]);
@@ -156,7 +156,7 @@ fn what_the_server_requests() {
 
 #[test]
 fn a_request_waits_for_the_window_of_the_connection() {
-    let mut client = Client::new("x:1".to_owned(), true);
+    let mut client = GrpcClient::new("x:1".to_owned(), true);
     let mut wide = Vec::new();
     write_settings(&mut wide, &[(setting::INITIAL_WINDOW_SIZE, 1 << 20)]);
     assert_eq!(client.receive(&wide), Ok(None));
@@ -168,7 +168,7 @@ fn a_request_waits_for_the_window_of_the_connection() {
 
 #[test]
 fn a_stream_gives_all_its_responses_in_order_and_then_its_status() {
-    let mut client = Client::new("x:1".to_owned(), true);
+    let mut client = GrpcClient::new("x:1".to_owned(), true);
     client.open_stream("/x", &[], b"", false).expect("the server stays");
     assert!(client.take_output().ends_with(&data(1, false, &prefix(false, 0))), "the stream stays open");
     let messages = [&prefix(false, 1)[..], b"a", &prefix(false, 1), b"b"].concat();
@@ -182,7 +182,7 @@ fn a_stream_gives_all_its_responses_in_order_and_then_its_status() {
 
 #[test]
 fn the_responses_of_a_stream_come_before_the_error_that_follows_them() {
-    let mut client = Client::new("x:1".to_owned(), true);
+    let mut client = GrpcClient::new("x:1".to_owned(), true);
     client.open_stream("/x", &[], b"", false).expect("the server stays");
     let messages = [&prefix(false, 1)[..], b"a", &prefix(false, 1), b"b"].concat();
     let reset = raw(kind::RST_STREAM, 0, 1, &[0; 4]);

@@ -7,7 +7,7 @@
 
 mod settings;
 
-pub use settings::Settings;
+pub use settings::ResolverSettings;
 
 use simple_dns::rdata::{OPT, RData};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, QTYPE, Question, RCODE, TYPE, header_buffer};
@@ -16,7 +16,7 @@ use etchd_stdx::limits::discovery::DATAGRAM_BYTES_MAX;
 
 /// The location of one instance of a service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Service {
+pub struct SrvRecord {
     /// The priority. Instances with smaller numbers come first.
     pub priority: u16,
     /// The host name, without a trailing dot.
@@ -27,9 +27,9 @@ pub struct Service {
 
 /// The interpretation of a message received after a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum DnsOutcome {
     /// The requested SRV records. There is at least one.
-    Services(Vec<Service>),
+    Services(Vec<SrvRecord>),
     /// The host names of the requested PTR records, without trailing dots. There is at least one.
     Hosts(Vec<String>),
     /// There are no such records. Other servers will not have any, either.
@@ -64,25 +64,25 @@ fn encode_question(number: u16, name: &str, kind: TYPE) -> Option<Vec<u8>> {
 
 /// Decodes a message received after the query with id `number` for `name`. `by_datagram` is true if the query can
 /// be repeated over TCP when the response is truncated.
-pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -> Answer {
+pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -> DnsOutcome {
     let is_answer = header_buffer::id(message) == Ok(number)
         && header_buffer::has_flags(message, PacketFlag::RESPONSE) == Ok(true);
     if !is_answer {
-        return Answer::Foreign;
+        return DnsOutcome::Foreign;
     }
     // Check this before parsing the rest, which may end in the middle of a record.
     if by_datagram && header_buffer::has_flags(message, PacketFlag::TRUNCATION) == Ok(true) {
-        return Answer::Truncated;
+        return DnsOutcome::Truncated;
     }
-    let Ok(answer) = Packet::parse(message) else { return Answer::Failed("cannot unmarshal DNS message") };
+    let Ok(answer) = Packet::parse(message) else { return DnsOutcome::Failed("cannot unmarshal DNS message") };
     let requested = Name::new(name).ok();
     if answer.questions.first().is_none_or(|question| Some(&question.qname) != requested.as_ref()) {
-        return Answer::Foreign;
+        return DnsOutcome::Foreign;
     }
     match answer.rcode() {
         RCODE::NoError => {}
-        RCODE::NameError => return Answer::None,
-        _ => return Answer::Failed("server misbehaving"),
+        RCODE::NameError => return DnsOutcome::None,
+        _ => return DnsOutcome::Failed("server misbehaving"),
     }
     if answer.questions[0].qtype == QTYPE::TYPE(TYPE::PTR) {
         // As in Go, an invalid name does not hide the valid ones.
@@ -92,7 +92,7 @@ pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -
         });
         let hosts: Vec<String> = hosts.collect();
         if !hosts.is_empty() {
-            return Answer::Hosts(hosts);
+            return DnsOutcome::Hosts(hosts);
         }
     }
     let mut services = Vec::new();
@@ -100,21 +100,21 @@ pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -
     for record in &answer.answers {
         let RData::SRV(service) = &record.rdata else { continue };
         if !is_host(&service.target) {
-            return Answer::Failed("DNS response contained records which contain invalid names");
+            return DnsOutcome::Failed("DNS response contained records which contain invalid names");
         }
         let (priority, port) = (service.priority, service.port);
-        services.push(Service { priority, port, host: service.target.to_string() });
+        services.push(SrvRecord { priority, port, host: service.target.to_string() });
     }
     let knows = PacketFlag::AUTHORITATIVE_ANSWER;
     let recursion_available = PacketFlag::RECURSION_AVAILABLE;
     if services.is_empty() {
         let is_final = answer.has_flags(knows) || answer.has_flags(recursion_available);
-        return if is_final { Answer::None } else { Answer::Failed("lame referral") };
+        return if is_final { DnsOutcome::None } else { DnsOutcome::Failed("lame referral") };
     }
     // etcd numbers the members in this order. RFC 2782 leaves the order of equal priorities open; here they
     // are sorted, so that all members get the same result.
     services.sort();
-    Answer::Services(services)
+    DnsOutcome::Services(services)
 }
 
 /// True if the name can be the host in a URL. Underscores are allowed, because they are in use.
@@ -147,7 +147,7 @@ mod tests {
         answer.build_bytes_vec_compressed().expect("it is short")
     }
 
-    fn read(message: &[u8]) -> Answer {
+    fn read(message: &[u8]) -> DnsOutcome {
         read_answer(7, NAME, message, true)
     }
 
@@ -166,7 +166,7 @@ mod tests {
     fn services_come_in_their_order() {
         let alias = RData::CNAME(CNAME(Name::new_unchecked("y.example.com")));
         let message = answer(vec![alias, service(2, "a.x"), service(1, "c.x"), service(1, "b_1.x")], |_| {});
-        let Answer::Services(found) = read(&message) else { panic!("{:?}", read(&message)) };
+        let DnsOutcome::Services(found) = read(&message) else { panic!("{:?}", read(&message)) };
         let hosts: Vec<&str> = found.iter().map(|service| service.host.as_str()).collect();
         assert_eq!(hosts, ["b_1.x", "c.x", "a.x"]);
         assert_eq!(found[0].port, 2380);
@@ -176,39 +176,39 @@ mod tests {
     fn every_valid_ptr_record_is_returned() {
         let records = ["b.x", "a b", "10-9-0-1.y"].map(|host| RData::PTR(PTR(Name::new_unchecked(host))));
         let message = answer(records.into(), |answer| answer.questions[0].qtype = QTYPE::TYPE(TYPE::PTR));
-        assert_eq!(read(&message), Answer::Hosts(vec!["b.x".to_owned(), "10-9-0-1.y".to_owned()]));
+        assert_eq!(read(&message), DnsOutcome::Hosts(vec!["b.x".to_owned(), "10-9-0-1.y".to_owned()]));
     }
 
     #[test]
     fn answers_without_services() {
-        assert_eq!(read(&answer(vec![], |_| {})), Answer::None);
-        assert_eq!(read(&answer(vec![], |answer| *answer.rcode_mut() = RCODE::NameError)), Answer::None);
+        assert_eq!(read(&answer(vec![], |_| {})), DnsOutcome::None);
+        assert_eq!(read(&answer(vec![], |answer| *answer.rcode_mut() = RCODE::NameError)), DnsOutcome::None);
         let refused = read(&answer(vec![], |answer| *answer.rcode_mut() = RCODE::Refused));
-        assert_eq!(refused, Answer::Failed("server misbehaving"));
+        assert_eq!(refused, DnsOutcome::Failed("server misbehaving"));
         let elsewhere = read(&answer(vec![], |answer| answer.remove_flags(PacketFlag::RECURSION_AVAILABLE)));
-        assert_eq!(elsewhere, Answer::Failed("lame referral"));
-        assert!(matches!(read(&answer(vec![service(1, "a b")], |_| {})), Answer::Failed(_)));
-        assert!(matches!(read(&answer(vec![service(1, ".")], |_| {})), Answer::Failed(_)));
+        assert_eq!(elsewhere, DnsOutcome::Failed("lame referral"));
+        assert!(matches!(read(&answer(vec![service(1, "a b")], |_| {})), DnsOutcome::Failed(_)));
+        assert!(matches!(read(&answer(vec![service(1, ".")], |_| {})), DnsOutcome::Failed(_)));
     }
 
     #[test]
     fn what_does_not_fit_is_requested_by_tcp() {
         let mut message = answer(vec![service(1, "a.x")], |answer| answer.set_flags(PacketFlag::TRUNCATION));
-        assert!(matches!(read_answer(7, NAME, &message, false), Answer::Services(_)));
+        assert!(matches!(read_answer(7, NAME, &message, false), DnsOutcome::Services(_)));
         message.truncate(message.len() - 20);
-        assert_eq!(read(&message), Answer::Truncated);
-        assert!(matches!(read_answer(7, NAME, &message, false), Answer::Failed(_)));
+        assert_eq!(read(&message), DnsOutcome::Truncated);
+        assert!(matches!(read_answer(7, NAME, &message, false), DnsOutcome::Failed(_)));
     }
 
     #[test]
     fn answers_to_others() {
         let message = answer(vec![service(1, "a.x")], |_| {});
-        assert_eq!(read_answer(8, NAME, &message, true), Answer::Foreign);
-        assert_eq!(read_answer(7, "_other._tcp.example.com", &message, true), Answer::Foreign);
-        assert!(matches!(read_answer(7, &NAME.to_uppercase(), &message, true), Answer::Services(_)));
-        assert_eq!(read(&query(7, NAME).expect("it is a name")), Answer::Foreign);
+        assert_eq!(read_answer(8, NAME, &message, true), DnsOutcome::Foreign);
+        assert_eq!(read_answer(7, "_other._tcp.example.com", &message, true), DnsOutcome::Foreign);
+        assert!(matches!(read_answer(7, &NAME.to_uppercase(), &message, true), DnsOutcome::Services(_)));
+        assert_eq!(read(&query(7, NAME).expect("it is a name")), DnsOutcome::Foreign);
         for length in 0..message.len() {
-            assert!(!matches!(read(&message[..length]), Answer::Services(_)), "{length} bytes");
+            assert!(!matches!(read(&message[..length]), DnsOutcome::Services(_)), "{length} bytes");
         }
     }
 }

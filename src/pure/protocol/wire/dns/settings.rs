@@ -9,7 +9,7 @@ const NAME_CHARACTERS_MAX: usize = 253;
 
 /// The resolver settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct ResolverSettings {
     /// The addresses of the name servers. There is at least one.
     pub servers: Vec<String>,
     /// The timeout for one query to one server.
@@ -24,10 +24,10 @@ pub struct Settings {
     dots: usize,
 }
 
-impl Settings {
+impl ResolverSettings {
     /// Reads the text of the file. Missing and invalid settings get their defaults, as in Go.
-    pub fn read(text: &str) -> Settings {
-        let mut settings = Settings {
+    pub fn read(text: &str) -> ResolverSettings {
+        let mut settings = ResolverSettings {
             servers: Vec::new(),
             timeout: Duration::from_secs(5),
             attempts: 2,
@@ -91,7 +91,7 @@ mod tests {
         let text = "# nameserver 1.1.1.1\nnameserver 10.0.0.1\n nameserver 10.0.0.2 # x\nnameserver\nnameserver fe80::1%eth0\n\
                     nameserver 10.0.0.4\ndomain gone.test\nsearch a.test b.test. .\n\
                     options ndots:5 timeout:2 attempts:0 edns0 use-vc";
-        let settings = Settings::read(text);
+        let settings = ResolverSettings::read(text);
         assert_eq!(settings.servers, ["10.0.0.1", "10.0.0.2", "fe80::1%eth0"]);
         assert_eq!((settings.timeout, settings.attempts), (Duration::from_secs(2), 1));
         assert!(settings.uses_tcp);
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn no_file() {
-        let settings = Settings::read("");
+        let settings = ResolverSettings::read("");
         assert_eq!(settings.servers, ["127.0.0.1", "::1"]);
         assert_eq!((settings.timeout, settings.attempts), (Duration::from_secs(5), 2));
         assert_eq!((settings.names("x.y"), settings.uses_tcp), (vec!["x.y".to_owned()], false));

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use super::known_heads::{KnownHead, KnownHeads};
 use super::status::{Code, Status, quote};
 use super::trace_context::TraceContext;
-use crate::wire::hpack::{FieldSink, Outline};
-use crate::wire::http::{Fields, Request, Version, names_proxy};
+use crate::wire::hpack::{FieldSink, BlockOutline};
+use crate::wire::http::{HeaderFields, Request, HttpVersion, names_proxy};
 use etchd_stdx::limits::http2::{CONTENT_SUBTYPE_BYTES_MAX, KEPT_CAPACITY_BYTES};
 use etchd_stdx::time::Monotonic;
 
@@ -31,7 +31,7 @@ pub enum RpcKind {
 
 /// The result of looking up a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resolved {
+pub enum ResolvedPath {
     /// A known RPC.
     Rpc {
         /// The application's number for the RPC, which is passed back in events.
@@ -47,11 +47,11 @@ pub enum Resolved {
 
 /// Finds the RPC for a path of the form `/service/method`. It is called once for each path that enters the
 /// HPACK table.
-pub type Resolver = fn(path: &[u8]) -> Resolved;
+pub type PathResolver = fn(path: &[u8]) -> ResolvedPath;
 
 /// The metadata that the application uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Meta {
+pub struct RequestMetadata {
     /// True if `hasleader` is `true`.
     pub require_leader: bool,
     /// True if there is a `grpcgateway-accept` field. The names in the client's certificate are then ignored.
@@ -61,14 +61,14 @@ pub struct Meta {
     /// True if a field shows that a proxy forwarded the request (see [`names_proxy`]).
     pub is_forwarded: bool,
     /// The values of further fields; `None` if the request has none of them.
-    pub texts: Option<Arc<Texts>>,
+    pub texts: Option<Arc<MetadataValues>>,
     /// The client's parent span. `None` if the client sent none, or if tracing is off.
     pub trace: Option<Box<TraceContext>>,
 }
 
 /// Metadata values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Texts {
+pub struct MetadataValues {
     /// The value of `client-api-version` as it was received.
     pub client_version: Option<Arc<[u8]>>,
     /// The value of `token` as it was received.
@@ -77,7 +77,7 @@ pub struct Texts {
     pub authorization: Option<Arc<[u8]>>,
 }
 
-impl Meta {
+impl RequestMetadata {
     /// The value of `client-api-version` as it was received.
     pub fn client_version(&self) -> Option<&[u8]> {
         self.texts.as_ref()?.client_version.as_deref()
@@ -101,7 +101,7 @@ impl Meta {
 
 /// How the client encodes its messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Encoding {
+pub enum MessageEncoding {
     /// The messages are not compressed.
     #[default]
     Identity,
@@ -111,34 +111,34 @@ pub enum Encoding {
 
 /// Accepted request headers.
 #[derive(Debug)]
-pub struct Accepted {
+pub struct AcceptedHead {
     /// The number of the RPC.
     pub route: u16,
     /// How many messages each side sends.
     pub kind: RpcKind,
     /// How the messages of the request are encoded.
-    pub encoding: Encoding,
+    pub encoding: MessageEncoding,
     /// The text after `application/grpc+` in `content-type`, which the response must echo. Usually empty.
     pub subtype: Box<[u8]>,
     /// The deadline from `grpc-timeout`.
     pub deadline: Option<Monotonic>,
     /// The metadata for the application.
-    pub meta: Meta,
+    pub meta: RequestMetadata,
 }
 
 /// Accepted headers that can be cached, because they have neither a subtype nor a trace context.
 #[derive(Clone, Debug)]
-struct Plain {
+struct CacheableHead {
     route: u16,
     kind: RpcKind,
-    encoding: Encoding,
+    encoding: MessageEncoding,
     timeout: Option<Duration>,
-    meta: Meta,
+    meta: RequestMetadata,
 }
 
 /// The response to rejected request headers.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Rejected {
+pub struct HeadRejection {
     /// The value of `:status`.
     pub http_status: u16,
     /// The values of `grpc-status` and `grpc-message`.
@@ -181,7 +181,7 @@ const DATA_BITS: u32 = 18;
 
 /// The result of looking up the path of the current request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Target {
+enum PathTarget {
     Rpc { route: u16, kind: RpcKind },
     UnknownMethod,
     UnknownService,
@@ -191,25 +191,25 @@ enum Target {
 /// Reads the request headers of one connection, one request at a time.
 #[derive(Debug)]
 pub struct HeadReader {
-    resolver: Resolver,
+    resolver: PathResolver,
     /// True if trace context fields are read.
     is_traced: bool,
-    known: KnownHeads<Plain>,
+    known: KnownHeads<CacheableHead>,
     /// Set on a hit in `known`. The per-request fields below are then meaningless.
-    repeated: Option<Plain>,
+    repeated: Option<CacheableHead>,
     // Per-request state.
     outline: Option<Box<[u64]>>,
-    target: Target,
+    target: PathTarget,
     post: bool,
     content_type_valid: bool,
-    encoding: Option<Encoding>,
+    encoding: Option<MessageEncoding>,
     timeout: Option<Duration>,
     timeouts: u32,
     authorities: u32,
     hosts: u32,
     leader_seen: bool,
-    meta: Meta,
-    texts: Texts,
+    meta: RequestMetadata,
+    texts: MetadataValues,
     fault: Option<Status>,
     /// The values of `traceparent` and `tracestate`, if they are read.
     trace: [Option<Box<[u8]>>; 2],
@@ -221,34 +221,34 @@ pub struct HeadReader {
     encoding_name: Vec<u8>,
     /// The remaining headers of a non-gRPC request. Nothing is stored here once the path resolves to an RPC.
     authority: Vec<u8>,
-    fields: Fields,
+    fields: HeaderFields,
     // The values of the last request that had them. A client usually sends the same ones each time.
     version_last: Option<Arc<[u8]>>,
     token_last: Option<Arc<[u8]>>,
     authorization_last: Option<Arc<[u8]>>,
-    texts_last: Option<Arc<Texts>>,
+    texts_last: Option<Arc<MetadataValues>>,
 }
 
 impl HeadReader {
     /// Creates a reader that looks up RPCs with `resolver`. It skips trace context fields unless `is_traced`.
-    pub fn new(resolver: Resolver, is_traced: bool) -> HeadReader {
+    pub fn new(resolver: PathResolver, is_traced: bool) -> HeadReader {
         HeadReader {
             resolver,
             is_traced,
             known: KnownHeads::default(),
             repeated: None,
             outline: None,
-            target: Target::Malformed,
+            target: PathTarget::Malformed,
             post: false,
             content_type_valid: false,
-            encoding: Some(Encoding::Identity),
+            encoding: Some(MessageEncoding::Identity),
             timeout: None,
             timeouts: 0,
             authorities: 0,
             hosts: 0,
             leader_seen: false,
-            meta: Meta::default(),
-            texts: Texts::default(),
+            meta: RequestMetadata::default(),
+            texts: MetadataValues::default(),
             fault: None,
             trace: [None, None],
             path: Vec::new(),
@@ -257,7 +257,7 @@ impl HeadReader {
             subtype: Vec::new(),
             encoding_name: Vec::new(),
             authority: Vec::new(),
-            fields: Fields::new(),
+            fields: HeaderFields::new(),
             version_last: None,
             token_last: None,
             authorization_last: None,
@@ -269,7 +269,7 @@ impl HeadReader {
     /// Otherwise returns `None`, and the caller must use [`HeadReader::finish`].
     pub fn take_http(&mut self) -> Option<Request> {
         let names_grpc = || self.content_type.windows(GRPC.len()).any(|part| part == GRPC);
-        let is_rpc = self.repeated.is_some() || matches!(self.target, Target::Rpc { .. });
+        let is_rpc = self.repeated.is_some() || matches!(self.target, PathTarget::Rpc { .. });
         if is_rpc || self.content_type_valid || names_grpc() {
             return None;
         }
@@ -287,7 +287,7 @@ impl HeadReader {
             query: query.to_owned(),
             fields,
             body: Bytes::new(),
-            version: Version::Http2,
+            version: HttpVersion::Http2,
         };
         self.trim();
         Some(request)
@@ -295,20 +295,20 @@ impl HeadReader {
 
     /// Accepts or rejects the headers just read.
     #[inline]
-    pub fn finish(&mut self, now: Monotonic) -> Result<Accepted, Rejected> {
-        let Some(Plain { route, kind, encoding, timeout, meta }) = self.repeated.take() else {
+    pub fn finish(&mut self, now: Monotonic) -> Result<AcceptedHead, HeadRejection> {
+        let Some(CacheableHead { route, kind, encoding, timeout, meta }) = self.repeated.take() else {
             return self.finish_uncached(now);
         };
         let deadline = timeout.map(|timeout| now + timeout);
-        Ok(Accepted { route, kind, encoding, subtype: Box::default(), deadline, meta })
+        Ok(AcceptedHead { route, kind, encoding, subtype: Box::default(), deadline, meta })
     }
 
     /// Accepts or rejects headers that are not in the cache, and caches them if they can be reused.
-    fn finish_uncached(&mut self, now: Monotonic) -> Result<Accepted, Rejected> {
+    fn finish_uncached(&mut self, now: Monotonic) -> Result<AcceptedHead, HeadRejection> {
         let subtype = std::mem::take(&mut self.subtype).into_boxed_slice();
         let verdict = self.evaluate();
         let mut meta = std::mem::take(&mut self.meta);
-        if self.texts != Texts::default() {
+        if self.texts != MetadataValues::default() {
             meta.texts = Some(self.share_texts());
         }
         if self.is_traced
@@ -319,7 +319,7 @@ impl HeadReader {
         }
         self.trim();
         match (verdict, self.target) {
-            (Ok(encoding), Target::Rpc { route, kind }) => {
+            (Ok(encoding), PathTarget::Rpc { route, kind }) => {
                 let timeout = self.timeout;
                 let is_plain = subtype.is_empty() && meta.trace.is_none() && self.timeouts <= 1;
                 if let Some(outline) = self.outline.take()
@@ -328,19 +328,19 @@ impl HeadReader {
                 {
                     self.known.add(KnownHead {
                         outline,
-                        head: Plain { route, kind, encoding, timeout, meta: meta.clone() },
+                        head: CacheableHead { route, kind, encoding, timeout, meta: meta.clone() },
                     });
                 }
                 let deadline = timeout.map(|timeout| now + timeout);
-                Ok(Accepted { route, kind, encoding, subtype, deadline, meta })
+                Ok(AcceptedHead { route, kind, encoding, subtype, deadline, meta })
             }
             (Ok(_), _) => unreachable!("evaluate rejects a request that is not an RPC"),
-            (Err((http_status, status)), _) => Err(Rejected { http_status, status, subtype }),
+            (Err((http_status, status)), _) => Err(HeadRejection { http_status, status, subtype }),
         }
     }
 
     /// Takes this request's metadata values, sharing the previous request's allocation if they are equal.
-    fn share_texts(&mut self) -> Arc<Texts> {
+    fn share_texts(&mut self) -> Arc<MetadataValues> {
         let texts = std::mem::take(&mut self.texts);
         match &self.texts_last {
             Some(last) if **last == texts => Arc::clone(last),
@@ -350,7 +350,7 @@ impl HeadReader {
 
     /// Frees unusually long values, because the next request may not arrive for a long time.
     fn trim(&mut self) {
-        self.fields = Fields::new();
+        self.fields = HeaderFields::new();
         let texts = [
             &mut self.path,
             &mut self.method,
@@ -371,7 +371,7 @@ impl HeadReader {
         }
     }
 
-    fn evaluate(&mut self) -> Result<Encoding, (u16, Status)> {
+    fn evaluate(&mut self) -> Result<MessageEncoding, (u16, Status)> {
         let reject = |http, code, text: String| Err((http, Status::new(code, text)));
         if self.hosts > 1 {
             let text = format!(
@@ -411,15 +411,15 @@ impl HeadReader {
         let path = String::from_utf8_lossy(&self.path);
         let (service, method) = path.strip_prefix('/').and_then(|p| p.rsplit_once('/')).unwrap_or_default();
         let text = match self.target {
-            Target::Rpc { .. } => return Ok(()),
-            Target::Malformed => format!("malformed method name: {}", quote(&self.path)),
-            Target::UnknownService => format!("unknown service {service}"),
-            Target::UnknownMethod => format!("unknown method {method} for service {service}"),
+            PathTarget::Rpc { .. } => return Ok(()),
+            PathTarget::Malformed => format!("malformed method name: {}", quote(&self.path)),
+            PathTarget::UnknownService => format!("unknown service {service}"),
+            PathTarget::UnknownMethod => format!("unknown method {method} for service {service}"),
         };
         Err((200, Status::new(Code::Unimplemented, text)))
     }
 
-    fn path(&mut self, target: Target, path: &[u8]) {
+    fn path(&mut self, target: PathTarget, path: &[u8]) {
         self.target = target;
         self.path.extend_from_slice(path);
     }
@@ -435,7 +435,7 @@ impl HeadReader {
         }
     }
 
-    fn encoding(&mut self, encoding: Option<Encoding>, name: &[u8]) {
+    fn encoding(&mut self, encoding: Option<MessageEncoding>, name: &[u8]) {
         self.encoding = encoding;
         if encoding.is_none() {
             self.encoding_name.clear();
@@ -457,7 +457,7 @@ impl HeadReader {
 impl FieldSink for HeadReader {
     const VARYING: &'static [u8] = b"grpc-timeout";
 
-    fn repeat(&mut self, outline: &Outline, timeout: Option<&[u8]>) -> bool {
+    fn repeat(&mut self, outline: &BlockOutline, timeout: Option<&[u8]>) -> bool {
         let Some(known) = self.known.find(outline) else { return false };
         let timeout = match timeout.map(parse_timeout) {
             None => known.timeout,
@@ -465,11 +465,11 @@ impl FieldSink for HeadReader {
             // The request will be rejected, which needs all of its fields decoded.
             Some(_) => return false,
         };
-        self.repeated = Some(Plain { timeout, ..known.clone() });
+        self.repeated = Some(CacheableHead { timeout, ..known.clone() });
         true
     }
 
-    fn remember(&mut self, outline: &Outline) {
+    fn remember(&mut self, outline: &BlockOutline) {
         self.outline = Some(outline.words().into());
     }
 
@@ -511,17 +511,17 @@ impl FieldSink for HeadReader {
     fn begin(&mut self) {
         self.repeated = None;
         self.outline = None;
-        self.target = Target::Malformed;
+        self.target = PathTarget::Malformed;
         self.post = false;
         self.content_type_valid = false;
-        self.encoding = Some(Encoding::Identity);
+        self.encoding = Some(MessageEncoding::Identity);
         self.timeout = None;
         self.timeouts = 0;
         self.authorities = 0;
         self.hosts = 0;
         self.leader_seen = false;
-        self.meta = Meta::default();
-        self.texts = Texts::default();
+        self.meta = RequestMetadata::default();
+        self.texts = MetadataValues::default();
         self.fault = None;
         if self.is_traced {
             self.trace = [None, None];
@@ -541,23 +541,23 @@ impl FieldSink for HeadReader {
 
     fn field(&mut self, tag: u32, name: &[u8], value: &[u8]) {
         // Pseudo-headers, which come first, are stored below.
-        if !matches!(self.target, Target::Rpc { .. }) && !name.starts_with(b":") {
+        if !matches!(self.target, PathTarget::Rpc { .. }) && !name.starts_with(b":") {
             let name = String::from_utf8_lossy(name).into_owned();
             self.fields.push((name, Bytes::copy_from_slice(value)));
         }
         match tag >> DATA_BITS {
             mark::NONE => {}
             mark::PATH => self.target = unpack_rpc(tag),
-            mark::PATH_UNKNOWN_METHOD => self.path(Target::UnknownMethod, value),
-            mark::PATH_UNKNOWN_SERVICE => self.path(Target::UnknownService, value),
-            mark::PATH_MALFORMED => self.path(Target::Malformed, value),
+            mark::PATH_UNKNOWN_METHOD => self.path(PathTarget::UnknownMethod, value),
+            mark::PATH_UNKNOWN_SERVICE => self.path(PathTarget::UnknownService, value),
+            mark::PATH_MALFORMED => self.path(PathTarget::Malformed, value),
             mark::METHOD_POST => self.post = true,
             mark::METHOD => self.method.extend_from_slice(value),
             mark::CONTENT_TYPE => self.content_type(true, b""),
             mark::CONTENT_TYPE_SUBTYPE => self.content_type(true, &value[b"application/grpc+".len()..]),
             mark::CONTENT_TYPE_INVALID => self.content_type(false, value),
-            mark::ENCODING_IDENTITY => self.encoding(Some(Encoding::Identity), value),
-            mark::ENCODING_GZIP => self.encoding(Some(Encoding::Gzip), value),
+            mark::ENCODING_IDENTITY => self.encoding(Some(MessageEncoding::Identity), value),
+            mark::ENCODING_GZIP => self.encoding(Some(MessageEncoding::Gzip), value),
             mark::ENCODING_OTHER => self.encoding(None, value),
             mark::TIMEOUT => self.timeout(value),
             // If a field is repeated, the first value wins, as in etcd's interceptors.
@@ -574,7 +574,7 @@ impl FieldSink for HeadReader {
             mark::FORWARDED => self.meta.is_forwarded = true,
             mark::AUTHORITY => {
                 self.authorities += 1;
-                if !matches!(self.target, Target::Rpc { .. }) {
+                if !matches!(self.target, PathTarget::Rpc { .. }) {
                     self.authority.extend_from_slice(value);
                 }
             }
@@ -595,13 +595,13 @@ impl FieldSink for HeadReader {
     }
 }
 
-fn classify_path(resolver: Resolver, path: &[u8]) -> u32 {
+fn classify_path(resolver: PathResolver, path: &[u8]) -> u32 {
     let slashes = path.iter().filter(|b| **b == b'/').count();
     if path.first() != Some(&b'/') || slashes < 2 {
         return mark::PATH_MALFORMED << DATA_BITS;
     }
     match resolver(path) {
-        Resolved::Rpc { route, kind } => {
+        ResolvedPath::Rpc { route, kind } => {
             let kind = match kind {
                 RpcKind::Unary => 0,
                 RpcKind::ServerStream => 1,
@@ -609,18 +609,18 @@ fn classify_path(resolver: Resolver, path: &[u8]) -> u32 {
             };
             mark::PATH << DATA_BITS | kind << 16 | u32::from(route)
         }
-        Resolved::UnknownMethod => mark::PATH_UNKNOWN_METHOD << DATA_BITS,
-        Resolved::UnknownService => mark::PATH_UNKNOWN_SERVICE << DATA_BITS,
+        ResolvedPath::UnknownMethod => mark::PATH_UNKNOWN_METHOD << DATA_BITS,
+        ResolvedPath::UnknownService => mark::PATH_UNKNOWN_SERVICE << DATA_BITS,
     }
 }
 
-fn unpack_rpc(tag: u32) -> Target {
+fn unpack_rpc(tag: u32) -> PathTarget {
     let kind = match tag >> 16 & 3 {
         0 => RpcKind::Unary,
         1 => RpcKind::ServerStream,
         _ => RpcKind::ClientStream,
     };
-    Target::Rpc { route: tag as u16, kind }
+    PathTarget::Rpc { route: tag as u16, kind }
 }
 
 /// Keeps the first value of a field, sharing the previous request's allocation if they are equal.

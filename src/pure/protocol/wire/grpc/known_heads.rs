@@ -1,6 +1,6 @@
 //! A cache of the last few header blocks that a connection accepted, keyed by their outlines.
 
-use crate::wire::hpack::Outline;
+use crate::wire::hpack::BlockOutline;
 
 /// The number of header blocks that a connection caches to avoid decoding them again. The oldest is evicted.
 const KNOWN_HEADS_MAX: usize = 4;
@@ -23,7 +23,7 @@ impl<T> Default for KnownHeads<T> {
 }
 
 impl<T> KnownHeads<T> {
-    pub(super) fn find(&self, outline: &Outline) -> Option<&T> {
+    pub(super) fn find(&self, outline: &BlockOutline) -> Option<&T> {
         self.0.iter().find(|known| *known.outline == *outline.words()).map(|known| &known.head)
     }
 

@@ -19,7 +19,7 @@ pub fn only_message(body: &[u8]) -> Option<&[u8]> {
 
 /// A complete message as it was received.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Framed {
+pub struct FramedMessage {
     /// 0 for a plain message, 1 for a compressed one. Other values are errors.
     pub flag: u8,
     /// The payload.
@@ -33,13 +33,13 @@ pub struct TooLong(pub u32);
 /// Assembles the messages of one stream. There may be tens of thousands of streams, so between messages it is only
 /// the size of a pointer.
 #[derive(Debug, Default)]
-pub struct Assembler {
-    inside: Option<Box<Unfinished>>,
+pub struct MessageAssembler {
+    inside: Option<Box<UnfinishedMessage>>,
 }
 
 /// A message that is still incomplete.
 #[derive(Debug, Default)]
-struct Unfinished {
+struct UnfinishedMessage {
     prefix: [u8; PREFIX_BYTES],
     prefix_have: u8,
     /// The payload so far. The capacity stays below four times the bytes received, so a prefix alone allocates
@@ -47,16 +47,16 @@ struct Unfinished {
     buffer: Vec<u8>,
 }
 
-impl Assembler {
+impl MessageAssembler {
     /// Reads bytes from the front of `input` up to the end of one message.
-    pub fn feed(&mut self, input: &mut &[u8], bytes_max: usize) -> Result<Option<Framed>, TooLong> {
+    pub fn feed(&mut self, input: &mut &[u8], bytes_max: usize) -> Result<Option<FramedMessage>, TooLong> {
         if self.inside.is_none() {
             // Most messages arrive in one part.
             if let Some((&prefix, rest)) = input.split_first_chunk::<PREFIX_BYTES>() {
                 let length = length_of(prefix, bytes_max)?;
                 if let Some((message, rest)) = rest.split_at_checked(length) {
                     *input = rest;
-                    return Ok(Some(Framed { flag: prefix[0], bytes: message.into() }));
+                    return Ok(Some(FramedMessage { flag: prefix[0], bytes: message.into() }));
                 }
             }
             if input.is_empty() {
@@ -92,8 +92,8 @@ impl Assembler {
     }
 }
 
-impl Unfinished {
-    fn feed(&mut self, input: &mut &[u8], bytes_max: usize) -> Result<Option<Framed>, TooLong> {
+impl UnfinishedMessage {
+    fn feed(&mut self, input: &mut &[u8], bytes_max: usize) -> Result<Option<FramedMessage>, TooLong> {
         let have = usize::from(self.prefix_have);
         if have < PREFIX_BYTES {
             let count = (PREFIX_BYTES - have).min(input.len());
@@ -119,7 +119,7 @@ impl Unfinished {
         if self.buffer.len() < length {
             return Ok(None);
         }
-        Ok(Some(Framed { flag: self.prefix[0], bytes: std::mem::take(&mut self.buffer).into_boxed_slice() }))
+        Ok(Some(FramedMessage { flag: self.prefix[0], bytes: std::mem::take(&mut self.buffer).into_boxed_slice() }))
     }
 }
 

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use super::head::{HeadReader, Resolved, RpcKind};
-use crate::wire::h2::connection::{Config, Connection, Received};
+use super::head::{HeadReader, ResolvedPath, RpcKind};
+use crate::wire::h2::connection::{H2Config, H2Connection, H2Event};
 use crate::wire::h2::frame::{flag, kind};
 use crate::wire::h2::testkit::{block, hello, raw};
 use crate::wire::h2::transmit::Transmit;
-use crate::wire::hpack::{FieldSink, Outline};
+use crate::wire::hpack::{FieldSink, BlockOutline};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
 
@@ -16,7 +16,7 @@ const STATIC_ENTRIES: usize = 61;
 
 /// A server connection, with or without the header cache.
 struct Server {
-    connection: Connection<()>,
+    connection: H2Connection<()>,
     reader: Reader,
 }
 
@@ -41,14 +41,14 @@ impl FieldSink for Reader {
         self.heads.field(tag, name, value);
     }
 
-    fn repeat(&mut self, outline: &Outline, varying: Option<&[u8]>) -> bool {
+    fn repeat(&mut self, outline: &BlockOutline, varying: Option<&[u8]>) -> bool {
         let Some(repeated) = &mut self.repeated else { return false };
         let is_known = self.heads.repeat(outline, varying);
         *repeated += usize::from(is_known);
         is_known
     }
 
-    fn remember(&mut self, outline: &Outline) {
+    fn remember(&mut self, outline: &BlockOutline) {
         self.heads.remember(outline);
     }
 }
@@ -56,11 +56,11 @@ impl FieldSink for Reader {
 impl Server {
     fn new(repeated: Option<usize>) -> Server {
         let resolve = |path: &[u8]| match path {
-            [b'/', b'a', b'/', route] => Resolved::Rpc { route: u16::from(*route), kind: RpcKind::Unary },
-            _ => Resolved::UnknownService,
+            [b'/', b'a', b'/', route] => ResolvedPath::Rpc { route: u16::from(*route), kind: RpcKind::Unary },
+            _ => ResolvedPath::UnknownService,
         };
         let reader = Reader { heads: HeadReader::new(resolve, true), repeated };
-        let mut server = Server { connection: Connection::new(Config::default(), NOW), reader };
+        let mut server = Server { connection: H2Connection::new(H2Config::default(), NOW), reader };
         server.read(&hello(&[]));
         server
     }
@@ -69,7 +69,7 @@ impl Server {
     fn read(&mut self, mut bytes: &[u8]) -> String {
         let mut reported = String::new();
         while let Some(received) = self.connection.handle_bytes(NOW, &mut bytes, &mut self.reader) {
-            if let Received::Head { key, .. } = received {
+            if let H2Event::Head { key, .. } = received {
                 reported += &match self.reader.heads.take_http() {
                     Some(request) => format!("{request:?}"),
                     None => format!("{:?}", self.reader.heads.finish(NOW)),

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::gzip;
-use super::head::{Accepted, Encoding, HeadReader, Rejected, Resolved, RpcKind};
-use super::message::{Assembler, Framed, TooLong, prefix};
+use super::head::{AcceptedHead, MessageEncoding, HeadReader, HeadRejection, ResolvedPath, RpcKind};
+use super::message::{MessageAssembler, FramedMessage, TooLong, prefix};
 use super::status::{self, Code, quote};
 use crate::wire::hpack::FieldSink;
 use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
@@ -21,7 +21,7 @@ fn messages_come_whole_out_of_any_pieces() {
     let bytes: Vec<u8> = messages.iter().flat_map(|m| framed(m)).collect();
     for seed in 0..50 {
         let mut prng = Prng::new(seed);
-        let mut assembler = Assembler::default();
+        let mut assembler = MessageAssembler::default();
         let mut seen = Vec::new();
         let mut rest = &bytes[..];
         while !rest.is_empty() {
@@ -29,7 +29,7 @@ fn messages_come_whole_out_of_any_pieces() {
             let (mut chunk, tail) = rest.split_at(cut.min(rest.len()));
             rest = tail;
             while !chunk.is_empty() {
-                if let Some(Framed { flag: 0, bytes }) = assembler.feed(&mut chunk, 3_000).unwrap() {
+                if let Some(FramedMessage { flag: 0, bytes }) = assembler.feed(&mut chunk, 3_000).unwrap() {
                     seen.push(bytes.to_vec());
                 }
             }
@@ -41,10 +41,10 @@ fn messages_come_whole_out_of_any_pieces() {
 
 #[test]
 fn a_long_message_is_rejected_by_its_prefix_and_costs_nothing() {
-    let mut assembler = Assembler::default();
+    let mut assembler = MessageAssembler::default();
     let bytes = prefix(false, 11);
     assert_eq!(assembler.feed(&mut &bytes[..], 10), Err(TooLong(11)));
-    let mut assembler = Assembler::default();
+    let mut assembler = MessageAssembler::default();
     assert_eq!(assembler.feed(&mut &prefix(false, 1 << 30)[..], 1 << 31), Ok(None));
     assert_eq!(assembler.kept_bytes(), 0);
     assert!(assembler.is_inside());
@@ -82,12 +82,12 @@ fn gzip_is_bounded_and_its_faults_have_go_s_names() {
     }
 }
 
-fn resolve(path: &[u8]) -> Resolved {
+fn resolve(path: &[u8]) -> ResolvedPath {
     match path {
-        b"/a.KV/Put" => Resolved::Rpc { route: 77, kind: RpcKind::Unary },
-        b"/a.Watch/Watch" => Resolved::Rpc { route: 65_535, kind: RpcKind::ClientStream },
-        _ if path.starts_with(b"/a.KV/") => Resolved::UnknownMethod,
-        _ => Resolved::UnknownService,
+        b"/a.KV/Put" => ResolvedPath::Rpc { route: 77, kind: RpcKind::Unary },
+        b"/a.Watch/Watch" => ResolvedPath::Rpc { route: 65_535, kind: RpcKind::ClientStream },
+        _ if path.starts_with(b"/a.KV/") => ResolvedPath::UnknownMethod,
+        _ => ResolvedPath::UnknownService,
     }
 }
 
@@ -99,7 +99,7 @@ const PUT: [(&str, &str); 5] = [
     ("content-type", "application/grpc"),
 ];
 
-fn read_with(reader: &mut HeadReader, fields: &[(&str, &str)]) -> Result<Accepted, Rejected> {
+fn read_with(reader: &mut HeadReader, fields: &[(&str, &str)]) -> Result<AcceptedHead, HeadRejection> {
     reader.begin();
     for (name, value) in fields {
         let tag = reader.classify(name.as_bytes(), value.as_bytes());
@@ -110,7 +110,7 @@ fn read_with(reader: &mut HeadReader, fields: &[(&str, &str)]) -> Result<Accepte
 }
 
 /// Reads the headers of a `Put` with fields added or replaced. A field with the value `-` is left out.
-fn read(changes: &[(&str, &str)]) -> Result<Accepted, Rejected> {
+fn read(changes: &[(&str, &str)]) -> Result<AcceptedHead, HeadRejection> {
     let changed = |name: &str| changes.iter().any(|(n, _)| *n == name);
     let mut fields: Vec<_> = PUT.iter().copied().filter(|(n, _)| !changed(n)).collect();
     fields.extend(changes.iter().filter(|(_, v)| *v != "-"));
@@ -212,9 +212,9 @@ fn accepted_heads_say_what_the_application_needs() {
     let plain = read(&[]).unwrap();
     assert_eq!(
         (plain.route, plain.kind, plain.encoding, &plain.subtype[..]),
-        (77, RpcKind::Unary, Encoding::Identity, &b""[..])
+        (77, RpcKind::Unary, MessageEncoding::Identity, &b""[..])
     );
-    assert_eq!(plain.meta, super::head::Meta::default());
+    assert_eq!(plain.meta, super::head::RequestMetadata::default());
     let watch = read(&[
         (":path", "/a.Watch/Watch"),
         ("content-type", "application/grpc+proto"),
@@ -223,7 +223,7 @@ fn accepted_heads_say_what_the_application_needs() {
     .unwrap();
     assert_eq!(
         (watch.route, watch.kind, watch.encoding, &watch.subtype[..]),
-        (65_535, RpcKind::ClientStream, Encoding::Gzip, &b"proto"[..])
+        (65_535, RpcKind::ClientStream, MessageEncoding::Gzip, &b"proto"[..])
     );
     let fields = [
         ("hasleader", "true"),
@@ -266,7 +266,7 @@ fn nothing_is_left_of_the_head_before() {
     .concat();
     assert!(read_with(&mut reader, &rich).is_err());
     let plain = read_with(&mut reader, &PUT).unwrap();
-    assert_eq!(plain.meta, super::head::Meta::default());
+    assert_eq!(plain.meta, super::head::RequestMetadata::default());
     // Requests with the same token share its memory.
     let with_token = [&PUT[..], &[("token", "t")]].concat();
     let [a, b] = [0, 1].map(|_| read_with(&mut reader, &with_token).unwrap().meta.texts.unwrap());
@@ -298,7 +298,7 @@ fn statuses_are_encoded_and_bounded() {
 fn a_growing_message_is_moved_less_than_once_and_takes_memory_in_proportion() {
     for length in [20_000, 102_400, 140_000, 1_500_000] {
         let body = [&super::message::prefix(false, length)[..], &vec![7; length]].concat();
-        let (mut assembler, mut received, mut moved) = (Assembler::default(), 0, 0);
+        let (mut assembler, mut received, mut moved) = (MessageAssembler::default(), 0, 0);
         for mut frame in body[..body.len() - 1].chunks(16_384) {
             let before = assembler.kept_bytes();
             received += frame.len();

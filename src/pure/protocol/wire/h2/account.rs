@@ -6,31 +6,31 @@
 //! freed.
 //! Not here: what happens when a limit is reached (see `limits::account`).
 
-use super::error::Bound;
+use super::error::ClientLimit;
 use etchd_stdx::limits::account::{REQUESTS_BYTES_MAX, RESPONSES_BYTES_MAX, UNFINISHED_BYTES_FREE};
 
 /// Memory pressure from outside one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Pressure {
+pub struct MemoryPressure {
     /// True if the shard's sessions are over their combined limit, and this one is over its share.
     pub is_shard_full: bool,
     /// The bytes by which all connections of the client together exceed `--client-max-bytes`.
     pub client_excess: usize,
 }
 
-impl Pressure {
-    /// The error text for a request that is rejected because of [`Bound::ClientBytes`].
+impl MemoryPressure {
+    /// The error text for a request that is rejected because of [`ClientLimit::ClientBytes`].
     pub const CLIENT_TEXT: &str =
         "etchd: the member is buffering too many bytes for this client (--client-max-bytes)";
 
     /// The limit, if any, that rejects an unfinished request which has just grown to `own` bytes. `unfinished` is
     /// the total of its connection's unfinished requests. The per-client limit does not cap a single request, so
     /// it applies only if the client is over it without this one.
-    pub fn rejects(self, own: usize, unfinished: usize) -> Option<Bound> {
+    pub fn rejects(self, own: usize, unfinished: usize) -> Option<ClientLimit> {
         if self.is_shard_full {
-            return Some(Bound::Memory);
+            return Some(ClientLimit::Memory);
         }
-        (self.client_excess > own && unfinished > UNFINISHED_BYTES_FREE).then_some(Bound::ClientBytes)
+        (self.client_excess > own && unfinished > UNFINISHED_BYTES_FREE).then_some(ClientLimit::ClientBytes)
     }
 }
 
@@ -61,21 +61,21 @@ const PURPOSES: usize = MemoryPurpose::LongRequests as usize + 1;
 
 /// The account of one connection.
 #[derive(Debug)]
-pub struct Account {
+pub struct MemoryAccount {
     bytes: [usize; PURPOSES],
     responses_bytes_max: usize,
 }
 
-impl Default for Account {
-    fn default() -> Account {
-        Account::new(RESPONSES_BYTES_MAX)
+impl Default for MemoryAccount {
+    fn default() -> MemoryAccount {
+        MemoryAccount::new(RESPONSES_BYTES_MAX)
     }
 }
 
-impl Account {
+impl MemoryAccount {
     /// An empty account whose response limit replaces `RESPONSES_BYTES_MAX`.
-    pub fn new(responses_bytes_max: usize) -> Account {
-        Account { bytes: [0; PURPOSES], responses_bytes_max }
+    pub fn new(responses_bytes_max: usize) -> MemoryAccount {
+        MemoryAccount { bytes: [0; PURPOSES], responses_bytes_max }
     }
 
     /// Adds bytes that are now held.

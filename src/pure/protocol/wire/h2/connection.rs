@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::account::{Account, MemoryPurpose, Pressure};
-use super::error::{Bound, Bounds, Code};
+use super::account::{MemoryAccount, MemoryPurpose, MemoryPressure};
+use super::error::{ClientLimit, LimitCounts, H2ErrorCode};
 use super::frame::{self, INITIAL_WINDOW, WINDOW_MAX, setting};
-use super::guard::{Bucket, LateFrames, PingGuard, PingPolicy, Returns, Waits};
+use super::guard::{TokenBucket, LateFrames, PingGuard, PingPolicy, WindowExemption, ResetExemption};
 use super::settings::PeerSettings;
-use super::streams::{Finish, State, Stream, StreamId, Streams};
-use crate::wire::hpack::{Decoder, FieldSink};
+use super::streams::{FinishKind, StreamState, H2Stream, StreamId, StreamTable};
+use crate::wire::hpack::{HpackDecoder, FieldSink};
 use etchd_stdx::limits::account::RESPONSES_BYTES_MAX;
 use etchd_stdx::limits::http2::{
     CONNECTION_SEND_BYTES_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, FRAMES_WITHOUT_EFFECT_BURST,
@@ -18,16 +18,16 @@ use etchd_stdx::limits::http2::{
     STALLED_SEND_BYTES_MAX, STREAM_SEND_BYTES_MAX, STREAM_SEND_BYTES_MIN, STREAM_WINDOW_BYTES,
     STREAMS_ADVERTISED_MAX, STREAMS_FOR_CALLS_MIN, STREAMS_LIVE_MAX, UNFINISHED_FRAME_SECONDS,
 };
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 mod receive;
 
-use receive::{Block, Reading, Step};
+use receive::{HeaderBlock, ReadPosition, ReadStep};
 
 /// The options that an operator can set.
 #[derive(Clone, Copy, Debug)]
-pub struct Config {
+pub struct H2Config {
     /// The limit on live streams, `--max-concurrent-streams`. It is capped at `STREAMS_ADVERTISED_MAX`.
     pub concurrent_streams_max: u32,
     /// The rules for a client's PINGs. With `None` they only count as frames without effect.
@@ -42,7 +42,7 @@ pub struct Config {
     pub send: SendLimits,
 }
 
-impl Config {
+impl H2Config {
     /// The initially advertised limit on live streams.
     fn streams_max(&self) -> u32 {
         self.concurrent_streams_max.min(STREAMS_LIVE_MAX as u32)
@@ -77,9 +77,9 @@ impl Default for SendLimits {
     }
 }
 
-impl Default for Config {
-    fn default() -> Config {
-        Config {
+impl Default for H2Config {
+    fn default() -> H2Config {
+        H2Config {
             concurrent_streams_max: u32::MAX,
             ping_policy: Some(PingPolicy { interval_min: Duration::from_secs(5) }),
             keepalive_idle: Duration::from_secs(2 * 60 * 60),
@@ -92,20 +92,20 @@ impl Default for Config {
 
 /// An event parsed from the peer's bytes.
 #[derive(Debug)]
-pub enum Received<'a, T> {
+pub enum H2Event<'a, T> {
     /// Request headers. Their fields were passed to the sink.
     Head {
         /// The id of the new stream.
         stream: StreamId,
         /// The handle of the new stream.
-        key: Key,
+        key: SlabKey,
         /// True if the request has no body.
         end: bool,
     },
     /// A part of a request's body, which may be empty.
     Data {
         /// The handle of the stream.
-        key: Key,
+        key: SlabKey,
         /// The bytes. Return them to the window with `credit` once they no longer occupy memory.
         bytes: &'a [u8],
         /// True if the request ends here.
@@ -114,7 +114,7 @@ pub enum Received<'a, T> {
     /// The end of a request with trailers.
     End {
         /// The handle of the stream.
-        key: Key,
+        key: SlabKey,
     },
     /// A stream was reset, by the client or by us because of a client error.
     Gone {
@@ -127,7 +127,7 @@ pub enum Received<'a, T> {
 
 /// Numbers for the metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counters {
+pub struct H2Counters {
     /// Frames of all types that were received.
     pub frames_received: u64,
     /// Requests that got a stream.
@@ -153,7 +153,7 @@ pub struct Counters {
 ///   +---------------------------- connection error ----------------------------------^
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum ConnectionPhase {
     Open,
     /// GOAWAY(2^31-1) and a PING were sent. New streams are still served.
     Warned {
@@ -168,10 +168,10 @@ enum Phase {
 
 /// One connection, seen from the server.
 #[derive(Debug)]
-pub struct Connection<T> {
-    pub(super) config: Config,
-    phase: Phase,
-    reading: Reading,
+pub struct H2Connection<T> {
+    pub(super) config: H2Config,
+    phase: ConnectionPhase,
+    reading: ReadPosition,
     settings_seen: bool,
     /// True if the client has acknowledged our SETTINGS.
     settings_acked: bool,
@@ -182,10 +182,10 @@ pub struct Connection<T> {
     partial: Vec<u8>,
     /// When that frame header or payload began.
     partial_at: Monotonic,
-    block: Option<Block>,
-    decoder: Decoder,
+    block: Option<HeaderBlock>,
+    decoder: HpackDecoder,
     pub(super) peer: PeerSettings,
-    pub(super) streams: Streams<T>,
+    pub(super) streams: StreamTable<T>,
     /// The highest stream id that the client has used.
     stream_last: u32,
     receive_window: i64,
@@ -200,36 +200,36 @@ pub struct Connection<T> {
     /// The number of acknowledgements and resets in `output`.
     pub(super) control_replies: usize,
     /// Streams with data to send and window for it, in round-robin order.
-    pub(super) ready: VecDeque<Key>,
+    pub(super) ready: VecDeque<SlabKey>,
     /// The sum of `queue_bytes` of all streams.
     pub(super) queued_bytes: usize,
     /// The part of that sum on endless streams, whose responses are not driven by requests.
     pub(super) endless_queued_bytes: usize,
     /// The memory that is held for the client, here and in the layers above.
-    pub account: Account,
+    pub account: MemoryAccount,
     /// Streams whose producers were waiting for queue space and now have it.
     pub(super) spaces: VecDeque<StreamId>,
     pub(super) ping_guard: PingGuard,
-    pub(super) cheap_frames: Bucket,
+    pub(super) cheap_frames: TokenBucket,
     late_frames: LateFrames,
-    pub(super) returns: Returns,
-    settings_frames: Bucket,
+    pub(super) returns: WindowExemption,
+    settings_frames: TokenBucket,
     /// Tokens for streams that end early. Each completed request refunds one.
-    pub(super) resets: Bucket,
-    waits: Waits,
+    pub(super) resets: TokenBucket,
+    waits: ResetExemption,
     /// The last advertised stream limit, and the number of live streams that are endless.
     streams_max: u32,
     endless_streams: u32,
     /// True while we deliberately leave input unread.
     is_held: bool,
     /// The memory pressure. While the shard is full, new streams are rejected.
-    pub pressure: Pressure,
+    pub pressure: MemoryPressure,
     received_at: Monotonic,
     keepalive_ping_at: Option<Monotonic>,
     /// Numbers for the metrics.
-    pub counters: Counters,
+    pub counters: H2Counters,
     /// Counts how often the client hit each limit.
-    pub bounds: Bounds,
+    pub bounds: LimitCounts,
 }
 
 /// The payload of the PING that follows a graceful GOAWAY.
@@ -237,9 +237,9 @@ const DRAIN_PING: [u8; 8] = *b"etchdbye";
 /// The payload of keepalive PINGs.
 const KEEPALIVE_PING: [u8; 8] = [0; 8];
 
-impl<T: Default> Connection<T> {
+impl<T: Default> H2Connection<T> {
     /// A connection whose client has not sent anything yet. Our SETTINGS are ready to be sent.
-    pub fn new(config: Config, now: Monotonic) -> Connection<T> {
+    pub fn new(config: H2Config, now: Monotonic) -> H2Connection<T> {
         let mut output = Vec::with_capacity(256);
         let settings = [
             (setting::MAX_CONCURRENT_STREAMS, config.streams_max()),
@@ -249,19 +249,19 @@ impl<T: Default> Connection<T> {
         ];
         frame::write_settings(&mut output, &settings);
         frame::write_window_update(&mut output, 0, CONNECTION_WINDOW_BYTES - INITIAL_WINDOW);
-        Connection {
+        H2Connection {
             config,
-            phase: Phase::Open,
-            reading: Reading::Preface { matched: 0 },
+            phase: ConnectionPhase::Open,
+            reading: ReadPosition::Preface { matched: 0 },
             settings_seen: false,
             settings_acked: false,
             handshake_until: now,
             partial: Vec::new(),
             partial_at: now,
             block: None,
-            decoder: Decoder::default(),
+            decoder: HpackDecoder::default(),
             peer: PeerSettings::default(),
-            streams: Streams::new(config.seed),
+            streams: StreamTable::new(config.seed),
             stream_last: 0,
             receive_window: i64::from(CONNECTION_WINDOW_BYTES),
             credit: 0,
@@ -272,23 +272,23 @@ impl<T: Default> Connection<T> {
             ready: VecDeque::new(),
             queued_bytes: 0,
             endless_queued_bytes: 0,
-            account: Account::new(config.send.responses),
+            account: MemoryAccount::new(config.send.responses),
             spaces: VecDeque::new(),
             ping_guard: PingGuard::default(),
-            cheap_frames: Bucket::new(FRAMES_WITHOUT_EFFECT_BURST, FRAMES_WITHOUT_EFFECT_PER_SECOND, now),
+            cheap_frames: TokenBucket::new(FRAMES_WITHOUT_EFFECT_BURST, FRAMES_WITHOUT_EFFECT_PER_SECOND, now),
             late_frames: LateFrames::default(),
-            returns: Returns::default(),
-            settings_frames: Bucket::new(SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND, now),
-            resets: Bucket::new(RESETS_BURST, RESETS_PER_SECOND, now),
-            waits: Waits::default(),
+            returns: WindowExemption::default(),
+            settings_frames: TokenBucket::new(SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND, now),
+            resets: TokenBucket::new(RESETS_BURST, RESETS_PER_SECOND, now),
+            waits: ResetExemption::default(),
             streams_max: config.streams_max(),
             endless_streams: 0,
             is_held: false,
-            pressure: Pressure::default(),
+            pressure: MemoryPressure::default(),
             received_at: now,
             keepalive_ping_at: None,
-            counters: Counters::default(),
-            bounds: Bounds::default(),
+            counters: H2Counters::default(),
+            bounds: LimitCounts::default(),
         }
     }
 
@@ -299,7 +299,7 @@ impl<T: Default> Connection<T> {
         now: Monotonic,
         input: &mut &'a [u8],
         sink: &mut impl FieldSink,
-    ) -> Option<Received<'a, T>> {
+    ) -> Option<H2Event<'a, T>> {
         if !input.is_empty() {
             self.waits.note_input(now, self.received_at, self.stream_last);
             self.received_at = now;
@@ -307,22 +307,22 @@ impl<T: Default> Connection<T> {
         }
         loop {
             if self.output.len() > OUTPUT_BYTES_MAX {
-                self.close_for(Bound::Output, "client is not reading responses");
+                self.close_for(ClientLimit::Output, "client is not reading responses");
             }
-            if self.phase == Phase::Closed {
+            if self.phase == ConnectionPhase::Closed {
                 *input = &[];
                 return None;
             }
             let step = match self.reading {
-                Reading::Preface { matched } => self.read_preface(now, matched, input),
-                Reading::Head => self.read_head(now, input, sink),
-                Reading::Payload(head) => self.read_payload(now, head, input, sink),
-                Reading::Data(part) => self.read_data(part, input),
+                ReadPosition::Preface { matched } => self.read_preface(now, matched, input),
+                ReadPosition::Head => self.read_head(now, input, sink),
+                ReadPosition::Payload(head) => self.read_payload(now, head, input, sink),
+                ReadPosition::Data(part) => self.read_data(part, input),
             };
             match step {
-                Ok(Step::Starved) => return None,
-                Ok(Step::Done) => {}
-                Ok(Step::Give(received)) => return Some(received),
+                Ok(ReadStep::Starved) => return None,
+                Ok(ReadStep::Done) => {}
+                Ok(ReadStep::Give(received)) => return Some(received),
                 Err(fault) => {
                     if let Some(received) = self.punish(now, fault) {
                         return Some(received);
@@ -332,27 +332,27 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Has to be called at [`Connection::next_timeout`] or later.
+    /// Has to be called at [`H2Connection::next_timeout`] or later.
     pub fn handle_timeout(&mut self, now: Monotonic) {
-        if let Phase::Warned { until } = self.phase
+        if let ConnectionPhase::Warned { until } = self.phase
             && until <= now
         {
             self.drain();
         }
-        if self.phase == Phase::Closed {
+        if self.phase == ConnectionPhase::Closed {
             return;
         }
         if self.is_in_handshake() && self.handshake_until <= now {
-            self.bounds.note(Bound::Handshake);
-            self.close(Code::SettingsTimeout, "timed out waiting for SETTINGS or a SETTINGS ack");
+            self.bounds.note(ClientLimit::Handshake);
+            self.close(H2ErrorCode::SettingsTimeout, "timed out waiting for SETTINGS or a SETTINGS ack");
             return;
         }
         if self.unfinished_until().is_some_and(|until| until <= now) {
-            self.close_for(Bound::SlowFrame, "timed out waiting for the rest of a frame or header block");
+            self.close_for(ClientLimit::SlowFrame, "timed out waiting for the rest of a frame or header block");
             return;
         }
         match self.keepalive_ping_at {
-            Some(sent) if sent + self.config.keepalive_timeout <= now => self.phase = Phase::Closed,
+            Some(sent) if sent + self.config.keepalive_timeout <= now => self.phase = ConnectionPhase::Closed,
             None if self.received_at + self.config.keepalive_idle <= now => {
                 frame::write_ping(&mut self.output, KEEPALIVE_PING);
                 self.keepalive_ping_at = Some(now);
@@ -368,9 +368,9 @@ impl<T: Default> Connection<T> {
             None => self.received_at + self.config.keepalive_idle,
         };
         let warned = match self.phase {
-            Phase::Closed => return None,
-            Phase::Warned { until } => Some(until),
-            Phase::Open | Phase::Draining { .. } => None,
+            ConnectionPhase::Closed => return None,
+            ConnectionPhase::Warned { until } => Some(until),
+            ConnectionPhase::Open | ConnectionPhase::Draining { .. } => None,
         };
         let handshake = self.is_in_handshake().then_some(self.handshake_until);
         [Some(keepalive), warned, handshake, self.unfinished_until()].into_iter().flatten().min()
@@ -384,9 +384,9 @@ impl<T: Default> Connection<T> {
         }
         let begun_at = match (&self.block, self.reading) {
             (Some(block), _) => block.begun_at,
-            (None, Reading::Payload(_)) => self.partial_at,
-            (None, Reading::Head) if !self.partial.is_empty() => self.partial_at,
-            (None, Reading::Head | Reading::Preface { .. } | Reading::Data(_)) => return None,
+            (None, ReadPosition::Payload(_)) => self.partial_at,
+            (None, ReadPosition::Head) if !self.partial.is_empty() => self.partial_at,
+            (None, ReadPosition::Head | ReadPosition::Preface { .. } | ReadPosition::Data(_)) => return None,
         };
         Some(begun_at + Duration::from_secs(UNFINISHED_FRAME_SECONDS))
     }
@@ -394,27 +394,27 @@ impl<T: Default> Connection<T> {
     /// Starts a graceful shutdown: sends GOAWAY and lets open streams finish. New streams are served until the
     /// client acknowledges the PING that follows, or until `until`.
     pub fn go_away_graceful(&mut self, until: Monotonic) {
-        if self.phase != Phase::Open {
+        if self.phase != ConnectionPhase::Open {
             return;
         }
-        frame::write_goaway(&mut self.output, WINDOW_MAX as u32, Code::NoError, b"graceful_stop");
+        frame::write_goaway(&mut self.output, WINDOW_MAX as u32, H2ErrorCode::NoError, b"graceful_stop");
         frame::write_ping(&mut self.output, DRAIN_PING);
-        self.phase = Phase::Warned { until };
+        self.phase = ConnectionPhase::Warned { until };
     }
 
     /// Ends the connection at once. The client gets the code and the text.
-    pub fn close(&mut self, code: Code, text: &str) {
-        if self.phase != Phase::Closed {
+    pub fn close(&mut self, code: H2ErrorCode, text: &str) {
+        if self.phase != ConnectionPhase::Closed {
             frame::write_goaway(&mut self.output, self.stream_last, code, text.as_bytes());
-            self.phase = Phase::Closed;
+            self.phase = ConnectionPhase::Closed;
         }
     }
 
     /// Closes the connection at once because the client has hit a limit.
-    pub fn close_for(&mut self, bound: Bound, text: &str) {
-        if self.phase != Phase::Closed {
+    pub fn close_for(&mut self, bound: ClientLimit, text: &str) {
+        if self.phase != ConnectionPhase::Closed {
             self.bounds.note(bound);
-            self.close(Code::EnhanceYourCalm, text);
+            self.close(H2ErrorCode::EnhanceYourCalm, text);
         }
     }
 
@@ -434,7 +434,7 @@ impl<T: Default> Connection<T> {
     pub fn charge_reset(&mut self) -> bool {
         let admitted = self.resets.take(self.received_at);
         if !admitted {
-            self.close_for(Bound::Resets, "too many aborted requests");
+            self.close_for(ClientLimit::Resets, "too many aborted requests");
         }
         admitted
     }
@@ -452,12 +452,12 @@ impl<T: Default> Connection<T> {
 
     /// True when no more input is read. `poll_transmit` may still yield final bytes to send.
     pub fn is_closed(&self) -> bool {
-        self.phase == Phase::Closed
+        self.phase == ConnectionPhase::Closed
     }
 
     /// True until the client's first byte.
     pub fn is_silent(&self) -> bool {
-        matches!(self.reading, Reading::Preface { matched: 0 })
+        matches!(self.reading, ReadPosition::Preface { matched: 0 })
     }
 
     /// True from the client's first byte until its preface, its first SETTINGS and its acknowledgement of ours
@@ -498,22 +498,22 @@ impl<T: Default> Connection<T> {
     }
 
     /// The handle of a live stream.
-    pub fn find(&mut self, stream: StreamId) -> Option<Key> {
+    pub fn find(&mut self, stream: StreamId) -> Option<SlabKey> {
         self.streams.find(stream.0)
     }
 
     /// The data that the application keeps for a live stream.
-    pub fn app(&self, key: Key) -> Option<&T> {
+    pub fn app(&self, key: SlabKey) -> Option<&T> {
         self.streams.get(key).map(|stream| &stream.app)
     }
 
     /// A mutable reference to the data that the application keeps for a live stream.
-    pub fn app_mut(&mut self, key: Key) -> Option<&mut T> {
+    pub fn app_mut(&mut self, key: SlabKey) -> Option<&mut T> {
         self.streams.get_mut(key).map(|stream| &mut stream.app)
     }
 
     /// The id of the stream with this handle.
-    pub fn stream_of(&self, key: Key) -> Option<StreamId> {
+    pub fn stream_of(&self, key: SlabKey) -> Option<StreamId> {
         self.streams.get(key).map(|stream| StreamId(stream.id))
     }
 
@@ -522,7 +522,7 @@ impl<T: Default> Connection<T> {
         self.ready.clear();
         self.take_block();
         let keys = self.streams.keys();
-        let taken = keys.into_iter().filter_map(|key| self.remove(key, Finish::ByPeer));
+        let taken = keys.into_iter().filter_map(|key| self.remove(key, FinishKind::ByPeer));
         taken.map(|stream| (StreamId(stream.id), stream.app)).collect()
     }
 
@@ -540,11 +540,11 @@ impl<T: Default> Connection<T> {
 
     /// Credits received bytes to a stream's window. A WINDOW_UPDATE is sent once the credit reaches half of the
     /// window.
-    pub fn credit_stream(&mut self, key: Key, bytes: usize) {
+    pub fn credit_stream(&mut self, key: SlabKey, bytes: usize) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         stream.credit += window_bytes(bytes);
         // A request that has ended needs no window.
-        if stream.credit >= window_bytes(STREAM_WINDOW_BYTES as usize / 2) && stream.state == State::Open {
+        if stream.credit >= window_bytes(STREAM_WINDOW_BYTES as usize / 2) && stream.state == StreamState::Open {
             stream.receive_window += stream.credit;
             frame::write_window_update(&mut self.output, stream.id, stream.credit.unsigned_abs());
             stream.credit = 0;
@@ -552,15 +552,15 @@ impl<T: Default> Connection<T> {
     }
 
     /// Bytes that the client may send on a stream before we open its window again.
-    pub fn stream_window(&self, key: Key) -> usize {
+    pub fn stream_window(&self, key: SlabKey) -> usize {
         self.streams.get(key).map_or(0, |stream| usize::try_from(stream.receive_window).unwrap_or(0))
     }
 
     /// Extends a stream's window in advance. The bytes that then arrive are credited as usual, which repays the
     /// loan.
-    pub fn lend_window(&mut self, key: Key, bytes: usize) {
+    pub fn lend_window(&mut self, key: SlabKey, bytes: usize) {
         let Some(stream) = self.streams.get_mut(key) else { return };
-        if bytes > 0 && stream.state == State::Open {
+        if bytes > 0 && stream.state == StreamState::Open {
             stream.receive_window += window_bytes(bytes);
             stream.credit -= window_bytes(bytes);
             frame::write_window_update(&mut self.output, stream.id, window_bytes(bytes).unsigned_abs());
@@ -569,30 +569,30 @@ impl<T: Default> Connection<T> {
 
     /// Starts the second phase of a graceful shutdown.
     fn drain(&mut self) {
-        frame::write_goaway(&mut self.output, self.stream_last, Code::NoError, b"graceful_stop");
-        self.phase = Phase::Draining { last: self.stream_last };
+        frame::write_goaway(&mut self.output, self.stream_last, H2ErrorCode::NoError, b"graceful_stop");
+        self.phase = ConnectionPhase::Draining { last: self.stream_last };
         self.close_if_drained();
     }
 
     pub(super) fn close_if_drained(&mut self) {
-        if matches!(self.phase, Phase::Draining { .. }) && self.streams.len() == 0 {
-            self.phase = Phase::Closed;
+        if matches!(self.phase, ConnectionPhase::Draining { .. }) && self.streams.len() == 0 {
+            self.phase = ConnectionPhase::Closed;
         }
     }
 
     fn is_beyond_drain(&self, id: u32) -> bool {
-        matches!(self.phase, Phase::Draining { last } if id > last)
+        matches!(self.phase, ConnectionPhase::Draining { last } if id > last)
     }
 
     /// Removes a stream and its queue.
-    pub(super) fn remove(&mut self, key: Key, finish: Finish) -> Option<Stream<T>> {
+    pub(super) fn remove(&mut self, key: SlabKey, finish: FinishKind) -> Option<H2Stream<T>> {
         let stream = self.streams.remove(key, finish)?;
-        if finish == Finish::Early {
+        if finish == FinishKind::Early {
             self.late_frames.stream_ended();
         }
         self.endless_streams -= u32::from(stream.is_endless);
         self.note_unqueued(stream.is_endless, stream.queue_bytes());
-        self.account.release(MemoryPurpose::Streams, Streams::<T>::BYTES_EACH);
+        self.account.release(MemoryPurpose::Streams, StreamTable::<T>::BYTES_EACH);
         self.account.release(stream.memory_purpose(), stream.queue_memory());
         if self.streams.len() == 0 {
             // Release the capacity left over from a busy period.
@@ -615,7 +615,7 @@ impl<T: Default> Connection<T> {
 
     /// Records that we rejected a stream before it became live. The client does not know that yet.
     fn remember_early(&mut self, id: u32) {
-        self.streams.remember(id, Finish::Early);
+        self.streams.remember(id, FinishKind::Early);
         self.late_frames.stream_ended();
     }
 }

@@ -3,7 +3,7 @@
 /// An HTTP/2 error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
-pub enum Code {
+pub enum H2ErrorCode {
     /// There is no error; a connection or a stream ends normally.
     NoError = 0,
     /// The peer broke a rule that has no code of its own.
@@ -30,7 +30,7 @@ pub enum Code {
 
 /// A limit that a client can hit, for the counters in the metrics. The constants are described in `limits`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bound {
+pub enum ClientLimit {
     /// `FRAMES_WITHOUT_EFFECT_BURST`: too many frames without effect.
     CheapFrames,
     /// `--client-max-bytes`: an unfinished request was rejected because its client holds too much memory.
@@ -82,76 +82,76 @@ pub enum Bound {
     Watches,
 }
 
-impl Bound {
+impl ClientLimit {
     /// All limits with their metric names, in discriminant order.
-    pub const ALL: [(Bound, &'static str); 24] = [
-        (Bound::CheapFrames, "cheap_frames"),
-        (Bound::ClientBytes, "client_bytes"),
-        (Bound::ControlReplies, "control_replies"),
-        (Bound::Descriptors, "descriptors"),
-        (Bound::Handshake, "handshake"),
-        (Bound::Handshakes, "handshakes"),
-        (Bound::HeaderBlock, "header_block"),
-        (Bound::HeaderList, "header_list"),
-        (Bound::Hpack, "hpack"),
-        (Bound::Http1, "http1"),
-        (Bound::KeptBytes, "kept_bytes"),
-        (Bound::Memory, "memory"),
-        (Bound::MessageBytes, "message_bytes"),
-        (Bound::Output, "output"),
-        (Bound::Pings, "pings"),
-        (Bound::Pinned, "pinned"),
-        (Bound::Protocol, "protocol"),
-        (Bound::Resets, "resets"),
-        (Bound::Settings, "settings"),
-        (Bound::SlowFrame, "slow_frame"),
-        (Bound::Stalled, "stalled"),
-        (Bound::Streams, "streams"),
-        (Bound::Tls, "tls"),
-        (Bound::Watches, "watches"),
+    pub const ALL: [(ClientLimit, &'static str); 24] = [
+        (ClientLimit::CheapFrames, "cheap_frames"),
+        (ClientLimit::ClientBytes, "client_bytes"),
+        (ClientLimit::ControlReplies, "control_replies"),
+        (ClientLimit::Descriptors, "descriptors"),
+        (ClientLimit::Handshake, "handshake"),
+        (ClientLimit::Handshakes, "handshakes"),
+        (ClientLimit::HeaderBlock, "header_block"),
+        (ClientLimit::HeaderList, "header_list"),
+        (ClientLimit::Hpack, "hpack"),
+        (ClientLimit::Http1, "http1"),
+        (ClientLimit::KeptBytes, "kept_bytes"),
+        (ClientLimit::Memory, "memory"),
+        (ClientLimit::MessageBytes, "message_bytes"),
+        (ClientLimit::Output, "output"),
+        (ClientLimit::Pings, "pings"),
+        (ClientLimit::Pinned, "pinned"),
+        (ClientLimit::Protocol, "protocol"),
+        (ClientLimit::Resets, "resets"),
+        (ClientLimit::Settings, "settings"),
+        (ClientLimit::SlowFrame, "slow_frame"),
+        (ClientLimit::Stalled, "stalled"),
+        (ClientLimit::Streams, "streams"),
+        (ClientLimit::Tls, "tls"),
+        (ClientLimit::Watches, "watches"),
     ];
 }
 
 /// Counts how often each limit was hit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Bounds {
-    counts: [u32; Bound::ALL.len()],
+pub struct LimitCounts {
+    counts: [u32; ClientLimit::ALL.len()],
     any: bool,
 }
 
-impl Bounds {
+impl LimitCounts {
     /// Records that a limit was hit.
-    pub fn note(&mut self, bound: Bound) {
+    pub fn note(&mut self, bound: ClientLimit) {
         let count = &mut self.counts[bound as usize];
         *count = count.saturating_add(1);
         self.any = true;
     }
 
-    /// Adds the counts to `totals`, in the order of [`Bound::ALL`], and resets them.
-    pub fn drain_into(&mut self, totals: &mut [u64; Bound::ALL.len()]) {
+    /// Adds the counts to `totals`, in the order of [`ClientLimit::ALL`], and resets them.
+    pub fn drain_into(&mut self, totals: &mut [u64; ClientLimit::ALL.len()]) {
         if !self.any {
             return;
         }
         totals.iter_mut().zip(self.counts).for_each(|(total, count)| *total += u64::from(count));
-        *self = Bounds::default();
+        *self = LimitCounts::default();
     }
 }
 
 /// An error caused by the peer, with its scope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum H2Error {
     /// Ends the connection with GOAWAY, whose debug data contains the text.
-    Connection(Code, &'static str),
+    Connection(H2ErrorCode, &'static str),
     /// Ends the connection with `ENHANCE_YOUR_CALM`, because a limit was hit.
-    Bound(Bound, &'static str),
+    Bound(ClientLimit, &'static str),
     /// Ends one stream with RST_STREAM.
-    Stream(u32, Code),
+    Stream(u32, H2ErrorCode),
 }
 
-impl Fault {
+impl H2Error {
     /// A connection error with the code PROTOCOL_ERROR.
-    pub(super) fn protocol(text: &'static str) -> Fault {
-        Fault::Connection(Code::Protocol, text)
+    pub(super) fn protocol(text: &'static str) -> H2Error {
+        H2Error::Connection(H2ErrorCode::Protocol, text)
     }
 }
 
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn bounds_are_named_in_the_order_of_their_numbers() {
-        for (number, (bound, name)) in Bound::ALL.iter().enumerate() {
+        for (number, (bound, name)) in ClientLimit::ALL.iter().enumerate() {
             assert_eq!(*bound as usize, number, "{name}");
         }
     }

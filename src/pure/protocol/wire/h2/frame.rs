@@ -1,6 +1,6 @@
 //! Parses frame headers and writes frames (RFC 9113, sections 4 and 6).
 
-use super::error::{Code, Fault};
+use super::error::{H2ErrorCode, H2Error};
 use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 
 /// The first bytes that a client sends (section 3.4).
@@ -136,12 +136,12 @@ pub fn write_window_update(target: &mut Vec<u8>, stream: u32, increment: u32) {
 }
 
 /// Appends an RST_STREAM.
-pub fn write_reset(target: &mut Vec<u8>, stream: u32, code: Code) {
+pub fn write_reset(target: &mut Vec<u8>, stream: u32, code: H2ErrorCode) {
     frame(target, kind::RST_STREAM, 0, stream, &(code as u32).to_be_bytes());
 }
 
 /// Appends a GOAWAY.
-pub fn write_goaway(target: &mut Vec<u8>, last_stream: u32, code: Code, debug: &[u8]) {
+pub fn write_goaway(target: &mut Vec<u8>, last_stream: u32, code: H2ErrorCode, debug: &[u8]) {
     let mut payload = Vec::with_capacity(8 + debug.len());
     payload.extend_from_slice(&last_stream.to_be_bytes());
     payload.extend_from_slice(&(code as u32).to_be_bytes());
@@ -179,8 +179,8 @@ pub fn write_data_head(target: &mut Vec<u8>, stream: u32, length: usize, end_str
 }
 
 /// The header block in the payload of a HEADERS frame, without padding and priority (section 6.2).
-pub fn without_padding(head: FrameHead, payload: &[u8]) -> Result<&[u8], Fault> {
-    const SHORT: Fault = Fault::Connection(Code::FrameSize, "HEADERS too short");
+pub fn without_padding(head: FrameHead, payload: &[u8]) -> Result<&[u8], H2Error> {
+    const SHORT: H2Error = H2Error::Connection(H2ErrorCode::FrameSize, "HEADERS too short");
     let mut rest = payload;
     let mut padding = 0;
     if head.has(flag::PADDED) {
@@ -191,6 +191,6 @@ pub fn without_padding(head: FrameHead, payload: &[u8]) -> Result<&[u8], Fault> 
     if head.has(flag::PRIORITY) {
         rest = rest.get(5..).ok_or(SHORT)?;
     }
-    let end = rest.len().checked_sub(padding).ok_or(Fault::protocol("padding longer than the frame"))?;
+    let end = rest.len().checked_sub(padding).ok_or(H2Error::protocol("padding longer than the frame"))?;
     Ok(&rest[..end])
 }

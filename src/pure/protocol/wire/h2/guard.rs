@@ -10,17 +10,17 @@ use etchd_stdx::time::Monotonic;
 
 /// A token bucket. It refills with time and with useful work, so it runs out only under abuse.
 #[derive(Debug)]
-pub struct Bucket {
+pub struct TokenBucket {
     tokens: u32,
     tokens_max: u32,
     per_second: u32,
     refilled_at: Monotonic,
 }
 
-impl Bucket {
+impl TokenBucket {
     /// A full bucket.
-    pub fn new(tokens_max: u32, per_second: u32, now: Monotonic) -> Bucket {
-        Bucket { tokens: tokens_max, tokens_max, per_second, refilled_at: now }
+    pub fn new(tokens_max: u32, per_second: u32, now: Monotonic) -> TokenBucket {
+        TokenBucket { tokens: tokens_max, tokens_max, per_second, refilled_at: now }
     }
 
     /// Takes a token. False if there is none.
@@ -74,7 +74,7 @@ impl Bucket {
 /// Exempts resets of streams that have been open for a while. Stream ids increase with time, so no per-stream
 /// timestamp is needed.
 #[derive(Debug, Default)]
-pub struct Waits {
+pub struct ResetExemption {
     /// Streams up to this id are old enough.
     old_up_to: u32,
     /// Streams up to this id were open at `marked_at`.
@@ -82,7 +82,7 @@ pub struct Waits {
     marked_at: Monotonic,
 }
 
-impl Waits {
+impl ResetExemption {
     /// Records that input has arrived. The previous input arrived at `before`, and opened the streams up to
     /// `stream_last`.
     #[inline]
@@ -126,12 +126,12 @@ impl LateFrames {
 /// Exempts WINDOW_UPDATEs that return window for data we sent. Some clients send one update per message when their
 /// application reads it, even if many messages arrived in one frame long ago.
 #[derive(Debug, Default)]
-pub struct Returns {
+pub struct WindowExemption {
     /// Bytes sent that no update has been charged against yet.
     bytes: u64,
 }
 
-impl Returns {
+impl WindowExemption {
     /// Notes that DATA with this many bytes was sent.
     pub fn sent(&mut self, bytes: usize) {
         self.bytes += bytes as u64;

@@ -24,7 +24,7 @@ mod rule {
 /// Checks the fields of one block and passes them on to `sink`.
 pub(super) struct HeaderValidator<'a, S> {
     sink: &'a mut S,
-    part: Part,
+    part: BlockKind,
     /// One bit for each rule of a pseudo-field that was already seen.
     seen: u8,
     regular_seen: bool,
@@ -34,7 +34,7 @@ pub(super) struct HeaderValidator<'a, S> {
 
 /// The kind of a header block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum BlockKind {
     Head,
     Trailers,
     /// The block is decoded only to keep the HPACK table up to date.
@@ -43,29 +43,29 @@ pub(super) enum Part {
 
 /// The block breaks a rule of section 8, which is a stream error of type PROTOCOL_ERROR.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Malformed;
+pub(super) struct MalformedHead;
 
 impl<'a, S: FieldSink> HeaderValidator<'a, S> {
-    pub(super) fn new(sink: &'a mut S, part: Part) -> HeaderValidator<'a, S> {
-        if part == Part::Head {
+    pub(super) fn new(sink: &'a mut S, part: BlockKind) -> HeaderValidator<'a, S> {
+        if part == BlockKind::Head {
             sink.begin();
         }
         HeaderValidator { sink, part, seen: 0, regular_seen: false, malformed: false, content_length: None }
     }
 
     /// Checks the block as a whole after its last field. Returns the request's content-length, if any.
-    pub(super) fn finish(self) -> Result<Option<u64>, Malformed> {
+    pub(super) fn finish(self) -> Result<Option<u64>, MalformedHead> {
         const SCHEME_AND_PATH: u8 = 1 << rule::SCHEME | 1 << rule::PATH;
         let complete = match self.part {
-            Part::Trailers | Part::Ignored => true,
+            BlockKind::Trailers | BlockKind::Ignored => true,
             // Section 8.5: CONNECT has neither a scheme nor a path.
-            Part::Head if self.seen & (1 << rule::METHOD_CONNECT) != 0 => self.seen & SCHEME_AND_PATH == 0,
-            Part::Head => {
+            BlockKind::Head if self.seen & (1 << rule::METHOD_CONNECT) != 0 => self.seen & SCHEME_AND_PATH == 0,
+            BlockKind::Head => {
                 self.seen & (1 << rule::METHOD) != 0 && self.seen & SCHEME_AND_PATH == SCHEME_AND_PATH
             }
         };
         if self.malformed || !complete {
-            return Err(Malformed);
+            return Err(MalformedHead);
         }
         Ok(self.content_length)
     }
@@ -76,7 +76,7 @@ impl<'a, S: FieldSink> HeaderValidator<'a, S> {
         let methods: u8 = 1 << rule::METHOD | 1 << rule::METHOD_CONNECT;
         let bit = 1_u8 << rule;
         let same = if bit & methods != 0 { methods } else { bit };
-        self.malformed |= self.regular_seen || self.part == Part::Trailers || self.seen & same != 0;
+        self.malformed |= self.regular_seen || self.part == BlockKind::Trailers || self.seen & same != 0;
         self.seen |= bit;
     }
 }
@@ -105,7 +105,7 @@ impl<S: FieldSink> FieldSink for HeaderValidator<'_, S> {
             rule::FORBIDDEN => self.malformed = true,
             pseudo => self.pseudo(pseudo),
         }
-        if self.part == Part::Head {
+        if self.part == BlockKind::Head {
             self.sink.field(tag & APP_TAG_MAX, name, value);
         }
     }

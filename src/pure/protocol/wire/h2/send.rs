@@ -2,15 +2,15 @@
 
 use std::borrow::Cow;
 
-use super::account::{MemoryPurpose, Pressure};
-use super::connection::Connection;
-use super::error::Code;
+use super::account::{MemoryPurpose, MemoryPressure};
+use super::connection::H2Connection;
+use super::error::H2ErrorCode;
 use super::frame;
-use super::streams::{End, Finish, OUTBOUND_BYTES, Outbound, State, Stream, StreamId, memory_of};
-use super::transmit::{Piece, Transmit};
+use super::streams::{ResponseEnd, FinishKind, OUTBOUND_BYTES, OutboundData, StreamState, H2Stream, StreamId, memory_of};
+use super::transmit::{ResponsePiece, Transmit};
 use crate::wire::hpack::encoder;
 use etchd_stdx::limits::http2::{COPIED_PIECE_BYTES_MAX, DIRECT_OUTPUT_BYTES_MAX, FRAME_BYTES_MAX};
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 
 /// Tokens that one sent DATA frame refunds to the budget for frames without effect, because clients measure their
 /// bandwidth with PINGs.
@@ -21,9 +21,9 @@ const OUTPUT_SPACE_MIN: usize = 2_048;
 /// The most ready streams whose queues `is_backlogged` sums to see how much could be sent.
 const READY_STREAMS_COUNTED_MAX: usize = 1_024;
 
-impl<T: Default> Connection<T> {
+impl<T: Default> H2Connection<T> {
     /// Sends the response headers. With `end`, they complete the response.
-    pub fn send_head(&mut self, key: Key, block: &[u8], end: bool) {
+    pub fn send_head(&mut self, key: SlabKey, block: &[u8], end: bool) {
         let Some(stream) = self.streams.get(key) else { return };
         let id = stream.id;
         self.write_block(id, block, end);
@@ -33,7 +33,7 @@ impl<T: Default> Connection<T> {
     }
 
     /// Queues a piece of the response.
-    pub fn send_piece(&mut self, key: Key, piece: Piece) {
+    pub fn send_piece(&mut self, key: SlabKey, piece: ResponsePiece) {
         if piece.is_empty() {
             return;
         }
@@ -50,18 +50,18 @@ impl<T: Default> Connection<T> {
 
     /// Queues the bytes that `write` appends. This is meant for short messages, which are copied into a
     /// common buffer.
-    pub fn send_copied(&mut self, key: Key, write: impl FnOnce(&mut Vec<u8>)) {
+    pub fn send_copied(&mut self, key: SlabKey, write: impl FnOnce(&mut Vec<u8>)) {
         self.queue_copied(key, false, write);
     }
 
     /// Like [`Self::send_copied`], for the beginning of a message. As in etcd, no frame holds parts of two
     /// messages, because some clients decode only one message per frame.
-    pub fn begin_message(&mut self, key: Key, write: impl FnOnce(&mut Vec<u8>)) {
+    pub fn begin_message(&mut self, key: SlabKey, write: impl FnOnce(&mut Vec<u8>)) {
         self.queue_copied(key, true, write);
     }
 
     #[inline]
-    fn queue_copied(&mut self, key: Key, begins_frame: bool, write: impl FnOnce(&mut Vec<u8>)) {
+    fn queue_copied(&mut self, key: SlabKey, begins_frame: bool, write: impl FnOnce(&mut Vec<u8>)) {
         let Some(length) = self.with_outbound(key, |out| {
             if begins_frame && out.bytes > 0 {
                 out.message_starts.push_back(out.sent + out.bytes);
@@ -80,17 +80,17 @@ impl<T: Default> Connection<T> {
     }
 
     /// Calls `queue` with the send queue of a live stream.
-    fn with_outbound<R>(&mut self, key: Key, queue: impl FnOnce(&mut Outbound) -> R) -> Option<R> {
+    fn with_outbound<R>(&mut self, key: SlabKey, queue: impl FnOnce(&mut OutboundData) -> R) -> Option<R> {
         let stream = self.streams.get_mut(key)?;
         if stream.out.is_none() {
             self.account.charge(stream.memory_purpose(), OUTBOUND_BYTES);
         }
-        let out = stream.out.get_or_insert_with(Outbound::new);
-        assert!(matches!(out.end, End::Unknown), "nothing follows the end");
+        let out = stream.out.get_or_insert_with(OutboundData::new);
+        assert!(matches!(out.end, ResponseEnd::Unknown), "nothing follows the end");
         Some(queue(out))
     }
 
-    fn note_queued(&mut self, key: Key, length: usize, memory: usize) {
+    fn note_queued(&mut self, key: SlabKey, length: usize, memory: usize) {
         let stream = self.streams.get_mut(key).expect("called for a live stream");
         stream.out.as_mut().expect("it was queued just now").bytes += length;
         self.queued_bytes += length;
@@ -106,7 +106,7 @@ impl<T: Default> Connection<T> {
 
     /// Marks a stream whose responses are not driven by requests, such as a watch. Its producer must limit what it
     /// queues, and new requests do not wait for it. Call this before anything is queued.
-    pub fn set_endless(&mut self, key: Key) {
+    pub fn set_endless(&mut self, key: SlabKey) {
         if let Some(stream) = self.streams.get_mut(key) {
             debug_assert!(stream.out.is_none());
             if !std::mem::replace(&mut stream.is_endless, true) {
@@ -116,9 +116,9 @@ impl<T: Default> Connection<T> {
     }
 
     /// Ends the response after everything that is queued. Without trailers, the last DATA frame has END_STREAM.
-    pub fn send_end(&mut self, key: Key, trailers: Option<Cow<'static, [u8]>>) {
+    pub fn send_end(&mut self, key: SlabKey, trailers: Option<Cow<'static, [u8]>>) {
         let Some(stream) = self.streams.get_mut(key) else { return };
-        let end = trailers.map_or(End::WithData, End::Trailers);
+        let end = trailers.map_or(ResponseEnd::WithData, ResponseEnd::Trailers);
         match stream.out.as_mut().filter(|out| out.bytes > 0) {
             Some(out) => out.end = end,
             None => self.write_end(key, end),
@@ -131,7 +131,7 @@ impl<T: Default> Connection<T> {
     #[inline]
     pub fn send_whole(
         &mut self,
-        key: Key,
+        key: SlabKey,
         head: &[u8],
         prefix: &[u8],
         body: &[u8],
@@ -156,7 +156,7 @@ impl<T: Default> Connection<T> {
     /// Returns false, having done nothing, if flow control or a full output buffer prevents it, or if it would
     /// overtake another stream.
     #[inline]
-    pub fn send_frame(&mut self, key: Key, prefix: &[u8], body: &[u8]) -> bool {
+    pub fn send_frame(&mut self, key: SlabKey, prefix: &[u8], body: &[u8]) -> bool {
         let length = prefix.len() + body.len();
         if !self.ready.is_empty() {
             return false;
@@ -170,7 +170,7 @@ impl<T: Default> Connection<T> {
 
     /// Counts a DATA frame as sent if it may be appended to the output now, and returns the id of its stream.
     #[inline]
-    fn reserve_direct_frame(&mut self, key: Key, length: usize) -> Option<u32> {
+    fn reserve_direct_frame(&mut self, key: SlabKey, length: usize) -> Option<u32> {
         let stream = self.streams.get_mut(key)?;
         let window = i64::from(stream.send_window).min(self.send_window);
         let fits = length as i64 <= window && length <= self.peer.frame_bytes_max;
@@ -187,7 +187,7 @@ impl<T: Default> Connection<T> {
     }
 
     /// Drops everything that is queued on a stream, because its response will end without it.
-    pub fn drop_queue(&mut self, key: Key) {
+    pub fn drop_queue(&mut self, key: SlabKey) {
         if let Some(stream) = self.streams.get_mut(key) {
             let (is_endless, bytes) = (stream.is_endless, stream.queue_bytes());
             self.account.release(stream.memory_purpose(), stream.queue_memory());
@@ -197,15 +197,15 @@ impl<T: Default> Connection<T> {
     }
 
     /// Ends a stream with RST_STREAM and drops everything that is queued on it.
-    pub fn reset(&mut self, key: Key, code: Code) -> Option<T> {
-        let stream = self.remove(key, Finish::Early)?;
+    pub fn reset(&mut self, key: SlabKey, code: H2ErrorCode) -> Option<T> {
+        let stream = self.remove(key, FinishKind::Early)?;
         self.counters.resets_sent += 1;
         frame::write_reset(&mut self.output, stream.id, code);
         Some(stream.app)
     }
 
     /// Bytes that the producer of a stream may queue; 0 if the stream is not live.
-    pub fn stream_space(&self, key: Key) -> usize {
+    pub fn stream_space(&self, key: SlabKey) -> usize {
         let Some(stream) = self.streams.get(key) else { return 0 };
         let limits = self.config.send;
         let stream_space = limits.stream.saturating_sub(stream.queue_bytes());
@@ -216,12 +216,12 @@ impl<T: Default> Connection<T> {
     }
 
     /// Bytes that are queued on a stream; 0 if the stream is not live.
-    pub fn stream_unsent(&self, key: Key) -> usize {
-        self.streams.get(key).map_or(0, Stream::queue_bytes)
+    pub fn stream_unsent(&self, key: SlabKey) -> usize {
+        self.streams.get(key).map_or(0, H2Stream::queue_bytes)
     }
 
     /// A number that changes when bytes of the stream are sent.
-    pub fn stream_progress(&self, key: Key) -> Option<u64> {
+    pub fn stream_progress(&self, key: SlabKey) -> Option<u64> {
         // The first count saturates, and the second one restarts whenever the queue is empty.
         let stream = self.streams.get(key)?;
         Some(u64::from(stream.sent_bytes) << 32 ^ stream.out.as_ref()?.sent as u64)
@@ -234,19 +234,19 @@ impl<T: Default> Connection<T> {
     }
 
     /// The pieces that are queued on a stream. Shared memory may be replaced by a copy of itself.
-    pub fn queued_pieces(&mut self, key: Key) -> &mut [Piece] {
+    pub fn queued_pieces(&mut self, key: SlabKey) -> &mut [ResponsePiece] {
         let out = self.streams.get_mut(key).and_then(|stream| stream.out.as_mut());
         out.map(|out| out.queue.make_contiguous()).unwrap_or_default()
     }
 
-    /// Requests a notification from [`Connection::poll_space`] once half of the stream's queue is free.
-    pub fn want_space(&mut self, key: Key) {
+    /// Requests a notification from [`H2Connection::poll_space`] once half of the stream's queue is free.
+    pub fn want_space(&mut self, key: SlabKey) {
         if let Some(stream) = self.streams.get_mut(key) {
             stream.space_wanted = true;
         }
     }
 
-    /// The next stream that has queue space again after [`Connection::want_space`].
+    /// The next stream that has queue space again after [`H2Connection::want_space`].
     pub fn poll_space(&mut self) -> Option<StreamId> {
         self.spaces.pop_front()
     }
@@ -262,7 +262,7 @@ impl<T: Default> Connection<T> {
     }
 
     /// True if a part of the stream's body was sent. False if the stream is not live.
-    pub fn has_sent_data(&self, key: Key) -> bool {
+    pub fn has_sent_data(&self, key: SlabKey) -> bool {
         self.streams.get(key).is_some_and(|stream| stream.sent_bytes > 0)
     }
 
@@ -288,13 +288,13 @@ impl<T: Default> Connection<T> {
             return true;
         }
         let ready = self.ready.iter().filter_map(|key| self.streams.get(*key));
-        self.output.len() + ready.map(Stream::queue_bytes).sum::<usize>() > ready_bytes_max
+        self.output.len() + ready.map(H2Stream::queue_bytes).sum::<usize>() > ready_bytes_max
     }
 
     /// True if streams that the client has paused may exceed the memory limit for responses. A client whose
     /// initial window is smaller than one frame has not paused anything: it is not reading responses at all.
     fn has_memory_for_paused_streams(&self) -> bool {
-        self.pressure == Pressure::default()
+        self.pressure == MemoryPressure::default()
             && self.peer.initial_window as usize >= FRAME_BYTES_MAX
             && self.account.held(MemoryPurpose::Responses) <= self.config.send.stalled
     }
@@ -327,7 +327,7 @@ impl<T: Default> Connection<T> {
     }
 
     /// Adds a stream that can send to the ready list, unless it is already there.
-    pub(super) fn make_ready(&mut self, key: Key) {
+    pub(super) fn make_ready(&mut self, key: SlabKey) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         if !stream.in_ready && stream.queue_bytes() > 0 && stream.send_window > 0 {
             stream.in_ready = true;
@@ -344,14 +344,14 @@ impl<T: Default> Connection<T> {
     }
 
     /// Sends at most `wanted` bytes, with one DATA frame per message. False if the transmit is out of parts.
-    fn send_data(&mut self, key: Key, wanted: usize, transmit: &mut Transmit) -> bool {
+    fn send_data(&mut self, key: SlabKey, wanted: usize, transmit: &mut Transmit) -> bool {
         // Frames that wait in the output have to be sent before this data.
         self.flush_output(transmit);
         let stream = self.streams.get_mut(key).expect("called for a live stream");
         let out = stream.out.as_mut().expect("called for a stream with bytes");
         // Find out how much fits into the remaining parts: each long piece needs a part of its own.
         let (mut length, mut long_pieces, mut front) = (0, 0, out.front_sent);
-        for bytes in out.queue.iter().map(Piece::len).chain([out.tail.len()]) {
+        for bytes in out.queue.iter().map(ResponsePiece::len).chain([out.tail.len()]) {
             let bytes = (bytes - front).min(wanted - length);
             long_pieces += usize::from(bytes > COPIED_PIECE_BYTES_MAX);
             if length == wanted || !transmit.has_parts_space(long_pieces) {
@@ -364,7 +364,7 @@ impl<T: Default> Connection<T> {
             return false;
         }
         let (mut left, mut frames, mut freed) = (length, 0, 0);
-        let ends_with_data = matches!(out.end, End::WithData);
+        let ends_with_data = matches!(out.end, ResponseEnd::WithData);
         // A later message that does not fit waits for the next turn, so that it is not split needlessly.
         while left > 0 && (frames == 0 || out.message_bytes() <= left) {
             let bytes = out.message_bytes().min(left);
@@ -379,10 +379,10 @@ impl<T: Default> Connection<T> {
             stream.space_wanted = false;
             self.spaces.push_back(StreamId(stream.id));
         }
-        let mut trailers = End::Unknown;
+        let mut trailers = ResponseEnd::Unknown;
         if finished {
             freed += out.memory();
-            trailers = std::mem::replace(&mut out.end, End::Unknown);
+            trailers = std::mem::replace(&mut out.end, ResponseEnd::Unknown);
         }
         stream.note_sent(length);
         let (memory_purpose, is_endless) = (stream.memory_purpose(), stream.is_endless);
@@ -410,12 +410,12 @@ impl<T: Default> Connection<T> {
     }
 
     /// Ends a response whose queue is empty.
-    fn write_end(&mut self, key: Key, end: End) {
+    fn write_end(&mut self, key: SlabKey, end: ResponseEnd) {
         let id = self.streams.get(key).expect("called for a live stream").id;
         match end {
-            End::Unknown => return,
-            End::WithData => frame::write_data_head(&mut self.output, id, 0, true),
-            End::Trailers(block) => self.write_block(id, &block, true),
+            ResponseEnd::Unknown => return,
+            ResponseEnd::WithData => frame::write_data_head(&mut self.output, id, 0, true),
+            ResponseEnd::Trailers(block) => self.write_block(id, &block, true),
         }
         self.resets.earn(1);
         self.finish_local(key);
@@ -423,13 +423,13 @@ impl<T: Default> Connection<T> {
 
     /// Finishes a stream after our side has ended. If the client is still sending, the stream is reset (RFC 9113,
     /// section 8.1).
-    fn finish_local(&mut self, key: Key) {
+    fn finish_local(&mut self, key: SlabKey) {
         let Some(stream) = self.streams.get(key) else { return };
         let finish = match stream.state {
-            State::HalfClosed => Finish::Complete,
-            State::Open => {
-                frame::write_reset(&mut self.output, stream.id, Code::NoError);
-                Finish::Early
+            StreamState::HalfClosed => FinishKind::Complete,
+            StreamState::Open => {
+                frame::write_reset(&mut self.output, stream.id, H2ErrorCode::NoError);
+                FinishKind::Early
             }
         };
         let removed = self.remove(key, finish);

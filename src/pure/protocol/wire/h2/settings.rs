@@ -1,6 +1,6 @@
 //! The SETTINGS of the peer (RFC 9113, section 6.5).
 
-use super::error::{Code, Fault};
+use super::error::{H2ErrorCode, H2Error};
 use super::frame::{INITIAL_WINDOW, WINDOW_MAX, setting};
 use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 
@@ -29,9 +29,9 @@ impl Default for PeerSettings {
 
 impl PeerSettings {
     /// Applies the payload of a SETTINGS frame.
-    pub(super) fn update(&mut self, payload: &[u8]) -> Result<(), Fault> {
+    pub(super) fn update(&mut self, payload: &[u8]) -> Result<(), H2Error> {
         if !payload.len().is_multiple_of(6) {
-            return Err(Fault::Connection(Code::FrameSize, "SETTINGS of a wrong length"));
+            return Err(H2Error::Connection(H2ErrorCode::FrameSize, "SETTINGS of a wrong length"));
         }
         for entry in payload.as_chunks::<6>().0 {
             let id = u16::from_be_bytes([entry[0], entry[1]]);
@@ -41,16 +41,16 @@ impl PeerSettings {
                     self.table_update_owed |= value < self.header_table_bytes;
                     self.header_table_bytes = value;
                 }
-                setting::ENABLE_PUSH if value > 1 => return Err(Fault::protocol("ENABLE_PUSH above 1")),
+                setting::ENABLE_PUSH if value > 1 => return Err(H2Error::protocol("ENABLE_PUSH above 1")),
                 setting::INITIAL_WINDOW_SIZE => {
                     if i64::from(value) > WINDOW_MAX {
-                        return Err(Fault::Connection(Code::FlowControl, "INITIAL_WINDOW_SIZE above 2^31-1"));
+                        return Err(H2Error::Connection(H2ErrorCode::FlowControl, "INITIAL_WINDOW_SIZE above 2^31-1"));
                     }
                     self.initial_window = value;
                 }
                 setting::MAX_FRAME_SIZE => {
                     if !(16_384..=0x00ff_ffff).contains(&value) {
-                        return Err(Fault::protocol("MAX_FRAME_SIZE out of range"));
+                        return Err(H2Error::protocol("MAX_FRAME_SIZE out of range"));
                     }
                     self.frame_bytes_max = FRAME_BYTES_MAX.min(value as usize);
                 }

@@ -8,9 +8,9 @@ use hashbrown::HashMap;
 
 use super::account::MemoryPurpose;
 use super::frame;
-use super::transmit::{Piece, Transmit};
+use super::transmit::{ResponsePiece, Transmit};
 use etchd_stdx::limits::http2::{COPIED_PIECE_BYTES_MAX, FRAME_BYTES_MAX};
-use etchd_stdx::slab::{Key, SLOTS_KEPT, Slab};
+use etchd_stdx::slab::{SlabKey, SLOTS_KEPT, Slab};
 
 /// The number of finished streams that a connection remembers, to classify their late frames. DATA for older ones
 /// is skipped, and HEADERS for them end the connection.
@@ -31,14 +31,14 @@ pub struct StreamId(pub u32);
 /// There is no "half-closed (local)" state. If a response ends before its request, we send RST_STREAM(NO_ERROR),
 /// as RFC 9113, section 8.1, allows, and the stream is finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum StreamState {
     Open,
     HalfClosed,
 }
 
 /// How a response ends once its queue is empty.
 #[derive(Debug)]
-pub(super) enum End {
+pub(super) enum ResponseEnd {
     /// The end is not known yet.
     Unknown,
     /// The last DATA frame has END_STREAM.
@@ -49,10 +49,10 @@ pub(super) enum End {
 
 /// The unsent part of a response: first the pieces in `queue`, then `tail`.
 #[derive(Debug)]
-pub(super) struct Outbound {
+pub(super) struct OutboundData {
     /// The number of unsent bytes.
     pub(super) bytes: usize,
-    pub(super) queue: VecDeque<Piece>,
+    pub(super) queue: VecDeque<ResponsePiece>,
     /// Short messages are coalesced here, so that they do not need a piece each.
     pub(super) tail: Vec<u8>,
     /// Bytes of the first piece that were already sent. If there is no piece, they belong to the tail.
@@ -61,32 +61,32 @@ pub(super) struct Outbound {
     /// the first.
     pub(super) sent: usize,
     pub(super) message_starts: VecDeque<usize>,
-    pub(super) end: End,
+    pub(super) end: ResponseEnd,
 }
 
-/// Approximate bytes of memory that an [`Outbound`] takes in addition to its contents.
+/// Approximate bytes of memory that an [`OutboundData`] takes in addition to its contents.
 pub(super) const OUTBOUND_BYTES: usize = 256;
 /// The memory charged for a piece whose contents are owned elsewhere.
 const SHARED_PIECE_BYTES: usize = 64;
 
 /// Bytes of memory that a piece takes until it is sent.
-pub(super) fn memory_of(piece: &Piece) -> usize {
+pub(super) fn memory_of(piece: &ResponsePiece) -> usize {
     match piece {
-        Piece::Bytes(bytes) => bytes.len(),
-        Piece::Shared(..) => SHARED_PIECE_BYTES,
+        ResponsePiece::Bytes(bytes) => bytes.len(),
+        ResponsePiece::Shared(..) => SHARED_PIECE_BYTES,
     }
 }
 
-impl Outbound {
-    pub(super) fn new() -> Box<Outbound> {
-        Box::new(Outbound {
+impl OutboundData {
+    pub(super) fn new() -> Box<OutboundData> {
+        Box::new(OutboundData {
             bytes: 0,
             queue: VecDeque::new(),
             tail: Vec::new(),
             front_sent: 0,
             sent: 0,
             message_starts: VecDeque::new(),
-            end: End::Unknown,
+            end: ResponseEnd::Unknown,
         })
     }
 
@@ -119,7 +119,7 @@ impl Outbound {
         while left > 0 {
             // The tail comes last and is short.
             let (start, piece) = (self.front_sent, self.queue.front());
-            let whole = piece.map_or(&self.tail[..], Piece::as_slice);
+            let whole = piece.map_or(&self.tail[..], ResponsePiece::as_slice);
             let (end, piece_end) = (whole.len().min(start + left), whole.len());
             let referenced = if end - start > COPIED_PIECE_BYTES_MAX { piece } else { None };
             transmit.copy(|copied| {
@@ -146,7 +146,7 @@ impl Outbound {
     /// Turns the tail into a piece, because the next piece cannot be copied into it.
     pub(super) fn close_tail(&mut self) {
         if !self.tail.is_empty() {
-            self.queue.push_back(Piece::from(std::mem::take(&mut self.tail)));
+            self.queue.push_back(ResponsePiece::from(std::mem::take(&mut self.tail)));
         }
     }
 }
@@ -154,9 +154,9 @@ impl Outbound {
 /// A live stream with the data that the application keeps for it. There may be tens of thousands of streams,
 /// so rarely used parts are allocated separately.
 #[derive(Debug)]
-pub(super) struct Stream<T> {
+pub(super) struct H2Stream<T> {
     pub(super) id: u32,
-    pub(super) state: State,
+    pub(super) state: StreamState,
     /// True if the stream is in the ready list of the connection.
     pub(super) in_ready: bool,
     /// True if the producer is waiting for queue space.
@@ -176,15 +176,15 @@ pub(super) struct Stream<T> {
     /// Body bytes still expected according to `content-length`. Few clients send that field.
     pub(super) body_left: Option<Box<u64>>,
     /// Present only while something is queued.
-    pub(super) out: Option<Box<Outbound>>,
+    pub(super) out: Option<Box<OutboundData>>,
     pub(super) app: T,
 }
 
-impl<T: Default> Stream<T> {
-    pub(super) fn new(id: u32, receive_window: u32, send_window: u32) -> Stream<T> {
-        Stream {
+impl<T: Default> H2Stream<T> {
+    pub(super) fn new(id: u32, receive_window: u32, send_window: u32) -> H2Stream<T> {
+        H2Stream {
             id,
-            state: State::Open,
+            state: StreamState::Open,
             in_ready: false,
             space_wanted: false,
             is_endless: false,
@@ -199,7 +199,7 @@ impl<T: Default> Stream<T> {
     }
 }
 
-impl<T> Stream<T> {
+impl<T> H2Stream<T> {
     /// Subtracts sent bytes, at most one frame's worth, from the send window.
     #[inline]
     pub(super) fn note_sent(&mut self, bytes: usize) {
@@ -240,7 +240,7 @@ impl<T> Stream<T> {
 
 /// How a stream was finished, which determines the meaning of further frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Finish {
+pub(super) enum FinishKind {
     /// Both sides ended the stream. Further frames are an error.
     Complete,
     /// We ended the stream before the client did. Frames that were in flight are ignored.
@@ -250,25 +250,25 @@ pub(super) enum Finish {
 }
 
 /// Bytes of memory that the index needs for each stream. The index doubles before it is full.
-const INDEX_BYTES: usize = 2 * (size_of::<(u32, Key)>() + 1);
+const INDEX_BYTES: usize = 2 * (size_of::<(u32, SlabKey)>() + 1);
 
 /// The live streams with their ids.
 #[derive(Debug)]
-pub(super) struct Streams<T> {
-    slab: Slab<Stream<T>>,
-    index: HashMap<u32, Key, FixedState>,
+pub(super) struct StreamTable<T> {
+    slab: Slab<H2Stream<T>>,
+    index: HashMap<u32, SlabKey, FixedState>,
     /// The result of the last lookup, because the frames of a request usually arrive consecutively.
-    last: Option<(u32, Key)>,
-    finished: VecDeque<(u32, Finish)>,
+    last: Option<(u32, SlabKey)>,
+    finished: VecDeque<(u32, FinishKind)>,
 }
 
-impl<T> Streams<T> {
+impl<T> StreamTable<T> {
     /// Bytes of memory that each stream takes, without the parts that are allocated separately.
-    pub(super) const BYTES_EACH: usize = size_of::<(u32, Option<Stream<T>>)>() + INDEX_BYTES;
+    pub(super) const BYTES_EACH: usize = size_of::<(u32, Option<H2Stream<T>>)>() + INDEX_BYTES;
 
     /// `seed` makes it impossible for clients to predict which ids collide in the index.
-    pub(super) fn new(seed: u64) -> Streams<T> {
-        Streams {
+    pub(super) fn new(seed: u64) -> StreamTable<T> {
+        StreamTable {
             slab: Slab::default(),
             index: HashMap::with_hasher(FixedState::with_seed(seed)),
             last: None,
@@ -280,7 +280,7 @@ impl<T> Streams<T> {
         self.index.len()
     }
 
-    pub(super) fn insert(&mut self, stream: Stream<T>) -> Key {
+    pub(super) fn insert(&mut self, stream: H2Stream<T>) -> SlabKey {
         let id = stream.id;
         let key = self.slab.insert(stream);
         let previous = self.index.insert(id, key);
@@ -290,7 +290,7 @@ impl<T> Streams<T> {
     }
 
     #[inline]
-    pub(super) fn find(&mut self, id: u32) -> Option<Key> {
+    pub(super) fn find(&mut self, id: u32) -> Option<SlabKey> {
         if let Some((last, key)) = self.last
             && last == id
         {
@@ -301,16 +301,16 @@ impl<T> Streams<T> {
         Some(key)
     }
 
-    pub(super) fn get(&self, key: Key) -> Option<&Stream<T>> {
+    pub(super) fn get(&self, key: SlabKey) -> Option<&H2Stream<T>> {
         self.slab.get(key)
     }
 
-    pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut Stream<T>> {
+    pub(super) fn get_mut(&mut self, key: SlabKey) -> Option<&mut H2Stream<T>> {
         self.slab.get_mut(key)
     }
 
     /// Removes a stream and remembers how it was finished.
-    pub(super) fn remove(&mut self, key: Key, finish: Finish) -> Option<Stream<T>> {
+    pub(super) fn remove(&mut self, key: SlabKey, finish: FinishKind) -> Option<H2Stream<T>> {
         let stream = self.slab.remove(key)?;
         self.index.remove(&stream.id);
         self.last = self.last.filter(|(id, _)| *id != stream.id);
@@ -318,14 +318,14 @@ impl<T> Streams<T> {
         Some(stream)
     }
 
-    pub(super) fn remember(&mut self, id: u32, finish: Finish) {
+    pub(super) fn remember(&mut self, id: u32, finish: FinishKind) {
         if self.finished.len() >= FINISHED_STREAMS_REMEMBERED {
             self.finished.pop_front();
         }
         self.finished.push_back((id, finish));
     }
 
-    pub(super) fn finish_of(&self, id: u32) -> Option<Finish> {
+    pub(super) fn finish_of(&self, id: u32) -> Option<FinishKind> {
         self.finished.iter().rev().find(|(finished, _)| *finished == id).map(|(_, finish)| *finish)
     }
 
@@ -338,7 +338,7 @@ impl<T> Streams<T> {
     }
 
     /// The keys of all live streams in the order of their slots.
-    pub(super) fn keys(&self) -> Vec<Key> {
+    pub(super) fn keys(&self) -> Vec<SlabKey> {
         self.slab.iter().map(|(key, _)| key).collect()
     }
 }

@@ -2,18 +2,18 @@
 #![allow(missing_docs, reason = "the names are those of HTTP/2")]
 
 use super::frame::{FrameHead, HEAD_BYTES, PREFACE, flag, kind};
-use crate::wire::hpack::{Decoder, FieldSink, encoder};
+use crate::wire::hpack::{HpackDecoder, FieldSink, encoder};
 
 /// A frame as it is on the wire.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Frame {
+pub struct TestFrame {
     pub kind: u8,
     pub flags: u8,
     pub stream: u32,
     pub payload: Vec<u8>,
 }
 
-impl Frame {
+impl TestFrame {
     pub fn ends(&self) -> bool {
         matches!(self.kind, kind::DATA | kind::HEADERS) && self.flags & flag::END_STREAM != 0
     }
@@ -62,13 +62,13 @@ pub const GET: [(&str, &str); 4] =
     [(":method", "GET"), (":scheme", "http"), (":path", "/"), (":authority", "localhost")];
 
 /// Splits bytes into frames, all of which have to be complete.
-pub fn frames(bytes: &[u8]) -> Vec<Frame> {
+pub fn frames(bytes: &[u8]) -> Vec<TestFrame> {
     let mut frames = Vec::new();
     let mut rest = bytes;
     while let Some((head, tail)) = rest.split_first_chunk::<HEAD_BYTES>() {
         let head = FrameHead::parse(head);
         let (payload, after) = tail.split_at(head.length as usize);
-        frames.push(Frame {
+        frames.push(TestFrame {
             kind: head.kind,
             flags: head.flags,
             stream: head.stream,
@@ -81,9 +81,9 @@ pub fn frames(bytes: &[u8]) -> Vec<Frame> {
 }
 
 #[derive(Default)]
-struct Texts(Vec<(String, String)>);
+struct FieldList(Vec<(String, String)>);
 
-impl FieldSink for Texts {
+impl FieldSink for FieldList {
     fn classify(&self, _name: &[u8], _value: &[u8]) -> u32 {
         0
     }
@@ -95,9 +95,9 @@ impl FieldSink for Texts {
 }
 
 /// The fields of a server's HEADERS frame, as `name: value` strings. The server never uses the dynamic table.
-pub fn fields(frame: &Frame) -> Vec<String> {
+pub fn fields(frame: &TestFrame) -> Vec<String> {
     assert_eq!(frame.kind, kind::HEADERS);
-    let mut texts = Texts::default();
-    Decoder::default().decode(&frame.payload, &mut texts).unwrap();
+    let mut texts = FieldList::default();
+    HpackDecoder::default().decode(&frame.payload, &mut texts).unwrap();
     texts.0.into_iter().map(|(name, value)| format!("{name}: {value}")).collect()
 }

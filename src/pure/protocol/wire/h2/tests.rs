@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::connection::{Config, Connection, Received};
-use super::error::Code;
+use super::connection::{H2Config, H2Connection, H2Event};
+use super::error::H2ErrorCode;
 use super::frame::{flag, kind, setting};
-use super::testkit::{self, Frame, GET, data, frames, headers, hello, raw, window_update};
-use super::transmit::{Piece, Transmit};
+use super::testkit::{self, TestFrame, GET, data, frames, headers, hello, raw, window_update};
+use super::transmit::{ResponsePiece, Transmit};
 use crate::wire::hpack::{FieldSink, encoder};
 use etchd_stdx::limits::http2::{
     CONNECTION_WINDOW_BYTES, CONTINUATION_FRAMES_MAX, CONTROL_REPLIES_MAX, FRAME_BYTES_MAX,
@@ -14,7 +14,7 @@ use etchd_stdx::limits::http2::{
     STREAM_WINDOW_BYTES, STREAMS_LIVE_MAX,
 };
 use etchd_stdx::prng::Prng;
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 struct IgnoreFields;
@@ -29,21 +29,21 @@ impl FieldSink for IgnoreFields {
 
 /// A connection with a log of what it reported.
 struct Server {
-    connection: Connection<()>,
+    connection: H2Connection<()>,
     reported: Vec<String>,
-    keys: Vec<Key>,
+    keys: Vec<SlabKey>,
     now: Monotonic,
 }
 
 impl Server {
-    fn new(config: Config) -> Server {
-        let connection = Connection::new(config, Monotonic(0));
+    fn new(config: H2Config) -> Server {
+        let connection = H2Connection::new(config, Monotonic(0));
         Server { connection, reported: Vec::new(), keys: Vec::new(), now: Monotonic(0) }
     }
 
     /// A connection after the handshake, with its initial output discarded.
     fn greeted(settings: &[(u16, u32)]) -> Server {
-        let mut server = Server::new(Config::default());
+        let mut server = Server::new(H2Config::default());
         server.feed(&hello(settings));
         server.sent();
         server
@@ -52,25 +52,25 @@ impl Server {
     fn feed(&mut self, mut bytes: &[u8]) {
         while let Some(received) = self.connection.handle_bytes(self.now, &mut bytes, &mut IgnoreFields) {
             let line = match received {
-                Received::Head { stream, key, end } => {
+                H2Event::Head { stream, key, end } => {
                     self.keys.push(key);
                     format!("head {} {end}", stream.0)
                 }
-                Received::Data { key, bytes, end } => {
+                H2Event::Data { key, bytes, end } => {
                     let line = format!("data {} {end}", bytes.len());
                     let length = bytes.len() as i64;
                     self.connection.credit(length);
                     self.connection.credit_stream(key, length as usize);
                     line
                 }
-                Received::End { .. } => "end".to_owned(),
-                Received::Gone { stream, .. } => format!("gone {}", stream.0),
+                H2Event::End { .. } => "end".to_owned(),
+                H2Event::Gone { stream, .. } => format!("gone {}", stream.0),
             };
             self.reported.push(line);
         }
     }
 
-    fn sent(&mut self) -> Vec<Frame> {
+    fn sent(&mut self) -> Vec<TestFrame> {
         let mut bytes = Vec::new();
         loop {
             let mut transmit = Transmit::new(64 * 1024, 16);
@@ -85,7 +85,7 @@ impl Server {
     /// The GOAWAY and RST_STREAM frames that the server has sent.
     fn verdict(&mut self) -> String {
         let frames = self.sent();
-        let word = |f: &Frame| match f.kind {
+        let word = |f: &TestFrame| match f.kind {
             kind::GOAWAY => Some(format!("goaway {}", f.code())),
             kind::RST_STREAM => Some(format!("reset {} {}", f.stream, f.code())),
             _ => None,
@@ -203,7 +203,7 @@ fn the_preface_comes_first_then_settings() {
         ([&hello(&[])[..24], &raw(kind::SETTINGS, flag::ACK, 0, &[])].concat(), "goaway 1"),
         (hello(&[]), ""),
     ] {
-        let mut server = Server::new(Config::default());
+        let mut server = Server::new(H2Config::default());
         server.feed(&bytes);
         assert_eq!(server.verdict(), expected);
     }
@@ -306,7 +306,7 @@ fn respond(server: &mut Server, lengths: &[usize]) {
         server.feed(&headers(2 * i as u32 + 1, true, &GET));
         let key = *server.keys.last().unwrap();
         server.connection.send_head(key, &[0x88], false);
-        server.connection.send_piece(key, Piece::from(vec![i as u8; *length]));
+        server.connection.send_piece(key, ResponsePiece::from(vec![i as u8; *length]));
         server.connection.send_end(key, None);
     }
 }
@@ -317,7 +317,7 @@ fn sending_keeps_to_one_byte_windows() {
     respond(&mut server, &[10]);
     let mut seen = Vec::new();
     for round in 0..10 {
-        let frames: Vec<Frame> = server.sent().into_iter().filter(|f| f.kind == kind::DATA).collect();
+        let frames: Vec<TestFrame> = server.sent().into_iter().filter(|f| f.kind == kind::DATA).collect();
         assert_eq!(frames.len(), 1, "round {round}");
         assert_eq!(frames[0].payload.len(), 1);
         assert_eq!(frames[0].ends(), round == 9);
@@ -333,7 +333,7 @@ fn sending_keeps_to_one_byte_windows() {
 fn sending_is_fair_and_bounded_by_the_connections_window() {
     let mut server = Server::greeted(&[(setting::INITIAL_WINDOW_SIZE, 1 << 20)]);
     respond(&mut server, &[200_000, 200_000, 200_000]);
-    let count = |frames: &[Frame]| -> Vec<usize> {
+    let count = |frames: &[TestFrame]| -> Vec<usize> {
         let of = |stream| frames.iter().filter(move |f| f.kind == kind::DATA && f.stream == stream);
         [1, 3, 5].map(|stream| of(stream).map(|f| f.payload.len()).sum()).to_vec()
     };
@@ -349,7 +349,7 @@ fn sending_is_fair_and_bounded_by_the_connections_window() {
 fn a_lowered_initial_window_may_turn_windows_negative() {
     let mut server = Server::greeted(&[]);
     respond(&mut server, &[70_000]);
-    let data_bytes = |frames: &[Frame]| -> usize {
+    let data_bytes = |frames: &[TestFrame]| -> usize {
         frames.iter().filter(|f| f.kind == kind::DATA).map(|f| f.payload.len()).sum()
     };
     assert_eq!(data_bytes(&server.sent()), 65_535);
@@ -369,9 +369,9 @@ fn long_pieces_are_referenced_and_short_ones_copied() {
     let key = server.keys[0];
     let record: super::transmit::SharedBytes = std::sync::Arc::new(vec![7_u8; 40_000]);
     server.connection.send_head(key, &[0x88], false);
-    server.connection.send_piece(key, Piece::from(vec![1; 10]));
-    server.connection.send_piece(key, Piece::Shared(std::sync::Arc::clone(&record), 5_000..35_000));
-    server.connection.send_piece(key, Piece::from(vec![2; 10]));
+    server.connection.send_piece(key, ResponsePiece::from(vec![1; 10]));
+    server.connection.send_piece(key, ResponsePiece::Shared(std::sync::Arc::clone(&record), 5_000..35_000));
+    server.connection.send_piece(key, ResponsePiece::from(vec![2; 10]));
     server.connection.send_end(key, None);
     let mut transmit = Transmit::new(1 << 20, 64);
     server.connection.poll_transmit(&mut transmit);
@@ -626,7 +626,7 @@ fn each_end_of_ours_stands_for_a_few_late_frames() {
         }),
         ("reset", |server| {
             server.feed(&headers(1, false, &GET));
-            server.connection.reset(server.keys[0], Code::Cancel);
+            server.connection.reset(server.keys[0], H2ErrorCode::Cancel);
         }),
         ("answered before its end", |server| {
             server.feed(&headers(1, false, &GET));
@@ -703,9 +703,9 @@ fn a_reset_costs_nothing_once_the_response_is_taken() {
         let key = server.keys[0];
         if let Some(bytes) = sent {
             server.connection.send_head(key, &[0x88], false);
-            server.connection.send_piece(key, Piece::from(vec![0; bytes]));
+            server.connection.send_piece(key, ResponsePiece::from(vec![0; bytes]));
             server.sent();
-            server.connection.send_piece(key, Piece::from(vec![0; more]));
+            server.connection.send_piece(key, ResponsePiece::from(vec![0; more]));
         }
         server.feed(&reset(1));
         assert_eq!(server.reported.last().expect("it is told"), "gone 1");
@@ -739,7 +739,7 @@ fn returning_messages_one_by_one_is_legal() {
     server.feed(&joined(&[window_update(0, 1 << 20), headers(1, true, &GET)]));
     let key = server.keys[0];
     for ends in [false, true] {
-        server.connection.send_piece(key, Piece::from(vec![0; MESSAGES * SHORTEST_BYTES]));
+        server.connection.send_piece(key, ResponsePiece::from(vec![0; MESSAGES * SHORTEST_BYTES]));
         if ends {
             // The frames that follow come too late for this stream.
             server.connection.send_end(key, None);
@@ -758,10 +758,10 @@ fn returning_messages_one_by_one_is_legal() {
 
 #[test]
 fn streams_above_the_bound_are_rejected_and_can_be_tried_again() {
-    let mut server = Server::new(Config { concurrent_streams_max: 2, ..Config::default() });
+    let mut server = Server::new(H2Config { concurrent_streams_max: 2, ..H2Config::default() });
     server.feed(&hello(&[]));
     (0..3).for_each(|i| server.feed(&headers(2 * i + 1, true, &GET)));
-    assert_eq!(server.verdict(), format!("reset 5 {}", Code::RefusedStream as u32));
+    assert_eq!(server.verdict(), format!("reset 5 {}", H2ErrorCode::RefusedStream as u32));
     server.connection.send_head(server.keys[0], &[0x88], true);
     server.feed(&headers(7, true, &GET));
     assert_eq!(server.reported.last().unwrap(), "head 7 true");
@@ -776,7 +776,7 @@ fn endless_streams_leave_space_for_calls() {
     for (limit, streams, end, expected) in
         [(u32::MAX, 17_000, false, 32_768), (17_000, 16_999, false, 17_000), (u32::MAX, 17_000, true, 0)]
     {
-        let mut server = Server::new(Config { concurrent_streams_max: limit, ..Config::default() });
+        let mut server = Server::new(H2Config { concurrent_streams_max: limit, ..H2Config::default() });
         server.feed(&hello(&[]));
         server.sent();
         let mut advertised = 0;
@@ -811,7 +811,7 @@ fn chunking_of_the_input_changes_nothing() {
         bytes.extend(headers(2 * i + 1, true, &[("trailer", "yes")]));
     }
     let run = |mut cut: Box<dyn FnMut() -> usize>| {
-        let mut server = Server::new(Config::default());
+        let mut server = Server::new(H2Config::default());
         let mut rest = &bytes[..];
         while !rest.is_empty() {
             let (chunk, tail) = rest.split_at(cut().min(rest.len()));
@@ -872,11 +872,11 @@ fn random_frame(prng: &mut Prng) -> Vec<u8> {
     }
 }
 
-fn random_response(prng: &mut Prng, connection: &mut Connection<()>, key: Key) {
+fn random_response(prng: &mut Prng, connection: &mut H2Connection<()>, key: SlabKey) {
     match prng.below(4) {
         0 => connection.send_head(key, &[0x88], prng.chance(1, 4)),
         1 => assert!(connection.stream_space(key) <= 1 << 20),
         2 => drop(connection.send_whole(key, &[0x88], b"12345", &[0; 50], &[0x88])),
-        _ => drop(connection.reset(key, Code::Cancel)),
+        _ => drop(connection.reset(key, H2ErrorCode::Cancel)),
     }
 }

@@ -17,27 +17,27 @@ impl<T: AsRef<[u8]> + Any + Send + Sync> SharedMemory for T {}
 
 /// A part of a response.
 #[derive(Clone)]
-pub enum Piece {
+pub enum ResponsePiece {
     /// Bytes that the piece owns.
     Bytes(Bytes),
     /// A range of shared memory. The piece keeps the memory alive until it is sent.
     Shared(SharedBytes, Range<usize>),
 }
 
-impl Piece {
+impl ResponsePiece {
     /// The bytes of the piece.
     pub fn as_slice(&self) -> &[u8] {
         match self {
-            Piece::Bytes(bytes) => bytes,
-            Piece::Shared(memory, range) => &(**memory).as_ref()[range.clone()],
+            ResponsePiece::Bytes(bytes) => bytes,
+            ResponsePiece::Shared(memory, range) => &(**memory).as_ref()[range.clone()],
         }
     }
 
     /// The number of bytes.
     pub fn len(&self) -> usize {
         match self {
-            Piece::Bytes(bytes) => bytes.len(),
-            Piece::Shared(_, range) => range.len(),
+            ResponsePiece::Bytes(bytes) => bytes.len(),
+            ResponsePiece::Shared(_, range) => range.len(),
         }
     }
 
@@ -47,48 +47,48 @@ impl Piece {
     }
 
     /// A part of the piece, which shares its memory.
-    pub(super) fn slice(&self, range: Range<usize>) -> Piece {
+    pub(super) fn slice(&self, range: Range<usize>) -> ResponsePiece {
         match self {
-            Piece::Bytes(bytes) => Piece::Bytes(bytes.slice(range)),
-            Piece::Shared(memory, whole) => {
+            ResponsePiece::Bytes(bytes) => ResponsePiece::Bytes(bytes.slice(range)),
+            ResponsePiece::Shared(memory, whole) => {
                 let part = whole.start + range.start..whole.start + range.end;
                 assert!(part.end <= whole.end, "a part lies within its piece");
-                Piece::Shared(Arc::clone(memory), part)
+                ResponsePiece::Shared(Arc::clone(memory), part)
             }
         }
     }
 }
 
-impl fmt::Debug for Piece {
+impl fmt::Debug for ResponsePiece {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = match self {
-            Piece::Bytes(_) => "Bytes",
-            Piece::Shared(..) => "Shared",
+            ResponsePiece::Bytes(_) => "Bytes",
+            ResponsePiece::Shared(..) => "Shared",
         };
         write!(f, "{name}({} bytes)", self.len())
     }
 }
 
-impl From<Vec<u8>> for Piece {
-    fn from(bytes: Vec<u8>) -> Piece {
-        Piece::Bytes(Bytes::from(bytes))
+impl From<Vec<u8>> for ResponsePiece {
+    fn from(bytes: Vec<u8>) -> ResponsePiece {
+        ResponsePiece::Bytes(Bytes::from(bytes))
     }
 }
 
 /// One element of a [`Transmit`]. Parts are sent in order.
 #[derive(Debug)]
-pub enum Part {
+pub enum TransmitPart {
     /// A range of the bytes that the transmit has copied.
     Copied(Range<usize>),
     /// A piece that is sent without copying.
-    Piece(Piece),
+    Piece(ResponsePiece),
 }
 
 /// The bytes for one vectored write. It can be reused: `clear` keeps its memory.
 #[derive(Debug)]
 pub struct Transmit {
     copied: Vec<u8>,
-    parts: Vec<Part>,
+    parts: Vec<TransmitPart>,
     bytes: usize,
     bytes_max: usize,
     parts_max: usize,
@@ -114,7 +114,7 @@ impl Transmit {
     }
 
     /// Takes everything out: the memory of the copied parts, and the parts in their order.
-    pub fn take(&mut self) -> (Vec<u8>, std::vec::Drain<'_, Part>) {
+    pub fn take(&mut self) -> (Vec<u8>, std::vec::Drain<'_, TransmitPart>) {
         self.bytes = 0;
         (std::mem::take(&mut self.copied), self.parts.drain(..))
     }
@@ -130,7 +130,7 @@ impl Transmit {
     }
 
     /// The parts in their order.
-    pub fn parts(&self) -> &[Part] {
+    pub fn parts(&self) -> &[TransmitPart] {
         &self.parts
     }
 
@@ -143,8 +143,8 @@ impl Transmit {
     /// The bytes of all parts in their order.
     pub fn slices(&self) -> impl Iterator<Item = &[u8]> + Clone {
         self.parts.iter().map(|part| match part {
-            Part::Copied(range) => &self.copied[range.clone()],
-            Part::Piece(piece) => piece.as_slice(),
+            TransmitPart::Copied(range) => &self.copied[range.clone()],
+            TransmitPart::Piece(piece) => piece.as_slice(),
         })
     }
 
@@ -179,9 +179,9 @@ impl Transmit {
     }
 
     /// Appends a piece without copying its bytes.
-    pub(crate) fn reference(&mut self, piece: Piece) {
+    pub(crate) fn reference(&mut self, piece: ResponsePiece) {
         self.bytes += piece.len();
-        self.parts.push(Part::Piece(piece));
+        self.parts.push(TransmitPart::Piece(piece));
     }
 
     /// Adds `copied[start..]` to the parts to send, merging it with the last part if they are adjacent.
@@ -192,8 +192,8 @@ impl Transmit {
         }
         self.bytes += end - start;
         match self.parts.last_mut() {
-            Some(Part::Copied(range)) if range.end == start => range.end = end,
-            Some(Part::Copied(_) | Part::Piece(_)) | None => self.parts.push(Part::Copied(start..end)),
+            Some(TransmitPart::Copied(range)) if range.end == start => range.end = end,
+            Some(TransmitPart::Copied(_) | TransmitPart::Piece(_)) | None => self.parts.push(TransmitPart::Copied(start..end)),
         }
     }
 }

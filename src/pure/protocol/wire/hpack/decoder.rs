@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::huffman;
-use super::outline::{Outline, Word};
+use super::outline::{BlockOutline, OutlineWord};
 use super::tables::STATIC_TABLE;
 use etchd_stdx::limits::http2::{
     HEADER_LIST_BYTES_MAX, HPACK_SIZE_UPDATES_MAX, HPACK_TABLE_BYTES_MAX, KEPT_CAPACITY_BYTES,
@@ -27,22 +27,22 @@ pub trait FieldSink {
     /// Receives the next field of the block, with the result of `classify`.
     fn field(&mut self, tag: u32, name: &[u8], value: &[u8]);
 
-    /// The name of the field whose value may differ between two requests with the same [`Outline`].
+    /// The name of the field whose value may differ between two requests with the same [`BlockOutline`].
     const VARYING: &'static [u8] = b"";
 
     /// Starts a new request from cached headers with this outline, and this value of the varying field. Returns
     /// false on a cache miss. [`FieldSink::begin`] and the fields then follow.
-    fn repeat(&mut self, _outline: &Outline, _varying: Option<&[u8]>) -> bool {
+    fn repeat(&mut self, _outline: &BlockOutline, _varying: Option<&[u8]>) -> bool {
         false
     }
 
     /// Reports the outline of the headers just received, if they may be cached.
-    fn remember(&mut self, _outline: &Outline) {}
+    fn remember(&mut self, _outline: &BlockOutline) {}
 }
 
-/// What [`Decoder::outline`] learned about a block besides its outline.
+/// What [`HpackDecoder::outline`] learned about a block besides its outline.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Outlined {
+pub struct OutlineInfo {
     /// The length of the varying field's name, if the block has that field as a literal. The field is in the
     /// decoder's `scratch`.
     varying_name_bytes: Option<usize>,
@@ -53,16 +53,16 @@ pub struct Outlined {
 /// The block is not valid HPACK. The connection ends with COMPRESSION_ERROR, because the dynamic table no
 /// longer matches that of the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Malformed;
+pub struct HpackError;
 
 /// The remaining size budget of a header list. `None` once the list has exceeded `HEADER_LIST_BYTES_MAX`.
-type Left = Option<usize>;
+type HeaderBudget = Option<usize>;
 
 /// The decoder of one connection.
 #[derive(Debug)]
-pub struct Decoder {
+pub struct HpackDecoder {
     /// The dynamic table, with the newest entry first, as the protocol counts them.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<TableEntry>,
     /// The number of entries that were ever added.
     added: u64,
     /// The size of `entries` according to RFC 7541, section 4.1. It is at most `table_bytes_max`.
@@ -73,49 +73,49 @@ pub struct Decoder {
     /// A buffer for the decoded name and value of a literal.
     scratch: Vec<u8>,
     /// The outline of the block that was outlined last.
-    outline: Outline,
+    outline: BlockOutline,
     /// The bytes of that block, as long as they would still decode to the same fields. Otherwise empty.
     repeatable: Vec<u8>,
 }
 
 /// A field of the dynamic table.
 #[derive(Debug)]
-struct Entry {
+struct TableEntry {
     /// The name, followed by the value.
     bytes: Vec<u8>,
     name_bytes: usize,
     tag: u32,
 }
 
-impl Entry {
+impl TableEntry {
     fn size(&self) -> usize {
         self.bytes.len() + ENTRY_OVERHEAD_BYTES
     }
 }
 
-impl Default for Decoder {
-    fn default() -> Decoder {
-        Decoder {
+impl Default for HpackDecoder {
+    fn default() -> HpackDecoder {
+        HpackDecoder {
             entries: VecDeque::new(),
             added: 0,
             table_bytes: 0,
             table_bytes_max: HPACK_TABLE_BYTES_MAX,
             static_tags: Box::new([UNKNOWN_TAG; STATIC_TABLE.len()]),
             scratch: Vec::new(),
-            outline: Outline::default(),
+            outline: BlockOutline::default(),
             repeatable: Vec::new(),
         }
     }
 }
 
-impl Decoder {
+impl HpackDecoder {
     /// Decodes a complete block and passes its fields to `sink`. Returns false if the fields exceed
     /// `HEADER_LIST_BYTES_MAX`. Fields past the limit still update the dynamic table, but `sink` does not get
     /// them.
     ///
     /// # Errors
     /// After an error the decoder must not be used any more.
-    pub fn decode(&mut self, block: &[u8], sink: &mut impl FieldSink) -> Result<bool, Malformed> {
+    pub fn decode(&mut self, block: &[u8], sink: &mut impl FieldSink) -> Result<bool, HpackError> {
         self.repeatable.clear();
         let mut rest = block;
         let mut left = Some(HEADER_LIST_BYTES_MAX);
@@ -127,7 +127,7 @@ impl Decoder {
                 self.indexed(index, &mut left, sink)?;
             } else if first & 0xe0 == 0x20 {
                 // Section 4.2 allows changes of the size only at the beginning of a block.
-                updates_left = updates_left.checked_sub(1).ok_or(Malformed)?;
+                updates_left = updates_left.checked_sub(1).ok_or(HpackError)?;
                 self.resize(read_integer(&mut rest, 5)?)?;
             } else {
                 updates_left = 0;
@@ -146,11 +146,11 @@ impl Decoder {
     /// it is malformed or long, or it has a literal field other than `varying` that enters the dynamic table or
     /// whose name is not in the static one.
     ///
-    /// Either [`Decoder::decode`] or [`Decoder::pass_over`] has to follow.
+    /// Either [`HpackDecoder::decode`] or [`HpackDecoder::pass_over`] has to follow.
     #[inline]
-    pub fn outline(&mut self, block: &[u8], varying: &[u8]) -> Option<Outlined> {
+    pub fn outline(&mut self, block: &[u8], varying: &[u8]) -> Option<OutlineInfo> {
         if !block.is_empty() && block == self.repeatable {
-            return Some(Outlined::default());
+            return Some(OutlineInfo::default());
         }
         self.repeatable.clear();
         let found = self.outline_anew(block, varying)?;
@@ -160,14 +160,14 @@ impl Decoder {
         Some(found)
     }
 
-    /// The outline that [`Decoder::outline`] computed last.
-    pub fn last_outline(&self) -> &Outline {
+    /// The outline that [`HpackDecoder::outline`] computed last.
+    pub fn last_outline(&self) -> &BlockOutline {
         &self.outline
     }
 
-    fn outline_anew(&mut self, block: &[u8], varying: &[u8]) -> Option<Outlined> {
+    fn outline_anew(&mut self, block: &[u8], varying: &[u8]) -> Option<OutlineInfo> {
         self.outline.clear();
-        let (mut rest, mut found) = (block, Outlined::default());
+        let (mut rest, mut found) = (block, OutlineInfo::default());
         // If the block adds an entry, its later indexes are shifted by one, and cannot refer to the entries that
         // this evicts.
         let (mut first_dynamic, mut entries) = (STATIC_TABLE.len(), self.entries.len());
@@ -175,11 +175,11 @@ impl Decoder {
             if first & 0x80 != 0 {
                 let position = read_integer(&mut rest, 7).ok()?.checked_sub(1)?;
                 if position < STATIC_TABLE.len() {
-                    self.outline.push(Word::Static, position as u64)?;
+                    self.outline.push(OutlineWord::Static, position as u64)?;
                 } else {
                     let position =
                         position.checked_sub(first_dynamic).filter(|position| *position < entries)?;
-                    self.outline.push(Word::Dynamic, self.added - 1 - position as u64)?;
+                    self.outline.push(OutlineWord::Dynamic, self.added - 1 - position as u64)?;
                 }
                 continue;
             }
@@ -202,8 +202,8 @@ impl Decoder {
             if name != varying {
                 return None;
             }
-            self.outline.push(Word::Varying, value.len() as u64)?;
-            found = Outlined { varying_name_bytes: Some(name_bytes), is_kept };
+            self.outline.push(OutlineWord::Varying, value.len() as u64)?;
+            found = OutlineInfo { varying_name_bytes: Some(name_bytes), is_kept };
             if is_kept {
                 first_dynamic += 1;
                 entries = self.entries_beside(self.scratch.len() + ENTRY_OVERHEAD_BYTES);
@@ -213,13 +213,13 @@ impl Decoder {
     }
 
     /// The value of the varying field in the block that was just outlined.
-    pub fn varying_value(&self, outlined: Outlined) -> Option<&[u8]> {
+    pub fn varying_value(&self, outlined: OutlineInfo) -> Option<&[u8]> {
         outlined.varying_name_bytes.map(|name_bytes| &self.scratch[name_bytes..])
     }
 
     /// Applies the dynamic table changes of the block just outlined, without passing any field to `sink`.
-    pub fn pass_over(&mut self, outlined: Outlined, sink: &impl FieldSink) {
-        if let Outlined { varying_name_bytes: Some(name_bytes), is_kept: true } = outlined {
+    pub fn pass_over(&mut self, outlined: OutlineInfo, sink: &impl FieldSink) {
+        if let OutlineInfo { varying_name_bytes: Some(name_bytes), is_kept: true } = outlined {
             let (name, value) = self.scratch.split_at(name_bytes);
             self.insert(name_bytes, sink.classify(name, value));
         }
@@ -228,7 +228,7 @@ impl Decoder {
     /// The number of entries that stay in the table when one of this size is added.
     fn entries_beside(&self, size: usize) -> usize {
         let mut excess = (self.table_bytes + size).saturating_sub(self.table_bytes_max);
-        let is_evicted = |entry: &&Entry| {
+        let is_evicted = |entry: &&TableEntry| {
             let is_evicted = excess > 0;
             excess = excess.saturating_sub(entry.size());
             is_evicted
@@ -242,8 +242,8 @@ impl Decoder {
         self.table_bytes
     }
 
-    fn indexed(&mut self, index: usize, left: &mut Left, sink: &mut impl FieldSink) -> Result<(), Malformed> {
-        let position = index.checked_sub(1).ok_or(Malformed)?;
+    fn indexed(&mut self, index: usize, left: &mut HeaderBudget, sink: &mut impl FieldSink) -> Result<(), HpackError> {
+        let position = index.checked_sub(1).ok_or(HpackError)?;
         if let Some(&(name, value)) = STATIC_TABLE.get(position) {
             if !charge(left, name.len() + value.len()) {
                 return Ok(());
@@ -255,7 +255,7 @@ impl Decoder {
             sink.field(*tag, name, value);
             return Ok(());
         }
-        let entry = self.entries.get(position - STATIC_TABLE.len()).ok_or(Malformed)?;
+        let entry = self.entries.get(position - STATIC_TABLE.len()).ok_or(HpackError)?;
         if charge(left, entry.bytes.len()) {
             let (name, value) = entry.bytes.split_at(entry.name_bytes);
             sink.field(entry.tag, name, value);
@@ -268,9 +268,9 @@ impl Decoder {
         name_index: usize,
         keep: bool,
         rest: &mut &[u8],
-        left: &mut Left,
+        left: &mut HeaderBudget,
         sink: &mut impl FieldSink,
-    ) -> Result<(), Malformed> {
+    ) -> Result<(), HpackError> {
         let name_bytes = self.read_literal(name_index, rest)?;
         let (name, value) = self.scratch.split_at(name_bytes);
         let tag = sink.classify(name, value);
@@ -284,7 +284,7 @@ impl Decoder {
     }
 
     /// Decodes the name and value of a literal into `scratch`, and returns the length of the name.
-    fn read_literal(&mut self, name_index: usize, rest: &mut &[u8]) -> Result<usize, Malformed> {
+    fn read_literal(&mut self, name_index: usize, rest: &mut &[u8]) -> Result<usize, HpackError> {
         self.scratch.clear();
         match name_index.checked_sub(1) {
             None => read_string(rest, &mut self.scratch)?,
@@ -292,7 +292,7 @@ impl Decoder {
                 self.scratch.extend_from_slice(STATIC_TABLE[position].0)
             }
             Some(position) => {
-                let entry = self.entries.get(position - STATIC_TABLE.len()).ok_or(Malformed)?;
+                let entry = self.entries.get(position - STATIC_TABLE.len()).ok_or(HpackError)?;
                 self.scratch.extend_from_slice(&entry.bytes[..entry.name_bytes]);
             }
         }
@@ -314,13 +314,13 @@ impl Decoder {
         spare.extend_from_slice(&self.scratch);
         self.table_bytes += size;
         self.added += 1;
-        self.entries.push_front(Entry { bytes: spare, name_bytes, tag });
+        self.entries.push_front(TableEntry { bytes: spare, name_bytes, tag });
         assert!(self.table_bytes <= self.table_bytes_max, "the dynamic table keeps its bound");
     }
 
-    fn resize(&mut self, bytes_max: usize) -> Result<(), Malformed> {
+    fn resize(&mut self, bytes_max: usize) -> Result<(), HpackError> {
         if bytes_max > HPACK_TABLE_BYTES_MAX {
-            return Err(Malformed);
+            return Err(HpackError);
         }
         self.table_bytes_max = bytes_max;
         self.shrink_to(bytes_max);
@@ -340,24 +340,24 @@ impl Decoder {
 }
 
 /// Charges a field to the header list's budget. Returns true if it fits.
-fn charge(left: &mut Left, bytes: usize) -> bool {
+fn charge(left: &mut HeaderBudget, bytes: usize) -> bool {
     *left = left.and_then(|left| left.checked_sub(bytes + ENTRY_OVERHEAD_BYTES));
     left.is_some()
 }
 
 /// Reads an integer (section 5.1). Rejects numbers of more than 28 bits, which would exceed every limit anyway.
 #[inline]
-fn read_integer(rest: &mut &[u8], prefix_bits: u8) -> Result<usize, Malformed> {
-    let (&first, mut tail) = rest.split_first().ok_or(Malformed)?;
+fn read_integer(rest: &mut &[u8], prefix_bits: u8) -> Result<usize, HpackError> {
+    let (&first, mut tail) = rest.split_first().ok_or(HpackError)?;
     let prefix_max = (1_usize << prefix_bits) - 1;
     let mut value = usize::from(first) & prefix_max;
     if value == prefix_max {
         let mut shift = 0;
         loop {
-            let (&octet, after) = tail.split_first().ok_or(Malformed)?;
+            let (&octet, after) = tail.split_first().ok_or(HpackError)?;
             tail = after;
             if shift > 21 {
-                return Err(Malformed);
+                return Err(HpackError);
             }
             value += usize::from(octet & 0x7f) << shift;
             shift += 7;
@@ -371,13 +371,13 @@ fn read_integer(rest: &mut &[u8], prefix_bits: u8) -> Result<usize, Malformed> {
 }
 
 /// Reads a string, plain or in Huffman code, and appends it to `target` (section 5.2).
-fn read_string(rest: &mut &[u8], target: &mut Vec<u8>) -> Result<(), Malformed> {
+fn read_string(rest: &mut &[u8], target: &mut Vec<u8>) -> Result<(), HpackError> {
     let huffman = rest.first().is_some_and(|first| first & 0x80 != 0);
     let bytes = read_integer(rest, 7)?;
-    let (string, tail) = rest.split_at_checked(bytes).ok_or(Malformed)?;
+    let (string, tail) = rest.split_at_checked(bytes).ok_or(HpackError)?;
     *rest = tail;
     if huffman {
-        return huffman::decode(string, target).map_err(|_| Malformed);
+        return huffman::decode(string, target).map_err(|_| HpackError);
     }
     target.extend_from_slice(string);
     Ok(())

@@ -15,7 +15,7 @@ const LEAF: u16 = 0x8000;
 
 /// The result of reading four bits in a state.
 #[derive(Clone, Copy)]
-struct Step {
+struct HuffmanStep {
     next: u8,
     /// A combination of `EMIT`, `ACCEPT` and `FAIL`.
     flags: u8,
@@ -29,7 +29,7 @@ const ACCEPT: u8 = 2;
 /// The step completes EOS, which is an error within a string.
 const FAIL: u8 = 4;
 
-static STEPS: [[Step; 16]; STATES] = build_steps();
+static STEPS: [[HuffmanStep; 16]; STATES] = build_steps();
 
 /// The string contains an invalid code or EOS, or its padding is not at most 7 one-bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,10 +115,10 @@ const fn build_accepting(tree: &[[u16; 2]; STATES]) -> [bool; STATES] {
     accepting
 }
 
-const fn build_steps() -> [[Step; 16]; STATES] {
+const fn build_steps() -> [[HuffmanStep; 16]; STATES] {
     let tree = build_tree();
     let accepting = build_accepting(&tree);
-    let mut steps = [[Step { next: 0, flags: 0, symbol: 0 }; 16]; STATES];
+    let mut steps = [[HuffmanStep { next: 0, flags: 0, symbol: 0 }; 16]; STATES];
     let mut state = 0;
     while state < STATES {
         let mut nibble = 0;
@@ -142,7 +142,7 @@ const fn build_steps() -> [[Step; 16]; STATES] {
             if accepting[node] {
                 flags |= ACCEPT;
             }
-            steps[state][nibble] = Step { next: node as u8, flags, symbol };
+            steps[state][nibble] = HuffmanStep { next: node as u8, flags, symbol };
             nibble += 1;
         }
         state += 1;

@@ -13,5 +13,5 @@ mod tables;
 #[cfg(test)]
 mod tests;
 
-pub use decoder::{Decoder, FieldSink, Malformed, Outlined};
-pub use outline::Outline;
+pub use decoder::{HpackDecoder, FieldSink, HpackError, OutlineInfo};
+pub use outline::BlockOutline;

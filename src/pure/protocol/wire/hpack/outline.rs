@@ -9,14 +9,14 @@ const WORDS_MAX: usize = 24;
 /// Two blocks of one connection with equal outlines have the same fields in the same order. Only the value of
 /// their varying field may differ, and it has the same length.
 #[derive(Debug, Default)]
-pub struct Outline {
+pub struct BlockOutline {
     words: [u64; WORDS_MAX],
     len: usize,
 }
 
 /// What a word of an outline stands for. The kind is in its upper bits, and a number in the others.
 #[derive(Clone, Copy)]
-pub(super) enum Word {
+pub(super) enum OutlineWord {
     /// An entry of the static table, by its position.
     Static,
     /// An entry of the dynamic table, by the number of those that were added before it.
@@ -27,7 +27,7 @@ pub(super) enum Word {
     Varying,
 }
 
-impl Outline {
+impl BlockOutline {
     /// The outline as numbers.
     pub fn words(&self) -> &[u64] {
         &self.words[..self.len]
@@ -39,13 +39,13 @@ impl Outline {
 
     /// Adds a word, or returns `None` if the outline is full.
     #[inline]
-    pub(super) fn push(&mut self, kind: Word, number: u64) -> Option<()> {
+    pub(super) fn push(&mut self, kind: OutlineWord, number: u64) -> Option<()> {
         self.push_word((kind as u64) << 62 | number)
     }
 
     /// Adds the encoded form of a literal field, or returns `None` if it does not fit.
     pub(super) fn push_literal(&mut self, bytes: &[u8]) -> Option<()> {
-        self.push(Word::Literal, bytes.len() as u64)?;
+        self.push(OutlineWord::Literal, bytes.len() as u64)?;
         let (words, rest) = bytes.as_chunks();
         words.iter().try_for_each(|word| self.push_word(u64::from_le_bytes(*word)))?;
         self.push_word(rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)))

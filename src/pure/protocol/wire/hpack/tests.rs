@@ -28,14 +28,14 @@ fn hex(text: &str) -> Vec<u8> {
 }
 
 /// Decodes `block` and returns one line `name: value` for each field.
-fn lines(decoder: &mut Decoder, block: &str) -> String {
+fn lines(decoder: &mut HpackDecoder, block: &str) -> String {
     let mut listed = Listed::default();
     decoder.decode(&hex(block), &mut listed).unwrap();
     listed.0.iter().map(|(n, v)| format!("{n}: {v}\n")).collect()
 }
 
-fn result(block: &[u8]) -> Result<bool, Malformed> {
-    Decoder::default().decode(block, &mut Listed::default())
+fn result(block: &[u8]) -> Result<bool, HpackError> {
+    HpackDecoder::default().decode(block, &mut Listed::default())
 }
 
 const FIRST: &str = ":method: GET\n:scheme: http\n:path: /\n:authority: www.example.com\n";
@@ -54,7 +54,7 @@ fn appendix_c2_single_fields() {
         ("82", ":method: GET\n", 0),
     ];
     for (block, expected, table_bytes) in cases {
-        let mut decoder = Decoder::default();
+        let mut decoder = HpackDecoder::default();
         assert_eq!(lines(&mut decoder, block), expected);
         assert_eq!(decoder.table_bytes(), table_bytes);
     }
@@ -73,7 +73,7 @@ fn appendix_c3_and_c4_requests_with_and_without_huffman() {
         "8287 85bf 4088 25a8 49e9 5ba9 7d7f 8925 a849 e95b b8e8 b4bf",
     ];
     for blocks in [plain, huffman] {
-        let mut decoder = Decoder::default();
+        let mut decoder = HpackDecoder::default();
         assert_eq!(lines(&mut decoder, blocks[0]), FIRST);
         assert_eq!(decoder.table_bytes(), 57);
         assert_eq!(lines(&mut decoder, blocks[1]), format!("{FIRST}cache-control: no-cache\n"));
@@ -85,7 +85,7 @@ fn appendix_c3_and_c4_requests_with_and_without_huffman() {
 
 #[test]
 fn appendix_c6_responses_evict_in_a_table_of_256_bytes() {
-    let mut decoder = Decoder::default();
+    let mut decoder = HpackDecoder::default();
     let mut listed = Listed::default();
     decoder.decode(&[0x3f, 0xe1, 0x01], &mut listed).unwrap();
     let first = "4882 6402 5885 aec3 771a 4b61 96d0 7abe 9410 54d4 44a8 2005 9504 0b81 66e0 82a6 2d1b ff6e 919d 29ad 1718 63c7 8f0b 97c8 e9ae 82ae 43d3";
@@ -118,7 +118,7 @@ fn what_is_not_hpack_is_rejected() {
         ("padding of zeros", &[0x40, 0x81, 0x18, 0x00]),
     ];
     for (what, block) in cases {
-        assert_eq!(result(block), Err(Malformed), "{what}");
+        assert_eq!(result(block), Err(HpackError), "{what}");
     }
     assert_eq!(result(&[0x20, 0x3f, 0xe1, 0x1f, 0x82]), Ok(true), "two size updates, the second to 4096");
 }
@@ -142,7 +142,7 @@ fn a_short_block_does_not_unfold_into_a_long_list() {
 /// The fields after a list that is too long still enter the table, because later blocks refer to them.
 #[test]
 fn a_list_that_is_too_long_keeps_the_table_up_to_date() {
-    let (mut decoder, mut listed) = (Decoder::default(), Listed::default());
+    let (mut decoder, mut listed) = (HpackDecoder::default(), Listed::default());
     let mut block = vec![0x00, 0x01, b'a', 0x7f, 0x81, 0xff, 0x43];
     let length = 127 + 1 + (0x7f << 7) + (0x43 << 14);
     assert!(length >= HEADER_LIST_BYTES_MAX);
@@ -155,7 +155,7 @@ fn a_list_that_is_too_long_keeps_the_table_up_to_date() {
 
 #[test]
 fn an_entry_larger_than_the_table_empties_it() {
-    let mut decoder = Decoder::default();
+    let mut decoder = HpackDecoder::default();
     let mut listed = Listed::default();
     decoder.decode(&[0x40, 1, b'a', 1, b'b'], &mut listed).unwrap();
     assert_eq!(decoder.table_bytes(), 34);
@@ -180,7 +180,7 @@ fn the_encoder_is_understood_by_the_decoder() {
     for (name, value) in fields {
         encoder::field(&mut block, name.as_bytes(), value.as_bytes());
     }
-    let mut decoder = Decoder::default();
+    let mut decoder = HpackDecoder::default();
     let mut listed = Listed::default();
     decoder.decode(&block, &mut listed).unwrap();
     let seen: Vec<(&str, &str)> = listed.0.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
@@ -192,7 +192,7 @@ fn the_encoder_is_understood_by_the_decoder() {
 fn random_blocks_never_panic_and_keep_the_table_bounded() {
     for seed in 0..300 {
         let mut prng = Prng::new(seed);
-        let mut decoder = Decoder::default();
+        let mut decoder = HpackDecoder::default();
         for _ in 0..20 {
             let block: Vec<u8> = (0..prng.below(200)).map(|_| prng.next_u64() as u8).collect();
             let rejected = decoder.decode(&block, &mut Listed::default()).is_err();

@@ -11,28 +11,28 @@ use bytes::Bytes;
 use super::http::{first, keeps_connection};
 use etchd_stdx::limits::http2::{HTTP1_FIELDS_MAX, HTTP1_HEAD_BYTES_MAX, HTTP1_SHORT_HEAD_BYTES_MAX};
 
-pub use super::http::{Fields, Request, Version};
-pub use body::Body;
+pub use super::http::{HeaderFields, Request, HttpVersion};
+pub use body::BodyFraming;
 
 /// The number of header fields that fit on the stack. A response with more is rejected.
 const FIELDS_USUAL: usize = 64;
 
 /// The status for a request that cannot be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rejected(pub u16);
+pub struct Http1Error(pub u16);
 
 /// The status line and headers of a response.
 #[derive(Clone, Debug)]
-pub struct Response {
+pub struct ResponseHead {
     /// The status, for example 200.
     pub status: u16,
     /// The header fields.
-    pub fields: Fields,
+    pub fields: HeaderFields,
     /// The version of the protocol.
-    pub version: Version,
+    pub version: HttpVersion,
 }
 
-impl Response {
+impl ResponseHead {
     /// The first value of a field. `name` has to be in lower case.
     pub fn field(&self, name: &str) -> Option<&[u8]> {
         first(&self.fields, name)
@@ -57,7 +57,7 @@ impl HeadReader {
     ///
     /// # Errors
     /// The status for a request that cannot be served.
-    pub fn take(&mut self, input: &mut Vec<u8>) -> Result<Option<(Request, Body)>, Rejected> {
+    pub fn take(&mut self, input: &mut Vec<u8>) -> Result<Option<(Request, BodyFraming)>, Http1Error> {
         // RFC 9112, section 2.2: empty lines before a request are ignored. Any later one ends the head.
         input.drain(..input.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count());
         // Reparsing a long head each time more bytes arrive would take quadratic time.
@@ -77,11 +77,11 @@ impl HeadReader {
 ///
 /// # Errors
 /// The status for a request that cannot be served.
-pub fn take_request(input: &mut Vec<u8>) -> Result<Option<(Request, Body)>, Rejected> {
+pub fn take_request(input: &mut Vec<u8>) -> Result<Option<(Request, BodyFraming)>, Http1Error> {
     take_request_within(input, HTTP1_SHORT_HEAD_BYTES_MAX)
 }
 
-fn take_request_within(input: &mut Vec<u8>, bytes_max: usize) -> Result<Option<(Request, Body)>, Rejected> {
+fn take_request_within(input: &mut Vec<u8>, bytes_max: usize) -> Result<Option<(Request, BodyFraming)>, Http1Error> {
     let (mut usual, mut many) = ([httparse::EMPTY_HEADER; FIELDS_USUAL], Vec::new());
     let mut head = httparse::Request::new(&mut usual);
     let mut parsed = head.parse(input);
@@ -92,10 +92,10 @@ fn take_request_within(input: &mut Vec<u8>, bytes_max: usize) -> Result<Option<(
         parsed = head.parse(input);
     }
     let Some(head_bytes) = complete(parsed, input.len(), bytes_max)? else { return Ok(None) };
-    let target = head.path.ok_or(Rejected(400))?;
+    let target = head.path.ok_or(Http1Error(400))?;
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let request = Request {
-        method: head.method.ok_or(Rejected(400))?.to_owned(),
+        method: head.method.ok_or(Http1Error(400))?.to_owned(),
         path: path.to_owned(),
         query: query.to_owned(),
         fields: owned(head.headers),
@@ -104,10 +104,10 @@ fn take_request_within(input: &mut Vec<u8>, bytes_max: usize) -> Result<Option<(
     };
     // RFC 9112, section 3.2: there may be only one Host field, and HTTP/1.1 requires it.
     let hosts = request.fields.iter().filter(|(name, _)| name == "host").count();
-    if hosts > 1 || hosts == 0 && request.version == Version::Http11 {
-        return Err(Rejected(400));
+    if hosts > 1 || hosts == 0 && request.version == HttpVersion::Http11 {
+        return Err(Http1Error(400));
     }
-    let body = Body::of(&request.fields, request.version)?.unwrap_or(Body::NONE);
+    let body = BodyFraming::of(&request.fields, request.version)?.unwrap_or(BodyFraming::NONE);
     input.drain(..head_bytes);
     Ok(Some((request, body)))
 }
@@ -116,19 +116,19 @@ fn take_request_within(input: &mut Vec<u8>, bytes_max: usize) -> Result<Option<(
 ///
 /// # Errors
 /// The bytes are not the head of such a response.
-pub fn take_response(input: &mut Vec<u8>) -> Result<Option<(Response, Body)>, Rejected> {
+pub fn take_response(input: &mut Vec<u8>) -> Result<Option<(ResponseHead, BodyFraming)>, Http1Error> {
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_USUAL];
     let mut head = httparse::Response::new(&mut fields);
     let Some(head_bytes) = complete(head.parse(input), input.len(), HTTP1_SHORT_HEAD_BYTES_MAX)? else {
         return Ok(None);
     };
-    let status = head.code.ok_or(Rejected(400))?;
-    let response = Response { status, fields: owned(head.headers), version: version(head.version) };
+    let status = head.code.ok_or(Http1Error(400))?;
+    let response = ResponseHead { status, fields: owned(head.headers), version: version(head.version) };
     let body = match status {
         // Our requests never invite an informational response.
-        100..200 => return Err(Rejected(400)),
-        204 | 304 => Body::NONE,
-        _ => Body::of(&response.fields, response.version)?.unwrap_or(Body::ToTheEnd),
+        100..200 => return Err(Http1Error(400)),
+        204 | 304 => BodyFraming::NONE,
+        _ => BodyFraming::of(&response.fields, response.version)?.unwrap_or(BodyFraming::ToTheEnd),
     };
     input.drain(..head_bytes);
     Ok(Some((response, body)))
@@ -139,20 +139,20 @@ fn complete(
     parsed: httparse::Result<usize>,
     input_bytes: usize,
     bytes_max: usize,
-) -> Result<Option<usize>, Rejected> {
+) -> Result<Option<usize>, Http1Error> {
     match parsed {
         Ok(httparse::Status::Complete(bytes)) if bytes <= bytes_max => Ok(Some(bytes)),
         Ok(httparse::Status::Partial) if input_bytes <= bytes_max => Ok(None),
-        Ok(_) | Err(httparse::Error::TooManyHeaders) => Err(Rejected(431)),
-        Err(_) => Err(Rejected(400)),
+        Ok(_) | Err(httparse::Error::TooManyHeaders) => Err(Http1Error(431)),
+        Err(_) => Err(Http1Error(400)),
     }
 }
 
-fn version(minor: Option<u8>) -> Version {
-    if minor == Some(1) { Version::Http11 } else { Version::Http10 }
+fn version(minor: Option<u8>) -> HttpVersion {
+    if minor == Some(1) { HttpVersion::Http11 } else { HttpVersion::Http10 }
 }
 
-fn owned(headers: &[httparse::Header<'_>]) -> Fields {
+fn owned(headers: &[httparse::Header<'_>]) -> HeaderFields {
     headers.iter().map(|h| (h.name.to_ascii_lowercase(), Bytes::copy_from_slice(h.value))).collect()
 }
 

@@ -1,6 +1,6 @@
 use super::*;
 
-fn payload(wire: &str, body: Body, bytes_max: usize, step: usize) -> Result<(Vec<u8>, bool), Rejected> {
+fn payload(wire: &str, body: BodyFraming, bytes_max: usize, step: usize) -> Result<(Vec<u8>, bool), Http1Error> {
     let (mut input, mut body, mut out) = (Vec::new(), body, Vec::new());
     let mut is_complete = false;
     for part in wire.as_bytes().chunks(step) {
@@ -29,17 +29,17 @@ fn a_response_ends_as_its_head_says() {
             assert_eq!((out.as_slice(), is_complete), expected, "{head}");
         }
     }
-    let mut none = Body::NONE;
+    let mut none = BodyFraming::NONE;
     assert_eq!(none.take(&mut Vec::new(), 0, |_| ()), Ok(true));
 }
 
 #[test]
 fn too_much_is_rejected_when_it_is_announced() {
-    let chunked = Body::Chunked(body::Chunks::Size);
-    assert_eq!(payload("2\r\nab\r\n2\r\n", chunked, 3, 100), Err(Rejected(413)));
-    assert_eq!(payload("2\r\nab\r\n2\r\n", chunked, 3, 1), Err(Rejected(413)));
-    assert_eq!(payload("a", Body::Sized { left: 4 }, 3, 1), Err(Rejected(413)));
-    assert_eq!(payload("abcd", Body::ToTheEnd, 3, 4), Err(Rejected(413)));
+    let chunked = BodyFraming::Chunked(body::ChunkState::Size);
+    assert_eq!(payload("2\r\nab\r\n2\r\n", chunked, 3, 100), Err(Http1Error(413)));
+    assert_eq!(payload("2\r\nab\r\n2\r\n", chunked, 3, 1), Err(Http1Error(413)));
+    assert_eq!(payload("a", BodyFraming::Sized { left: 4 }, 3, 1), Err(Http1Error(413)));
+    assert_eq!(payload("abcd", BodyFraming::ToTheEnd, 3, 4), Err(Http1Error(413)));
 }
 
 #[test]

@@ -6,7 +6,7 @@
 //! Not here: which fields a message has (`api`).
 //!
 //! Go's runtime treats a field as unknown if its wire type is not the one that the message declares. Callers
-//! get the same result when they match on the number and the [`Value`] together and ignore everything else.
+//! get the same result when they match on the number and the [`FieldValue`] together and ignore everything else.
 //!
 //! The hottest functions are always inlined, but not in builds for tests: without optimization, each inlined
 //! call has its own part of the stack frame, and deeply nested transactions would overflow the stack.
@@ -53,7 +53,7 @@ impl std::error::Error for DecodeError {}
 
 /// The value of a field, as far as its wire type determines it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Value<'a> {
+pub enum FieldValue<'a> {
     /// Wire type 0: all integers, bools and enums.
     Varint(u64),
     /// Wire type 1: a number of 64 bits.
@@ -68,11 +68,11 @@ pub enum Value<'a> {
 
 /// One field of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Field<'a> {
+pub struct ProtoField<'a> {
     /// The field's number, from 1 to 2^29 - 1.
     pub number: u32,
     /// The field's value.
-    pub value: Value<'a>,
+    pub value: FieldValue<'a>,
 }
 
 /// Walks the fields of one message.
@@ -89,15 +89,15 @@ pub struct Field<'a> {
 /// }
 /// ```
 #[derive(Clone, Debug)]
-pub struct Reader<'a> {
+pub struct FieldReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> FieldReader<'a> {
     /// Starts at the beginning of `message`.
     #[inline]
-    pub fn new(message: &'a [u8]) -> Reader<'a> {
-        Reader { rest: message }
+    pub fn new(message: &'a [u8]) -> FieldReader<'a> {
+        FieldReader { rest: message }
     }
 
     /// True at the end of the message.
@@ -115,14 +115,14 @@ impl<'a> Reader<'a> {
     /// Reads the next field; `None` at the end. After an error, the position of the reader is undefined.
     #[cfg_attr(not(debug_assertions), inline(always))]
     #[allow(clippy::should_implement_trait, reason = "an iterator of results invites to skip errors")]
-    pub fn next(&mut self) -> Result<Option<Field<'a>>, DecodeError> {
+    pub fn next(&mut self) -> Result<Option<ProtoField<'a>>, DecodeError> {
         if self.rest.is_empty() {
             return Ok(None);
         }
         let (number, wire_type) = self.key()?;
         let value = match wire_type {
-            0 => Value::Varint(self.varint()?),
-            2 => Value::Bytes(self.bytes()?),
+            0 => FieldValue::Varint(self.varint()?),
+            2 => FieldValue::Bytes(self.bytes()?),
             _ => {
                 // Use a copy: passing the reader's own address to a function would force it out of registers.
                 let mut copy = self.clone();
@@ -131,16 +131,16 @@ impl<'a> Reader<'a> {
                 value
             }
         };
-        Ok(Some(Field { number, value }))
+        Ok(Some(ProtoField { number, value }))
     }
 
     /// Reads a value of a wire type that etcd's requests do not have.
     #[cold]
-    fn rare_value(&mut self, number: u32, wire_type: u8) -> Result<Value<'a>, DecodeError> {
+    fn rare_value(&mut self, number: u32, wire_type: u8) -> Result<FieldValue<'a>, DecodeError> {
         match wire_type {
-            1 => Ok(Value::Fixed64(u64::from_le_bytes(self.array()?))),
-            5 => Ok(Value::Fixed32(u32::from_le_bytes(self.array()?))),
-            3 => self.skip_group(number).map(|()| Value::Group),
+            1 => Ok(FieldValue::Fixed64(u64::from_le_bytes(self.array()?))),
+            5 => Ok(FieldValue::Fixed32(u32::from_le_bytes(self.array()?))),
+            3 => self.skip_group(number).map(|()| FieldValue::Group),
             // 4 is the end of a group that never began, and 6 and 7 do not exist.
             _ => Err(DecodeError::Malformed),
         }
@@ -233,20 +233,20 @@ fn long_varint(bytes: &[u8]) -> Option<(u64, NonZeroUsize)> {
 /// override it.
 #[inline]
 pub fn first_bytes(message: &[u8], number: u32) -> Option<&[u8]> {
-    let mut reader = Reader::new(message);
+    let mut reader = FieldReader::new(message);
     if reader.key() == Ok((number, BYTES)) { reader.bytes().ok() } else { None }
 }
 
 /// The contents of the first field with this number, if it is length-delimited and the message is valid up to it.
 pub fn find_bytes(message: &[u8], number: u32) -> Option<&[u8]> {
-    let mut reader = Reader::new(message);
+    let mut reader = FieldReader::new(message);
     let field = std::iter::from_fn(|| reader.next().ok()?).find(|field| field.number == number)?;
-    if let Value::Bytes(bytes) = field.value { Some(bytes) } else { None }
+    if let FieldValue::Bytes(bytes) = field.value { Some(bytes) } else { None }
 }
 
 /// Reads the elements of a packed repeated varint field.
 pub fn packed_varints(bytes: &[u8], mut each: impl FnMut(u64)) -> Result<(), DecodeError> {
-    let mut reader = Reader::new(bytes);
+    let mut reader = FieldReader::new(bytes);
     while !reader.is_empty() {
         each(reader.varint()?);
     }
@@ -261,16 +261,16 @@ pub fn text(bytes: &[u8]) -> Result<&str, DecodeError> {
 
 /// The remaining nesting depth for a decoder. Each level uses stack space.
 #[derive(Clone, Copy, Debug)]
-pub struct Depth(usize);
+pub struct NestingDepth(usize);
 
-impl Depth {
+impl NestingDepth {
     /// The levels of a request: two for each nested transaction (the transaction and the operation that
     /// contains it), and one for the contents of the innermost operation.
-    pub const REQUEST: Depth = Depth(2 * TXN_LEVELS_MAX + 1);
+    pub const REQUEST: NestingDepth = NestingDepth(2 * TXN_LEVELS_MAX + 1);
 
     /// This limit plus `more` levels, for a message that wraps an already accepted one.
-    pub const fn plus(self, more: usize) -> Depth {
-        Depth(self.0 + more)
+    pub const fn plus(self, more: usize) -> NestingDepth {
+        NestingDepth(self.0 + more)
     }
 
     /// The number of levels from this message to the innermost one that is allowed.
@@ -280,9 +280,9 @@ impl Depth {
 
     /// The limit for a message nested in this one. Fails if no further nesting is allowed.
     #[inline]
-    pub fn inside(self) -> Result<Depth, DecodeError> {
+    pub fn inside(self) -> Result<NestingDepth, DecodeError> {
         // The outermost message counts as one level, as in Go.
-        if self.0 <= 1 { Err(DecodeError::TooDeep) } else { Ok(Depth(self.0 - 1)) }
+        if self.0 <= 1 { Err(DecodeError::TooDeep) } else { Ok(NestingDepth(self.0 - 1)) }
     }
 }
 

@@ -12,14 +12,14 @@ const EXTRA_PAGES: u64 = 64;
 
 /// The prediction for the pairs so far.
 #[derive(Default)]
-pub struct Defragmented {
+pub struct DefragEstimate {
     leaf_pages: u64,
     branch_bytes: u64,
     /// The pairs in the current leaf, and their bytes.
     leaf: (usize, usize),
 }
 
-impl Defragmented {
+impl DefragEstimate {
     /// Adds the next pair.
     pub fn pair(&mut self, key_bytes: usize, value_bytes: usize) {
         let bytes = ELEMENT_BYTES + key_bytes + value_bytes;

@@ -16,14 +16,14 @@ const META_PAGES: u64 = 2;
 
 /// What must be known about a file before its first byte is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Layout {
+pub struct FileLayout {
     /// The root page of the root bucket, which contains all other buckets.
     pub(super) root: u64,
     /// The number of pages.
     pub(super) pages: u64,
 }
 
-impl Layout {
+impl FileLayout {
     /// Bytes of the file.
     pub fn file_bytes(&self) -> u64 {
         self.pages * PAGE_BYTES as u64
@@ -31,24 +31,24 @@ impl Layout {
 }
 
 /// What is known of a key: only its length when a file is measured, and the whole key when it is written.
-pub(super) trait Key: Clone {
+pub(super) trait BoltKey: Clone {
     fn length(&self) -> usize;
 }
 
-impl Key for usize {
+impl BoltKey for usize {
     fn length(&self) -> usize {
         *self
     }
 }
 
-impl Key for Vec<u8> {
+impl BoltKey for Vec<u8> {
     fn length(&self) -> usize {
         self.len()
     }
 }
 
 /// A page that is complete.
-pub(super) enum Page<K> {
+pub(super) enum PackedPage<K> {
     /// A leaf with the pairs since the last leaf.
     Leaf { id: u64 },
     /// A branch with the first key and the page number of each child.
@@ -57,41 +57,41 @@ pub(super) enum Page<K> {
 
 /// Where a bucket's pairs are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Root {
+pub(super) enum BucketRoot {
     Page(u64),
     /// The bucket is small enough to be stored inline in the root bucket. The value is its leaf's size in bytes.
     Inline(usize),
 }
 
-impl Root {
+impl BucketRoot {
     /// The size of this bucket's value in the root bucket.
     pub(crate) fn value_bytes(self) -> usize {
         match self {
-            Root::Page(_) => BUCKET_HEADER_BYTES,
-            Root::Inline(leaf) => BUCKET_HEADER_BYTES + leaf,
+            BucketRoot::Page(_) => BUCKET_HEADER_BYTES,
+            BucketRoot::Inline(leaf) => BUCKET_HEADER_BYTES + leaf,
         }
     }
 }
 
 /// Packs pairs into pages, one bucket at a time. It holds only the incomplete pages of the current bucket.
-pub(super) struct Packer<K> {
+pub(super) struct PagePacker<K> {
     /// The next page number.
     next_page: u64,
     /// The first key of the current leaf; `None` if it has no pair.
     first: Option<K>,
     leaf_bytes: usize,
     /// The incomplete branches; the first is the one above the leaves.
-    branches: Vec<Branch<K>>,
+    branches: Vec<OpenBranch<K>>,
 }
 
-struct Branch<K> {
+struct OpenBranch<K> {
     children: Vec<(K, u64)>,
     bytes: usize,
 }
 
-impl<K: Key> Packer<K> {
-    pub(crate) fn new() -> Packer<K> {
-        Packer { next_page: META_PAGES, first: None, leaf_bytes: PAGE_HEADER_BYTES, branches: Vec::new() }
+impl<K: BoltKey> PagePacker<K> {
+    pub(crate) fn new() -> PagePacker<K> {
+        PagePacker { next_page: META_PAGES, first: None, leaf_bytes: PAGE_HEADER_BYTES, branches: Vec::new() }
     }
 
     /// The number of pages so far.
@@ -105,7 +105,7 @@ impl<K: Key> Packer<K> {
         key: impl FnOnce() -> K,
         key_bytes: usize,
         value_bytes: usize,
-    ) -> Vec<Page<K>> {
+    ) -> Vec<PackedPage<K>> {
         let mut complete = Vec::new();
         let bytes = ELEMENT_BYTES + key_bytes + value_bytes;
         // A leaf continues on an overflow page if its last page would otherwise stay largely empty.
@@ -123,17 +123,17 @@ impl<K: Key> Packer<K> {
     }
 
     /// Ends the current bucket. A small one is stored inline.
-    pub(crate) fn end(&mut self) -> (Root, Vec<Page<K>>) {
+    pub(crate) fn end(&mut self) -> (BucketRoot, Vec<PackedPage<K>>) {
         if self.branches.is_empty() && self.leaf_bytes <= PAGE_BYTES / 4 {
             self.first = None;
-            return (Root::Inline(std::mem::replace(&mut self.leaf_bytes, PAGE_HEADER_BYTES)), Vec::new());
+            return (BucketRoot::Inline(std::mem::replace(&mut self.leaf_bytes, PAGE_HEADER_BYTES)), Vec::new());
         }
         let (root, complete) = self.end_in_pages();
-        (Root::Page(root), complete)
+        (BucketRoot::Page(root), complete)
     }
 
     /// Ends the current bucket. Returns its root page, and the last pages, which are now complete.
-    pub(crate) fn end_in_pages(&mut self) -> (u64, Vec<Page<K>>) {
+    pub(crate) fn end_in_pages(&mut self) -> (u64, Vec<PackedPage<K>>) {
         let mut complete = Vec::new();
         let first = self.first.take();
         let mut root = self.end_leaf(&mut complete);
@@ -144,7 +144,7 @@ impl<K: Key> Packer<K> {
         }
         let mut level = 0;
         while level < self.branches.len() {
-            let branch = std::mem::replace(&mut self.branches[level], Branch::new());
+            let branch = std::mem::replace(&mut self.branches[level], OpenBranch::new());
             level += 1;
             let first = branch.children[0].0.clone();
             root = self.end_branch(branch, &mut complete);
@@ -158,10 +158,10 @@ impl<K: Key> Packer<K> {
 
     /// Adds a page to the branch of a level. If that branch is full, it is complete and is added to the
     /// branch above it in the same way.
-    fn add_child(&mut self, level: usize, mut child: (K, u64), complete: &mut Vec<Page<K>>) {
+    fn add_child(&mut self, level: usize, mut child: (K, u64), complete: &mut Vec<PackedPage<K>>) {
         for level in level.. {
             if level == self.branches.len() {
-                self.branches.push(Branch::new());
+                self.branches.push(OpenBranch::new());
             }
             let branch = &mut self.branches[level];
             let bytes = ELEMENT_BYTES + child.0.length();
@@ -171,7 +171,7 @@ impl<K: Key> Packer<K> {
             }
             // The last child moves to the new branch together with the new child, so that no branch has a
             // single child.
-            let mut next = Branch::new();
+            let mut next = OpenBranch::new();
             next.add(branch.remove_last());
             next.add(child);
             let full = std::mem::replace(branch, next);
@@ -180,16 +180,16 @@ impl<K: Key> Packer<K> {
         }
     }
 
-    fn end_leaf(&mut self, complete: &mut Vec<Page<K>>) -> u64 {
+    fn end_leaf(&mut self, complete: &mut Vec<PackedPage<K>>) -> u64 {
         let bytes = std::mem::replace(&mut self.leaf_bytes, PAGE_HEADER_BYTES);
         let id = self.allocate(bytes);
-        complete.push(Page::Leaf { id });
+        complete.push(PackedPage::Leaf { id });
         id
     }
 
-    fn end_branch(&mut self, branch: Branch<K>, complete: &mut Vec<Page<K>>) -> u64 {
+    fn end_branch(&mut self, branch: OpenBranch<K>, complete: &mut Vec<PackedPage<K>>) -> u64 {
         let id = self.allocate(branch.bytes);
-        complete.push(Page::Branch { id, children: branch.children });
+        complete.push(PackedPage::Branch { id, children: branch.children });
         id
     }
 
@@ -201,9 +201,9 @@ impl<K: Key> Packer<K> {
     }
 }
 
-impl<K: Key> Branch<K> {
-    fn new() -> Branch<K> {
-        Branch { children: Vec::new(), bytes: PAGE_HEADER_BYTES }
+impl<K: BoltKey> OpenBranch<K> {
+    fn new() -> OpenBranch<K> {
+        OpenBranch { children: Vec::new(), bytes: PAGE_HEADER_BYTES }
     }
 
     fn add(&mut self, child: (K, u64)) {
@@ -220,19 +220,19 @@ impl<K: Key> Branch<K> {
 
 /// The first pass over the pairs, which computes the layout. The second pass must see the same pairs in the same
 /// order.
-pub struct Plan {
-    packer: Packer<usize>,
+pub struct LayoutPlan {
+    packer: PagePacker<usize>,
     /// For each bucket, the lengths of its name and of its value in the root bucket.
     buckets: Vec<(usize, usize)>,
 }
 
-impl Default for Plan {
-    fn default() -> Plan {
-        Plan { packer: Packer::new(), buckets: Vec::new() }
+impl Default for LayoutPlan {
+    fn default() -> LayoutPlan {
+        LayoutPlan { packer: PagePacker::new(), buckets: Vec::new() }
     }
 }
 
-impl Plan {
+impl LayoutPlan {
     /// Adds the next pair of the current bucket, of which only the lengths are needed.
     pub fn pair(&mut self, key_bytes: usize, value_bytes: usize) {
         // Only the numbers of the pages matter here.
@@ -246,11 +246,11 @@ impl Plan {
     }
 
     /// Ends the file after its last bucket, and returns its layout.
-    pub fn finish(mut self) -> Layout {
+    pub fn finish(mut self) -> FileLayout {
         for (name_bytes, value_bytes) in std::mem::take(&mut self.buckets) {
             self.pair(name_bytes, value_bytes);
         }
         let (root, _) = self.packer.end_in_pages();
-        Layout { root, pages: self.packer.pages() }
+        FileLayout { root, pages: self.packer.pages() }
     }
 }

@@ -24,10 +24,10 @@ mod read;
 mod tests;
 mod write;
 
-pub use defragmented::Defragmented;
-pub use layout::{Layout, Plan};
-pub use read::{Database, Error, PageError, Pair, Pairs, TransactionId, announced_bytes};
-pub use write::Writer;
+pub use defragmented::DefragEstimate;
+pub use layout::{FileLayout, LayoutPlan};
+pub use read::{BoltDatabase, BoltError, PageError, BoltPair, BucketPairs, TransactionId, announced_bytes};
+pub use write::BoltWriter;
 
 /// The page size that we write. Files with other page sizes can be read, too.
 const PAGE_BYTES: usize = 4096;

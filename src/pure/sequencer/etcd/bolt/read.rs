@@ -11,7 +11,7 @@ use etchd_stdx::limits::etcd::TREE_DEPTH_MAX;
 
 /// What is wrong with a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Error {
+pub enum BoltError {
     /// The file has no bbolt magic number.
     NotBolt,
     /// Both meta pages are corrupt.
@@ -56,15 +56,15 @@ pub enum PageError {
     Bucket(u16),
 }
 
-impl fmt::Display for Error {
+impl fmt::Display for BoltError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::NotBolt => write!(f, "not a bbolt database"),
-            Error::NoMeta => write!(f, "both meta pages are corrupt"),
-            Error::CutShort { expected, found } => {
+            BoltError::NotBolt => write!(f, "not a bbolt database"),
+            BoltError::NoMeta => write!(f, "both meta pages are corrupt"),
+            BoltError::CutShort { expected, found } => {
                 write!(f, "truncated: its pages need {expected} bytes, but the file has {found}")
             }
-            Error::Page { page, error } => write!(f, "page {page} {error}"),
+            BoltError::Page { page, error } => write!(f, "page {page} {error}"),
         }
     }
 }
@@ -85,11 +85,11 @@ impl fmt::Display for PageError {
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for BoltError {}
 
 /// A bbolt file.
 #[derive(Clone, Copy, Debug)]
-pub struct Database<'a> {
+pub struct BoltDatabase<'a> {
     bytes: &'a [u8],
     page_bytes: u64,
     /// Number of pages that may be in use.
@@ -110,25 +110,25 @@ pub struct TransactionId {
 /// The size of a database according to its first meta page, given its first bytes. It is `None` if they hold
 /// no intact meta page. The file may turn out to be longer.
 pub fn announced_bytes<'a>(first: impl Iterator<Item = &'a u8>) -> Option<u64> {
-    let meta = Meta::at(&first.take(super::PAGE_BYTES).copied().collect::<Vec<u8>>(), 0).ok()?;
+    let meta = MetaPage::at(&first.take(super::PAGE_BYTES).copied().collect::<Vec<u8>>(), 0).ok()?;
     meta.pages.checked_mul(meta.page_bytes)
 }
 
-impl<'a> Database<'a> {
+impl<'a> BoltDatabase<'a> {
     /// Opens a file with its newest intact meta page.
     ///
     /// # Errors
     /// Both meta pages are corrupt, or the file is shorter than its pages.
-    pub fn open(bytes: &'a [u8]) -> Result<Database<'a>, Error> {
-        let first = Meta::at(bytes, 0);
+    pub fn open(bytes: &'a [u8]) -> Result<BoltDatabase<'a>, BoltError> {
+        let first = MetaPage::at(bytes, 0);
         // The second meta page follows the first one, but only an intact meta page says how long a page is.
         let sizes = match first {
             Ok(meta) => meta.page_bytes.ilog2()..=meta.page_bytes.ilog2(),
             Err(_) => PAGE_BYTES_MIN.ilog2()..=PAGE_BYTES_MAX.ilog2(),
         };
         let second =
-            sizes.map(|log| Meta::at(bytes, 1 << log)).find(|meta| !matches!(meta, Err(Error::NotBolt)));
-        let second = second.unwrap_or(Err(Error::NotBolt));
+            sizes.map(|log| MetaPage::at(bytes, 1 << log)).find(|meta| !matches!(meta, Err(BoltError::NotBolt)));
+        let second = second.unwrap_or(Err(BoltError::NotBolt));
         let meta = match (first, second) {
             (Ok(first), Ok(second))
                 if second.transaction_id.transaction > first.transaction_id.transaction =>
@@ -136,14 +136,14 @@ impl<'a> Database<'a> {
                 second
             }
             (Ok(meta), _) | (Err(_), Ok(meta)) => meta,
-            (Err(Error::NotBolt), Err(error)) | (Err(error), Err(_)) => return Err(error),
+            (Err(BoltError::NotBolt), Err(error)) | (Err(error), Err(_)) => return Err(error),
         };
         let (expected, found) = (meta.pages.saturating_mul(meta.page_bytes), bytes.len() as u64);
         if expected > found {
-            return Err(Error::CutShort { expected, found });
+            return Err(BoltError::CutShort { expected, found });
         }
-        let Meta { page_bytes, root, pages, transaction_id } = meta;
-        Ok(Database { bytes, page_bytes, pages, root, transaction_id })
+        let MetaPage { page_bytes, root, pages, transaction_id } = meta;
+        Ok(BoltDatabase { bytes, page_bytes, pages, root, transaction_id })
     }
 
     /// Identifies the state of the database.
@@ -155,9 +155,9 @@ impl<'a> Database<'a> {
     ///
     /// # Errors
     /// A page on the path to them is corrupt.
-    pub fn buckets(&self) -> Result<Vec<(&'a [u8], Pairs<'a>)>, Error> {
+    pub fn buckets(&self) -> Result<Vec<(&'a [u8], BucketPairs<'a>)>, BoltError> {
         let mut elements =
-            Elements { database: *self, open: vec![Frame::new(self.page(self.root)?)], last_key: &[] };
+            LeafElements { database: *self, open: vec![PageCursor::new(self.page(self.root)?)], last_key: &[] };
         let mut buckets = Vec::new();
         while let Some(element) = elements.next(drop)? {
             let pairs = self.bucket_of(&element).ok_or(element.error(PageError::Bucket))??;
@@ -167,18 +167,18 @@ impl<'a> Database<'a> {
     }
 
     /// The bucket that an element represents; `None` if it is not a bucket.
-    fn bucket_of(&self, element: &Element<'a>) -> Option<Result<Pairs<'a>, Error>> {
+    fn bucket_of(&self, element: &LeafElement<'a>) -> Option<Result<BucketPairs<'a>, BoltError>> {
         let header = element.value.get(..BUCKET_HEADER_BYTES).filter(|_| element.is_bucket)?;
         let root = match u64_at(header, 0) {
-            0 => Page::new(element.page, &element.value[BUCKET_HEADER_BYTES..]),
+            0 => TreePage::new(element.page, &element.value[BUCKET_HEADER_BYTES..]),
             page => self.page(page),
         };
-        let pairs = |root| Elements { database: *self, open: vec![Frame::new(root)], last_key: &[] };
-        Some(root.map(|root| Pairs(pairs(root))))
+        let pairs = |root| LeafElements { database: *self, open: vec![PageCursor::new(root)], last_key: &[] };
+        Some(root.map(|root| BucketPairs(pairs(root))))
     }
 
-    fn page(&self, id: u64) -> Result<Page<'a>, Error> {
-        let error = |error| Error::Page { page: id, error };
+    fn page(&self, id: u64) -> Result<TreePage<'a>, BoltError> {
+        let error = |error| BoltError::Page { page: id, error };
         if id < 2 || id >= self.pages {
             return Err(error(PageError::Outside));
         }
@@ -192,13 +192,13 @@ impl<'a> Database<'a> {
         if end > self.pages {
             return Err(error(PageError::Outside));
         }
-        Page::new(id, &self.bytes[from..(end * self.page_bytes) as usize])
+        TreePage::new(id, &self.bytes[from..(end * self.page_bytes) as usize])
     }
 }
 
 /// The contents of a meta page.
 #[derive(Clone, Copy)]
-struct Meta {
+struct MetaPage {
     page_bytes: u64,
     root: u64,
     pages: u64,
@@ -208,12 +208,12 @@ struct Meta {
 const PAGE_BYTES_MIN: u64 = 1 << 10;
 const PAGE_BYTES_MAX: u64 = 1 << 24;
 
-impl Meta {
-    fn at(bytes: &[u8], from: usize) -> Result<Meta, Error> {
+impl MetaPage {
+    fn at(bytes: &[u8], from: usize) -> Result<MetaPage, BoltError> {
         let page = bytes.get(from..).and_then(|rest| rest.get(..PAGE_HEADER_BYTES + META_BYTES + 8));
         let page = page
             .filter(|page| u16_at(page, 8) & META != 0 && u32_at(page, 16) == MAGIC)
-            .ok_or(Error::NotBolt)?;
+            .ok_or(BoltError::NotBolt)?;
         let meta = &page[PAGE_HEADER_BYTES..];
         let page_bytes = u64::from(u32_at(meta, 8));
         let transaction_id =
@@ -223,13 +223,13 @@ impl Meta {
             && page_bytes.is_power_of_two()
             && (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes);
         let (root, pages) = (u64_at(meta, 16), u64_at(meta, 40));
-        if is_whole { Ok(Meta { page_bytes, root, pages, transaction_id }) } else { Err(Error::NoMeta) }
+        if is_whole { Ok(MetaPage { page_bytes, root, pages, transaction_id }) } else { Err(BoltError::NoMeta) }
     }
 }
 
 /// A leaf or a branch, checked to be large enough for all its elements.
 #[derive(Clone, Copy, Debug)]
-struct Page<'a> {
+struct TreePage<'a> {
     /// The page's number. For an inline bucket, it is the number of the page that contains the bucket.
     id: u64,
     bytes: &'a [u8],
@@ -237,9 +237,9 @@ struct Page<'a> {
     count: u16,
 }
 
-impl<'a> Page<'a> {
-    fn new(id: u64, bytes: &'a [u8]) -> Result<Page<'a>, Error> {
-        let error = |error| Error::Page { page: id, error };
+impl<'a> TreePage<'a> {
+    fn new(id: u64, bytes: &'a [u8]) -> Result<TreePage<'a>, BoltError> {
+        let error = |error| BoltError::Page { page: id, error };
         if bytes.len() < PAGE_HEADER_BYTES {
             return Err(error(PageError::Count(0)));
         }
@@ -252,23 +252,23 @@ impl<'a> Page<'a> {
         if bytes.len() < PAGE_HEADER_BYTES + usize::from(count) * ELEMENT_BYTES {
             return Err(error(PageError::Count(count)));
         }
-        Ok(Page { id, bytes, is_leaf, count })
+        Ok(TreePage { id, bytes, is_leaf, count })
     }
 }
 
 /// A page that is being read.
 #[derive(Clone, Copy, Debug)]
-struct Frame<'a> {
-    page: Page<'a>,
+struct PageCursor<'a> {
+    page: TreePage<'a>,
     /// The index of the next element, and the lowest offset at which its data may start. Without this check,
     /// elements could share their data, and a small file could yield huge results.
     next: u16,
     data_at: usize,
 }
 
-impl<'a> Frame<'a> {
-    fn new(page: Page<'a>) -> Frame<'a> {
-        Frame { page, next: 0, data_at: PAGE_HEADER_BYTES + usize::from(page.count) * ELEMENT_BYTES }
+impl<'a> PageCursor<'a> {
+    fn new(page: TreePage<'a>) -> PageCursor<'a> {
+        PageCursor { page, next: 0, data_at: PAGE_HEADER_BYTES + usize::from(page.count) * ELEMENT_BYTES }
     }
 
     /// Reads a field of the next element.
@@ -277,7 +277,7 @@ impl<'a> Frame<'a> {
     }
 
     /// Reads the next element. Returns its key, and in a leaf its value.
-    fn pass(&mut self) -> Result<[&'a [u8]; 2], Error> {
+    fn pass(&mut self) -> Result<[&'a [u8]; 2], BoltError> {
         let data = if self.page.is_leaf {
             self.data(self.field(1), [self.field(2), self.field(3)])?
         } else {
@@ -288,9 +288,9 @@ impl<'a> Frame<'a> {
     }
 
     /// Returns slices of these lengths, starting at `position` relative to the next element.
-    fn data(&mut self, position: u32, lengths: [u32; 2]) -> Result<[&'a [u8]; 2], Error> {
+    fn data(&mut self, position: u32, lengths: [u32; 2]) -> Result<[&'a [u8]; 2], BoltError> {
         let page = &self.page;
-        let error = Error::Page { page: page.id, error: PageError::Element(self.next) };
+        let error = BoltError::Page { page: page.id, error: PageError::Element(self.next) };
         let from = PAGE_HEADER_BYTES + usize::from(self.next) * ELEMENT_BYTES + position as usize;
         let data = page.bytes.get(from..).filter(|_| from >= self.data_at).ok_or(error)?;
         let (key, rest) = data.split_at_checked(lengths[0] as usize).ok_or(error)?;
@@ -301,7 +301,7 @@ impl<'a> Frame<'a> {
 }
 
 /// An element of a leaf.
-struct Element<'a> {
+struct LeafElement<'a> {
     key: &'a [u8],
     value: &'a [u8],
     is_bucket: bool,
@@ -309,26 +309,26 @@ struct Element<'a> {
     number: u16,
 }
 
-impl Element<'_> {
-    fn error(&self, error: fn(u16) -> PageError) -> Error {
-        Error::Page { page: self.page, error: error(self.number) }
+impl LeafElement<'_> {
+    fn error(&self, error: fn(u16) -> PageError) -> BoltError {
+        BoltError::Page { page: self.page, error: error(self.number) }
     }
 }
 
 /// The elements of all leaves of a tree. The keys of each leaf have to be greater than all before them.
 /// Therefore no page can be read twice, and the walk ends.
 #[derive(Clone, Debug)]
-struct Elements<'a> {
-    database: Database<'a>,
+struct LeafElements<'a> {
+    database: BoltDatabase<'a>,
     /// The pages from the root to the one that is being read.
-    open: Vec<Frame<'a>>,
+    open: Vec<PageCursor<'a>>,
     last_key: &'a [u8],
 }
 
-impl<'a> Elements<'a> {
+impl<'a> LeafElements<'a> {
     /// `leave` gets the byte range of each page that the walk has finished with. That excludes the root, which may
     /// be inline in another page.
-    fn next(&mut self, mut leave: impl FnMut(Range<u64>)) -> Result<Option<Element<'a>>, Error> {
+    fn next(&mut self, mut leave: impl FnMut(Range<u64>)) -> Result<Option<LeafElement<'a>>, BoltError> {
         while let Some(frame) = self.open.last_mut() {
             let (page, number) = (frame.page, frame.next);
             if number == page.count {
@@ -342,7 +342,7 @@ impl<'a> Elements<'a> {
             } else if page.is_leaf {
                 let is_bucket = frame.field(0) & BUCKET != 0;
                 let [key, value] = frame.pass()?;
-                let element = Element { key, value, is_bucket, page: page.id, number };
+                let element = LeafElement { key, value, is_bucket, page: page.id, number };
                 if key <= self.last_key {
                     return Err(element.error(PageError::Order));
                 }
@@ -356,24 +356,24 @@ impl<'a> Elements<'a> {
     }
 
     /// Opens the page to which the next element of a branch refers.
-    fn descend(&mut self) -> Result<(), Error> {
+    fn descend(&mut self) -> Result<(), BoltError> {
         let frame = self.open.last_mut().expect("a branch is being read");
         let number = u64::from(frame.field(2)) | u64::from(frame.field(3)) << 32;
         frame.pass()?;
         let child = self.database.page(number)?;
-        let error = |error| Error::Page { page: child.id, error };
+        let error = |error| BoltError::Page { page: child.id, error };
         if child.count == 0 {
             return Err(error(PageError::Empty));
         }
         if self.open.len() == TREE_DEPTH_MAX {
             return Err(error(PageError::TooDeep));
         }
-        self.open.push(Frame::new(child));
+        self.open.push(PageCursor::new(child));
         Ok(())
     }
 
     /// Seeks from the beginning to the first element whose key is not less than `key`.
-    fn seek(&mut self, key: &[u8]) -> Result<(), Error> {
+    fn seek(&mut self, key: &[u8]) -> Result<(), BoltError> {
         while let Some(frame) = self.open.last_mut() {
             let mut here = *frame;
             while here.next < here.page.count {
@@ -412,27 +412,27 @@ impl<'a> Elements<'a> {
 }
 
 /// The key and the value of a pair.
-pub type Pair<'a> = (&'a [u8], &'a [u8]);
+pub type BoltPair<'a> = (&'a [u8], &'a [u8]);
 
 /// The pairs of one bucket in order.
 #[derive(Clone, Debug)]
-pub struct Pairs<'a>(Elements<'a>);
+pub struct BucketPairs<'a>(LeafElements<'a>);
 
-impl<'a> Pairs<'a> {
+impl<'a> BucketPairs<'a> {
     /// The next pair; `None` at the end.
     ///
     /// # Errors
     /// A page on the path to the pair is corrupt. After an error, the position is undefined.
     #[allow(clippy::should_implement_trait, reason = "an iterator of results invites to skip errors")]
-    pub fn next(&mut self) -> Result<Option<Pair<'a>>, Error> {
+    pub fn next(&mut self) -> Result<Option<BoltPair<'a>>, BoltError> {
         self.next_leaving(drop)
     }
 
-    /// Like [`Pairs::next`]. `leave` gets the byte ranges of the pages that no later pair needs.
+    /// Like [`BucketPairs::next`]. `leave` gets the byte ranges of the pages that no later pair needs.
     ///
     /// # Errors
-    /// As for [`Pairs::next`].
-    pub fn next_leaving(&mut self, leave: impl FnMut(Range<u64>)) -> Result<Option<Pair<'a>>, Error> {
+    /// As for [`BucketPairs::next`].
+    pub fn next_leaving(&mut self, leave: impl FnMut(Range<u64>)) -> Result<Option<BoltPair<'a>>, BoltError> {
         match self.0.next(leave)? {
             Some(element) if element.is_bucket => Err(element.error(PageError::Bucket)),
             Some(element) => Ok(Some((element.key, element.value))),
@@ -444,7 +444,7 @@ impl<'a> Pairs<'a> {
     ///
     /// # Errors
     /// A page on the path to the pair is corrupt.
-    pub fn seek(&mut self, key: &[u8]) -> Result<(), Error> {
+    pub fn seek(&mut self, key: &[u8]) -> Result<(), BoltError> {
         self.0.seek(key)
     }
 

@@ -6,15 +6,15 @@ type Bucket = (Vec<u8>, Vec<(Vec<u8>, Vec<u8>)>);
 
 /// Writes a file in both passes, and takes its bytes in parts of random lengths.
 fn write(buckets: &[Bucket], random: &mut Prng) -> Vec<u8> {
-    let mut plan = Plan::default();
+    let mut plan = LayoutPlan::default();
     for (name, pairs) in buckets {
         pairs.iter().for_each(|(key, value)| plan.pair(key.len(), value.len()));
         plan.end_bucket(name);
     }
     let layout = plan.finish();
     let mut file = Vec::new();
-    let mut writer = Writer::new(layout);
-    let mut take = |writer: &mut Writer<&[u8]>| {
+    let mut writer = BoltWriter::new(layout);
+    let mut take = |writer: &mut BoltWriter<&[u8]>| {
         while !writer.is_empty() {
             let (before, bytes_max) = (file.len(), 1 + random.below(70_000) as usize);
             let taken = writer.take(&mut file, bytes_max);
@@ -37,9 +37,9 @@ fn write(buckets: &[Bucket], random: &mut Prng) -> Vec<u8> {
     file
 }
 
-fn read(file: &[u8]) -> Result<Vec<Bucket>, Error> {
+fn read(file: &[u8]) -> Result<Vec<Bucket>, BoltError> {
     let mut buckets = Vec::new();
-    for (name, mut pairs) in Database::open(file)?.buckets()? {
+    for (name, mut pairs) in BoltDatabase::open(file)?.buckets()? {
         let mut found = Vec::new();
         while let Some((key, value)) = pairs.next()? {
             found.push((key.to_vec(), value.to_vec()));
@@ -96,7 +96,7 @@ fn pairs_are_found_by_key() {
         let mut pairs = pairs(2 * count, |_| bytes);
         pairs.retain(|(key, _)| key[3].is_multiple_of(2));
         let file = write(&[(b"key".to_vec(), pairs.clone())], &mut random);
-        let begin = || Database::open(&file).unwrap().buckets().unwrap().remove(0).1;
+        let begin = || BoltDatabase::open(&file).unwrap().buckets().unwrap().remove(0).1;
         let mut parts = Vec::new();
         for number in (0..=2 * count).step_by(1 + count as usize / 100) {
             let mut found = begin();
@@ -118,12 +118,12 @@ fn pairs_are_found_by_key() {
 #[test]
 fn no_branch_has_an_only_child() {
     for count in (0..6_000).step_by(997).chain(900..1_100) {
-        let mut packer = layout::Packer::new();
+        let mut packer = layout::PagePacker::new();
         let (mut children, mut pages) = (0, 1);
-        let mut look = |complete: Vec<layout::Page<usize>>| {
+        let mut look = |complete: Vec<layout::PackedPage<usize>>| {
             for page in complete {
                 pages += 1;
-                if let layout::Page::Branch { children: some, .. } = page {
+                if let layout::PackedPage::Branch { children: some, .. } = page {
                     assert!(some.len() >= 2, "{count} pairs");
                     children += some.len();
                 }
@@ -148,15 +148,15 @@ fn etcds_own_meta_page_is_understood() {
         file[at] = u8::from_str_radix(std::str::from_utf8(digits).unwrap(), 16).unwrap();
     }
     assert_eq!(
-        Database::open(&file).unwrap().buckets().unwrap_err().to_string(),
+        BoltDatabase::open(&file).unwrap().buckets().unwrap_err().to_string(),
         "page 4 is marked as page 0"
     );
     file.truncate(4 * 4096);
-    assert_eq!(read(&file).unwrap_err(), Error::CutShort { expected: 5 * 4096, found: 4 * 4096 });
+    assert_eq!(read(&file).unwrap_err(), BoltError::CutShort { expected: 5 * 4096, found: 4 * 4096 });
     file[16 + 50] ^= 1;
-    assert_eq!(read(&file).unwrap_err(), Error::NoMeta);
-    assert_eq!(read(b"").unwrap_err(), Error::NotBolt);
-    assert_eq!(read(&[7; 100_000]).unwrap_err(), Error::NotBolt);
+    assert_eq!(read(&file).unwrap_err(), BoltError::NoMeta);
+    assert_eq!(read(b"").unwrap_err(), BoltError::NotBolt);
+    assert_eq!(read(&[7; 100_000]).unwrap_err(), BoltError::NotBolt);
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn the_newer_whole_meta_page_counts() {
     file[4096 + 32] = 1;
     let sum = checksum(&file[4096 + 16..4096 + 72]);
     file[4096 + 72..4096 + 80].copy_from_slice(&sum.to_le_bytes());
-    assert_eq!(read(&file).unwrap_err(), Error::Page { page: 1, error: PageError::Outside });
+    assert_eq!(read(&file).unwrap_err(), BoltError::Page { page: 1, error: PageError::Outside });
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn a_branch_that_leads_to_itself_ends() {
     let own: [u8; 8] = file[branch..branch + 8].try_into().unwrap();
     file[branch + 16 + 8..branch + 32].copy_from_slice(&own);
     let page = u64::from_le_bytes(own);
-    assert_eq!(read(&file).unwrap_err(), Error::Page { page, error: PageError::TooDeep });
+    assert_eq!(read(&file).unwrap_err(), BoltError::Page { page, error: PageError::TooDeep });
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::layout::{Layout, Packer, Page, Root};
+use super::layout::{FileLayout, PagePacker, PackedPage, BucketRoot};
 use super::{
     BRANCH, BUCKET, BUCKET_HEADER_BYTES, ELEMENT_BYTES, LEAF, MAGIC, META, NO_FREE_LIST, PAGE_BYTES,
     PAGE_HEADER_BYTES, VERSION, checksum,
@@ -13,43 +13,43 @@ const COPIED_BYTES_MAX: usize = PAGE_BYTES;
 
 /// Writes a file. If the caller takes all bytes before it adds the next pair, no more than one leaf and one
 /// branch per level are held here.
-pub struct Writer<V> {
-    layout: Layout,
-    packer: Packer<Vec<u8>>,
-    leaf: Leaf<V>,
+pub struct BoltWriter<V> {
+    layout: FileLayout,
+    packer: PagePacker<Vec<u8>>,
+    leaf: OpenLeaf<V>,
     /// The last key of the current bucket. The next one has to be greater.
     last_key: Vec<u8>,
     /// The names of the finished buckets, and their values in the root bucket.
     buckets: Vec<(Vec<u8>, Vec<u8>)>,
-    output: VecDeque<Piece<V>>,
+    output: VecDeque<FilePiece<V>>,
     /// Bytes of the first piece that were taken already.
     taken: usize,
     finished: bool,
 }
 
 /// A part of the file.
-enum Piece<V> {
+enum FilePiece<V> {
     Bytes(Vec<u8>),
     Value(V),
 }
 
 /// Pairs that belong to the next leaf page.
-struct Leaf<V> {
+struct OpenLeaf<V> {
     /// For each pair its flags, the length of its key and that of its value.
     elements: Vec<(u32, u32, u32)>,
     /// The keys and values of the pairs.
-    data: Vec<Piece<V>>,
+    data: Vec<FilePiece<V>>,
     data_bytes: usize,
 }
 
-impl<V: AsRef<[u8]>> Writer<V> {
+impl<V: AsRef<[u8]>> BoltWriter<V> {
     /// Starts a file with this layout.
-    pub fn new(layout: Layout) -> Writer<V> {
-        let output = (0..2).map(|number| Piece::Bytes(meta_page(&layout, number))).collect();
-        Writer {
+    pub fn new(layout: FileLayout) -> BoltWriter<V> {
+        let output = (0..2).map(|number| FilePiece::Bytes(meta_page(&layout, number))).collect();
+        BoltWriter {
             layout,
-            packer: Packer::new(),
-            leaf: Leaf::new(),
+            packer: PagePacker::new(),
+            leaf: OpenLeaf::new(),
             last_key: Vec::new(),
             buckets: Vec::new(),
             output,
@@ -77,12 +77,12 @@ impl<V: AsRef<[u8]>> Writer<V> {
         let (root, pages) = self.packer.end();
         let mut value = Vec::with_capacity(root.value_bytes());
         match root {
-            Root::Page(page) => {
+            BucketRoot::Page(page) => {
                 self.write(pages);
                 value.extend_from_slice(&page.to_le_bytes());
                 value.extend_from_slice(&[0; 8]);
             }
-            Root::Inline(_) => {
+            BucketRoot::Inline(_) => {
                 value.extend_from_slice(&[0; BUCKET_HEADER_BYTES]);
                 for piece in self.leaf.take(0) {
                     value.extend_from_slice(piece.bytes());
@@ -143,33 +143,33 @@ impl<V: AsRef<[u8]>> Writer<V> {
     /// The values that were added and not taken yet, apart from those that were copied.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.output.iter_mut().chain(&mut self.leaf.data).filter_map(|piece| match piece {
-            Piece::Bytes(_) => None,
-            Piece::Value(value) => Some(value),
+            FilePiece::Bytes(_) => None,
+            FilePiece::Value(value) => Some(value),
         })
     }
 
-    fn write(&mut self, pages: Vec<Page<Vec<u8>>>) {
+    fn write(&mut self, pages: Vec<PackedPage<Vec<u8>>>) {
         for page in pages {
             match page {
-                Page::Leaf { id } => self.output.extend(self.leaf.take(id)),
-                Page::Branch { id, children } => self.output.push_back(Piece::Bytes(branch(id, &children))),
+                PackedPage::Leaf { id } => self.output.extend(self.leaf.take(id)),
+                PackedPage::Branch { id, children } => self.output.push_back(FilePiece::Bytes(branch(id, &children))),
             }
         }
     }
 }
 
-impl<V: AsRef<[u8]>> Piece<V> {
+impl<V: AsRef<[u8]>> FilePiece<V> {
     fn bytes(&self) -> &[u8] {
         match self {
-            Piece::Bytes(bytes) => bytes,
-            Piece::Value(value) => value.as_ref(),
+            FilePiece::Bytes(bytes) => bytes,
+            FilePiece::Value(value) => value.as_ref(),
         }
     }
 }
 
-impl<V: AsRef<[u8]>> Leaf<V> {
-    fn new() -> Leaf<V> {
-        Leaf { elements: Vec::new(), data: Vec::new(), data_bytes: 0 }
+impl<V: AsRef<[u8]>> OpenLeaf<V> {
+    fn new() -> OpenLeaf<V> {
+        OpenLeaf { elements: Vec::new(), data: Vec::new(), data_bytes: 0 }
     }
 
     fn add(&mut self, flags: u32, key: &[u8], value: V) {
@@ -178,7 +178,7 @@ impl<V: AsRef<[u8]>> Leaf<V> {
         if value_bytes <= COPIED_BYTES_MAX {
             append(&mut self.data, value.as_ref());
         } else {
-            self.data.push(Piece::Value(value));
+            self.data.push(FilePiece::Value(value));
         }
         self.add_element(flags, key.len(), value_bytes);
     }
@@ -195,7 +195,7 @@ impl<V: AsRef<[u8]>> Leaf<V> {
     }
 
     /// Takes all pairs as one page, zero-padded to the page size unless it is an inline page (`id` 0).
-    fn take(&mut self, id: u64) -> Vec<Piece<V>> {
+    fn take(&mut self, id: u64) -> Vec<FilePiece<V>> {
         let count = self.elements.len();
         let data_at = PAGE_HEADER_BYTES + count * ELEMENT_BYTES;
         let bytes = data_at + std::mem::take(&mut self.data_bytes);
@@ -208,7 +208,7 @@ impl<V: AsRef<[u8]>> Leaf<V> {
             // The next element follows this one, and its data follows the data of this one.
             position = position + key_bytes as usize + value_bytes as usize - ELEMENT_BYTES;
         }
-        let mut pieces = vec![Piece::Bytes(head)];
+        let mut pieces = vec![FilePiece::Bytes(head)];
         pieces.append(&mut self.data);
         if id != 0 {
             append(&mut pieces, &[0; PAGE_BYTES][..bytes.next_multiple_of(PAGE_BYTES) - bytes]);
@@ -218,14 +218,14 @@ impl<V: AsRef<[u8]>> Leaf<V> {
 }
 
 /// Appends bytes to the last piece if it is a piece of copied bytes.
-fn append<V>(pieces: &mut Vec<Piece<V>>, bytes: &[u8]) {
-    if let Some(Piece::Bytes(last)) = pieces.last_mut() {
+fn append<V>(pieces: &mut Vec<FilePiece<V>>, bytes: &[u8]) {
+    if let Some(FilePiece::Bytes(last)) = pieces.last_mut() {
         return last.extend_from_slice(bytes);
     }
     // Most pieces grow to almost a page.
     let mut piece = Vec::with_capacity(PAGE_BYTES);
     piece.extend_from_slice(bytes);
-    pieces.push(Piece::Bytes(piece));
+    pieces.push(FilePiece::Bytes(piece));
 }
 
 fn length(bytes: usize) -> u32 {
@@ -263,7 +263,7 @@ fn branch(id: u64, children: &[(Vec<u8>, u64)]) -> Vec<u8> {
 
 /// One of the two meta pages. bbolt uses the one with the higher transaction and writes the next transaction
 /// to the other.
-fn meta_page(layout: &Layout, number: u64) -> Vec<u8> {
+fn meta_page(layout: &FileLayout, number: u64) -> Vec<u8> {
     let mut page = page_header(number, META, 0, PAGE_BYTES);
     for field in [MAGIC, VERSION, length(PAGE_BYTES), 0] {
         page.extend_from_slice(&field.to_le_bytes());

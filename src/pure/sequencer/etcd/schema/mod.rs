@@ -12,10 +12,10 @@ pub(super) mod tests;
 
 use std::fmt;
 
-pub use records::{Change, Record, RevisionKey};
-pub use tables::{Auth, Downgrade, Lease, Pair, Tables};
+pub use records::{ChangeKind, KeyRecord, RevisionKey};
+pub use tables::{AuthTables, StoredDowngrade, StoredLease, TablePair, EtcdTables};
 
-use super::bolt::{self, Database, Pairs};
+use super::bolt::{self, BoltDatabase, BucketPairs};
 
 /// Names of the buckets that every etcd has, in the order in which the file has them.
 pub const BUCKETS: [&str; 10] = [
@@ -33,9 +33,9 @@ pub const BUCKETS: [&str; 10] = [
 
 /// Why a database is not etcd's, or is corrupt.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Error {
+pub enum SchemaError {
     /// The structure of the file is corrupt.
-    Bolt(bolt::Error),
+    Bolt(bolt::BoltError),
     /// A required bucket is missing.
     NoBucket(&'static str),
     /// A pair cannot be decoded, or has impossible values.
@@ -47,35 +47,35 @@ pub enum Error {
     },
 }
 
-impl From<bolt::Error> for Error {
-    fn from(error: bolt::Error) -> Error {
-        Error::Bolt(error)
+impl From<bolt::BoltError> for SchemaError {
+    fn from(error: bolt::BoltError) -> SchemaError {
+        SchemaError::Bolt(error)
     }
 }
 
-impl fmt::Display for Error {
+impl fmt::Display for SchemaError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::Bolt(error) => write!(f, "{error}"),
-            Error::NoBucket(name) => write!(f, "there is no bucket \"{name}\": not an etcd database"),
-            Error::Pair { bucket, key } => {
+            SchemaError::Bolt(error) => write!(f, "{error}"),
+            SchemaError::NoBucket(name) => write!(f, "there is no bucket \"{name}\": not an etcd database"),
+            SchemaError::Pair { bucket, key } => {
                 write!(f, "bucket \"{bucket}\": cannot decode the value of \"{}\"", key.escape_ascii())
             }
         }
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for SchemaError {}
 
 /// Reads all buckets but the key space. The pairs of the key space are returned without being read; each of
-/// them is a [`Record`].
+/// them is a [`KeyRecord`].
 ///
 /// # Errors
 /// The file is corrupt, or is not etcd's.
-pub fn read<'a>(database: &Database<'a>) -> Result<(Tables, Pairs<'a>), Error> {
+pub fn read<'a>(database: &BoltDatabase<'a>) -> Result<(EtcdTables, BucketPairs<'a>), SchemaError> {
     let mut key_space = None;
     let mut has_meta = false;
-    let mut tables = Tables::default();
+    let mut tables = EtcdTables::default();
     for (name, mut pairs) in database.buckets()? {
         // etcd ignores buckets that other programs have created, and so do we.
         let Some(bucket) = BUCKETS.into_iter().find(|bucket| bucket.as_bytes() == name) else { continue };
@@ -85,12 +85,12 @@ pub fn read<'a>(database: &Database<'a>) -> Result<(Tables, Pairs<'a>), Error> {
         }
         has_meta |= bucket == "meta";
         while let Some((key, value)) = pairs.next()? {
-            tables.read(bucket, key, value).ok_or_else(|| Error::Pair { bucket, key: key.to_vec() })?;
+            tables.read(bucket, key, value).ok_or_else(|| SchemaError::Pair { bucket, key: key.to_vec() })?;
         }
     }
-    let key_space = key_space.ok_or(Error::NoBucket("key"))?;
+    let key_space = key_space.ok_or(SchemaError::NoBucket("key"))?;
     if !has_meta {
-        return Err(Error::NoBucket("meta"));
+        return Err(SchemaError::NoBucket("meta"));
     }
     // The keys are ids without leading zeros, so the order of the pairs is not that of the ids.
     tables.membership.members.sort_unstable_by_key(|member| member.id);

@@ -1,7 +1,7 @@
 //! The bucket "key", which has every version of every key, ordered by revision.
 
-use super::Error;
-use etchd_protocol::wire::protobuf::{Reader, Value};
+use super::SchemaError;
+use etchd_protocol::wire::protobuf::{FieldReader, FieldValue};
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The key of a record in the bucket: its revision, followed by a mark if the record is a tombstone.
@@ -46,7 +46,7 @@ impl RevisionKey {
 
 /// One change of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record<'a> {
+pub struct KeyRecord<'a> {
     /// The revision of the transaction.
     pub main: Revision,
     /// The number of the change within the transaction, from 0 on.
@@ -54,12 +54,12 @@ pub struct Record<'a> {
     /// The key that was changed.
     pub key: &'a [u8],
     /// The kind of the change.
-    pub change: Change<'a>,
+    pub change: ChangeKind<'a>,
 }
 
 /// What a change did to its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change<'a> {
+pub enum ChangeKind<'a> {
     /// The key was written.
     Put {
         /// The revision since which the key has existed.
@@ -75,52 +75,52 @@ pub enum Change<'a> {
     Delete,
 }
 
-impl<'a> Record<'a> {
+impl<'a> KeyRecord<'a> {
     /// Decodes a pair of the bucket.
     ///
     /// # Errors
     /// etcd would not have written this pair.
-    pub fn decode(key: &[u8], value: &'a [u8]) -> Result<Record<'a>, Error> {
-        Record::parse(key, value).ok_or_else(|| Error::Pair { bucket: "key", key: key.to_vec() })
+    pub fn decode(key: &[u8], value: &'a [u8]) -> Result<KeyRecord<'a>, SchemaError> {
+        KeyRecord::parse(key, value).ok_or_else(|| SchemaError::Pair { bucket: "key", key: key.to_vec() })
     }
 
-    fn parse(revision_key: &[u8], message: &'a [u8]) -> Option<Record<'a>> {
+    fn parse(revision_key: &[u8], message: &'a [u8]) -> Option<KeyRecord<'a>> {
         let (main, sub, is_tombstone) = RevisionKey::parse(revision_key)?;
         let (mut key, mut value): (&[u8], &[u8]) = (&[], &[]);
         let (mut create, mut modified, mut version, mut lease) = (0, 0, 0, 0);
-        let mut reader = Reader::new(message);
+        let mut reader = FieldReader::new(message);
         while let Some(field) = reader.next().ok()? {
             match (field.number, field.value) {
-                (1, Value::Bytes(bytes)) => key = bytes,
-                (2, Value::Varint(number)) => create = number.cast_signed(),
-                (3, Value::Varint(number)) => modified = number.cast_signed(),
-                (4, Value::Varint(number)) => version = number.cast_signed(),
-                (5, Value::Bytes(bytes)) => value = bytes,
-                (6, Value::Varint(number)) => lease = number.cast_signed(),
+                (1, FieldValue::Bytes(bytes)) => key = bytes,
+                (2, FieldValue::Varint(number)) => create = number.cast_signed(),
+                (3, FieldValue::Varint(number)) => modified = number.cast_signed(),
+                (4, FieldValue::Varint(number)) => version = number.cast_signed(),
+                (5, FieldValue::Bytes(bytes)) => value = bytes,
+                (6, FieldValue::Varint(number)) => lease = number.cast_signed(),
                 _ => return None,
             }
         }
         if is_tombstone {
-            return Some(Record { main, sub, key, change: Change::Delete });
+            return Some(KeyRecord { main, sub, key, change: ChangeKind::Delete });
         }
         if message.is_empty() {
             // etcdutl writes such a record to raise the revision. Its key is empty, so no client can request it.
-            return Some(Record {
+            return Some(KeyRecord {
                 main,
                 sub,
                 key,
-                change: Change::Put { create: main, version: 1, value, lease },
+                change: ChangeKind::Put { create: main, version: 1, value, lease },
             });
         }
         let is_possible = modified == main
             && (1..=main).contains(&create)
             && version > 0
             && message.len() <= key.len() + value.len() + NUMBERS_BYTES_MAX;
-        is_possible.then_some(Record {
+        is_possible.then_some(KeyRecord {
             main,
             sub,
             key,
-            change: Change::Put { create, version, value, lease },
+            change: ChangeKind::Put { create, version, value, lease },
         })
     }
 }

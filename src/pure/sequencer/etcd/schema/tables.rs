@@ -4,7 +4,7 @@
 use serde_json::Value as Json;
 
 use super::records::RevisionKey;
-use crate::etcd::membership::Membership;
+use crate::etcd::membership::EtcdMembership;
 use crate::etcd::wal::numbers;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::context::{self, decode_member};
@@ -16,11 +16,11 @@ use etchd_state::auth::{self, Role, User};
 use etchd_stdx::types::{LeaseId, LogIndex, Revision, Term};
 
 /// The key and the value of a pair.
-pub type Pair = (Vec<u8>, Vec<u8>);
+pub type TablePair = (Vec<u8>, Vec<u8>);
 
 /// The contents of all buckets but the key space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tables {
+pub struct EtcdTables {
     /// The last log entry whose effects are in the database. 0 if there is none, or if the etcd was too old to
     /// record it.
     pub consistent_index: LogIndex,
@@ -35,20 +35,20 @@ pub struct Tables {
     /// The revision of the last compaction that has finished.
     pub finished_compaction: Option<Revision>,
     /// The leases in the order of the file: by id, with negative ids at the end.
-    pub leases: Vec<Lease>,
+    pub leases: Vec<StoredLease>,
     /// The active alarms.
     pub alarms: Vec<AlarmMember>,
     /// Users and roles.
-    pub auth: Auth,
+    pub auth: AuthTables,
     /// The members of the cluster.
-    pub membership: Membership,
+    pub membership: EtcdMembership,
     /// The last downgrade that was requested.
-    pub downgrade: Option<Downgrade>,
+    pub downgrade: Option<StoredDowngrade>,
 }
 
 /// A lease without its keys, which are known from the records of the key space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lease {
+pub struct StoredLease {
     /// The lease's id, which is never 0.
     pub id: LeaseId,
     /// The granted TTL in seconds.
@@ -59,7 +59,7 @@ pub struct Lease {
 
 /// Users and roles, and whether authentication is on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Auth {
+pub struct AuthTables {
     /// True while authentication is on.
     pub is_enabled: bool,
     /// The number of changes of users and roles, counted from 1 on; 0 if it is unknown.
@@ -72,14 +72,14 @@ pub struct Auth {
 
 /// A downgrade of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Downgrade {
+pub struct StoredDowngrade {
     /// The target version; empty if the downgrade was cancelled.
     pub target_version: String,
     /// False if the downgrade was cancelled.
     pub is_enabled: bool,
 }
 
-impl Tables {
+impl EtcdTables {
     /// Reads a pair of a bucket other than the key space; `None` if it cannot be decoded. Unknown keys belong to
     /// later releases and are ignored, as in etcd.
     pub(super) fn read(&mut self, bucket: &'static str, key: &[u8], value: &[u8]) -> Option<()> {
@@ -92,7 +92,7 @@ impl Tables {
                 self.scheduled_compaction = Some(RevisionKey::parse(value)?.0)
             }
             ("meta", b"finishedCompactRev") => self.finished_compaction = Some(RevisionKey::parse(value)?.0),
-            ("lease", _) => self.leases.push(Lease::decode(key, value)?),
+            ("lease", _) => self.leases.push(StoredLease::decode(key, value)?),
             ("alarm", _) => self.alarms.push(decode_alarm(key)?),
             ("auth", b"authEnabled") => self.auth.is_enabled = value == [1],
             ("auth", b"authRevision") => self.auth.revision = number(value)?,
@@ -101,14 +101,14 @@ impl Tables {
             ("members", _) => self.membership.members.push(member(key, value)?),
             ("members_removed", _) => self.membership.removed.push(member_id(key)?),
             ("cluster", b"clusterVersion") => self.membership.cluster_version = Some(text(value)?),
-            ("cluster", b"downgrade") => self.downgrade = Some(Downgrade::decode(value)?),
+            ("cluster", b"downgrade") => self.downgrade = Some(StoredDowngrade::decode(value)?),
             _ => {}
         }
         Some(())
     }
 
     /// The pairs of a bucket in their order in the file. The key space and the leases are not available here.
-    pub fn pairs(&self, bucket: &str) -> Vec<Pair> {
+    pub fn pairs(&self, bucket: &str) -> Vec<TablePair> {
         let mut pairs = match bucket {
             "meta" => self.meta(),
             "alarm" => self.alarms.iter().map(|alarm| (encode(alarm), Vec::new())).collect(),
@@ -129,7 +129,7 @@ impl Tables {
         pairs
     }
 
-    fn meta(&self) -> Vec<Pair> {
+    fn meta(&self) -> Vec<TablePair> {
         let revision = |main: Revision| RevisionKey::new(main, 0, false).as_bytes().to_vec();
         present([
             ("consistent_index", nonzero(self.consistent_index.0)),
@@ -141,21 +141,21 @@ impl Tables {
         ])
     }
 
-    fn cluster(&self) -> Vec<Pair> {
+    fn cluster(&self) -> Vec<TablePair> {
         present([
             ("clusterVersion", self.membership.cluster_version.clone().map(String::into_bytes)),
-            ("downgrade", self.downgrade.as_ref().map(Downgrade::encode)),
+            ("downgrade", self.downgrade.as_ref().map(StoredDowngrade::encode)),
         ])
     }
 }
 
-fn present<const N: usize>(pairs: [(&str, Option<Vec<u8>>); N]) -> Vec<Pair> {
+fn present<const N: usize>(pairs: [(&str, Option<Vec<u8>>); N]) -> Vec<TablePair> {
     pairs.into_iter().filter_map(|(key, value)| Some((key.as_bytes().to_vec(), value?))).collect()
 }
 
-impl Lease {
+impl StoredLease {
     /// Encodes the lease as a pair of its bucket.
-    pub fn encode(&self) -> Pair {
+    pub fn encode(&self) -> TablePair {
         let mut message = Vec::new();
         pb::put_int_field(&mut message, 1, self.id);
         pb::put_int_field(&mut message, 2, self.ttl);
@@ -163,9 +163,9 @@ impl Lease {
         (self.id.to_be_bytes().to_vec(), message)
     }
 
-    fn decode(key: &[u8], message: &[u8]) -> Option<Lease> {
+    fn decode(key: &[u8], message: &[u8]) -> Option<StoredLease> {
         let [id, ttl, remaining_ttl] = numbers(message)?.map(u64::cast_signed);
-        (id != 0 && key == id.to_be_bytes()).then_some(Lease { id, ttl, remaining_ttl })
+        (id != 0 && key == id.to_be_bytes()).then_some(StoredLease { id, ttl, remaining_ttl })
     }
 }
 
@@ -175,9 +175,9 @@ fn decode_alarm(key: &[u8]) -> Option<AlarmMember> {
     Some(AlarmMember { member_id, alarm: i32::try_from(alarm).ok()? })
 }
 
-impl From<&auth::Auth> for Auth {
-    fn from(auth: &auth::Auth) -> Auth {
-        Auth {
+impl From<&auth::AuthState> for AuthTables {
+    fn from(auth: &auth::AuthState) -> AuthTables {
+        AuthTables {
             is_enabled: auth.is_enabled(),
             revision: auth.revision(),
             users: auth.users().cloned().collect(),
@@ -186,13 +186,13 @@ impl From<&auth::Auth> for Auth {
     }
 }
 
-impl Auth {
+impl AuthTables {
     /// Converts users and roles to the member's in-memory form.
-    pub fn state(self) -> auth::Auth {
-        auth::Auth::restore(self.is_enabled, self.revision, self.users, self.roles)
+    pub fn state(self) -> auth::AuthState {
+        auth::AuthState::restore(self.is_enabled, self.revision, self.users, self.roles)
     }
 
-    fn settings(&self) -> Vec<Pair> {
+    fn settings(&self) -> Vec<TablePair> {
         present([
             ("authEnabled", Some(vec![u8::from(self.is_enabled)])),
             ("authRevision", nonzero(self.revision)),
@@ -221,17 +221,17 @@ fn decode_conf_state(text: &[u8]) -> Option<ConfState> {
     (!is_joint).then_some(ConfState { voters: ids("voters")?, learners: ids("learners")? })
 }
 
-impl Downgrade {
+impl StoredDowngrade {
     fn encode(&self) -> Vec<u8> {
         let target = Json::from(self.target_version.as_str());
         format!("{{\"target-version\":{target},\"enabled\":{}}}", self.is_enabled).into_bytes()
     }
 
-    fn decode(text: &[u8]) -> Option<Downgrade> {
+    fn decode(text: &[u8]) -> Option<StoredDowngrade> {
         let text: Json = serde_json::from_slice(text).ok()?;
         let target_version = text.get("target-version").and_then(Json::as_str).unwrap_or_default().to_owned();
         let is_enabled = text.get("enabled").and_then(Json::as_bool).unwrap_or_default();
-        Some(Downgrade { target_version, is_enabled })
+        Some(StoredDowngrade { target_version, is_enabled })
     }
 }
 

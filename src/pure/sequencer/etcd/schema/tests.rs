@@ -1,5 +1,5 @@
 use super::*;
-use crate::etcd::membership::Membership;
+use crate::etcd::membership::EtcdMembership;
 use crate::etcd::samples::database;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::raft::{ConfState, MemberId};
@@ -19,8 +19,8 @@ fn member(id: u64, name: &str, is_learner: bool) -> Member {
     Member { id, name: name.to_owned(), peer_urls: url(2380), client_urls, is_learner }
 }
 
-fn tables() -> Tables {
-    Tables {
+fn tables() -> EtcdTables {
+    EtcdTables {
         consistent_index: LogIndex(17),
         term: Term(3),
         conf_state: Some(ConfState {
@@ -31,29 +31,29 @@ fn tables() -> Tables {
         scheduled_compaction: Some(9),
         finished_compaction: Some(0),
         leases: vec![
-            Lease { id: 1, ttl: 60, remaining_ttl: 0 },
-            Lease { id: i64::MAX, ttl: 9_000_000_000, remaining_ttl: 12 },
-            Lease { id: -5, ttl: 2, remaining_ttl: 0 },
+            StoredLease { id: 1, ttl: 60, remaining_ttl: 0 },
+            StoredLease { id: i64::MAX, ttl: 9_000_000_000, remaining_ttl: 12 },
+            StoredLease { id: -5, ttl: 2, remaining_ttl: 0 },
         ],
         alarms: [1, 2].map(|alarm| AlarmMember { member_id: 7, alarm }).to_vec(),
-        auth: Auth {
+        auth: AuthTables {
             is_enabled: true,
             revision: 4,
             users: vec![User::decode(b"root", b"\x0a\x04root\x1a\x04root\x22\x00").unwrap()],
             roles: vec![Role::decode(b"r1", &bytes("0a027231 1208 0802 120161 1a0163")).unwrap()],
         },
-        membership: Membership {
+        membership: EtcdMembership {
             members: vec![member(7, "\"a\"", false), member(0x10, "", true)],
             removed: vec![9, 0x11],
             cluster_version: Some("3.7.0".to_owned()),
         },
-        downgrade: Some(Downgrade { target_version: "3.6.0".to_owned(), is_enabled: true }),
+        downgrade: Some(StoredDowngrade { target_version: "3.6.0".to_owned(), is_enabled: true }),
     }
 }
 
-fn pairs_of<'a>(tables: &'a Tables, records: &'a [Pair]) -> impl Fn(&str) -> Vec<Pair> + 'a {
+fn pairs_of<'a>(tables: &'a EtcdTables, records: &'a [TablePair]) -> impl Fn(&str) -> Vec<TablePair> + 'a {
     move |name| match name {
-        "lease" => tables.leases.iter().map(Lease::encode).collect(),
+        "lease" => tables.leases.iter().map(StoredLease::encode).collect(),
         "key" => records.to_vec(),
         name => tables.pairs(name),
     }
@@ -62,9 +62,9 @@ fn pairs_of<'a>(tables: &'a Tables, records: &'a [Pair]) -> impl Fn(&str) -> Vec
 #[test]
 fn what_is_written_is_read() {
     let record = (RevisionKey::new(2, 0, false).as_bytes().to_vec(), b"value".to_vec());
-    for tables in [tables(), Tables::default()] {
+    for tables in [tables(), EtcdTables::default()] {
         let file = database(pairs_of(&tables, std::slice::from_ref(&record)), &BUCKETS);
-        let (found, mut records) = read(&Database::open(&file).unwrap()).unwrap();
+        let (found, mut records) = read(&BoltDatabase::open(&file).unwrap()).unwrap();
         assert_eq!(found, tables);
         assert_eq!(records.next().unwrap(), Some((&record.0[..], &record.1[..])));
         assert_eq!(records.next().unwrap(), None);
@@ -74,17 +74,17 @@ fn what_is_written_is_read() {
 #[test]
 fn the_least_that_etcd_opens_is_a_database() {
     let file = database(|_| Vec::new(), &["key", "meta", "test"]);
-    assert_eq!(read(&Database::open(&file).unwrap()).unwrap().0, Tables::default());
+    assert_eq!(read(&BoltDatabase::open(&file).unwrap()).unwrap().0, EtcdTables::default());
     for (there, missing) in [("key", "meta"), ("meta", "key")] {
         let file = database(|_| Vec::new(), &[there]);
-        assert_eq!(read(&Database::open(&file).unwrap()).unwrap_err(), Error::NoBucket(missing));
+        assert_eq!(read(&BoltDatabase::open(&file).unwrap()).unwrap_err(), SchemaError::NoBucket(missing));
     }
 }
 
 /// Pairs that etcd 3.5.1 wrote.
 #[test]
 fn etcds_own_pairs_are_written_and_read() {
-    let mut found = Tables::default();
+    let mut found = EtcdTables::default();
     let pairs = [
         ("lease", bytes("6fbca1fc20778805"), bytes("088590de83c2bfa8de6f10b817")),
         ("meta", b"confState".to_vec(), br#"{"voters":[7874398002763722684],"auto_leave":false}"#.to_vec()),
@@ -101,7 +101,7 @@ fn etcds_own_pairs_are_written_and_read() {
     for (bucket, key, value) in &pairs {
         found.read(bucket, key, value).unwrap();
     }
-    assert_eq!(found.leases, [Lease { id: 0x6fbc_a1fc_2077_8805, ttl: 3_000, remaining_ttl: 0 }]);
+    assert_eq!(found.leases, [StoredLease { id: 0x6fbc_a1fc_2077_8805, ttl: 3_000, remaining_ttl: 0 }]);
     for (bucket, key, value) in &pairs {
         assert!(pairs_of(&found, &[])(bucket).contains(&(key.clone(), value.clone())), "{bucket}");
     }
@@ -111,17 +111,17 @@ fn etcds_own_pairs_are_written_and_read() {
 fn records_that_etcd_wrote_are_read() {
     let put = bytes("0a016b 1006 1806 2001 2a0176 308590de83c2bfa8de6f");
     let key = bytes("00000000000000065f0000000000000000");
-    let record = Record::decode(&key, &put).unwrap();
-    let change = Change::Put { create: 6, version: 1, value: b"v", lease: 0x6fbc_a1fc_2077_8805 };
-    assert_eq!(record, Record { main: 6, sub: 0, key: b"k", change });
+    let record = KeyRecord::decode(&key, &put).unwrap();
+    let change = ChangeKind::Put { create: 6, version: 1, value: b"v", lease: 0x6fbc_a1fc_2077_8805 };
+    assert_eq!(record, KeyRecord { main: 6, sub: 0, key: b"k", change });
     assert_eq!(RevisionKey::new(6, 0, false).as_bytes(), key);
 
     let (key, delete) = (bytes("00000000000000055f000000000000000174"), bytes("0a03666f6f"));
-    let record = Record::decode(&key, &delete).unwrap();
-    assert_eq!(record, Record { main: 5, sub: 1, key: b"foo", change: Change::Delete });
+    let record = KeyRecord::decode(&key, &delete).unwrap();
+    assert_eq!(record, KeyRecord { main: 5, sub: 1, key: b"foo", change: ChangeKind::Delete });
     assert_eq!(RevisionKey::new(5, 1, true).as_bytes(), key);
 
-    let wrong_revision = Record::decode(&bytes("00000000000000075f0000000000000000"), &put).unwrap_err();
+    let wrong_revision = KeyRecord::decode(&bytes("00000000000000075f0000000000000000"), &put).unwrap_err();
     let text = r#"bucket "key": cannot decode the value of "\x00\x00\x00\x00\x00\x00\x00\x07_\x00\x00\x00\x00\x00\x00\x00\x00""#;
     assert_eq!(wrong_revision.to_string(), text);
     for key in [
@@ -130,7 +130,7 @@ fn records_that_etcd_wrote_are_read() {
         "00000000000000065e0000000000000000",
         "f0000000000000065f0000000000000000",
     ] {
-        assert!(Record::decode(&bytes(key), &put).is_err(), "{key}");
+        assert!(KeyRecord::decode(&bytes(key), &put).is_err(), "{key}");
     }
 }
 
@@ -152,7 +152,7 @@ fn pairs_that_say_nothing_are_rejected() {
             |name| if name == bucket { vec![(key.to_vec(), value.to_vec())] } else { Vec::new() },
             &BUCKETS,
         );
-        let error = read(&Database::open(&file).unwrap()).unwrap_err();
-        assert_eq!(error, Error::Pair { bucket, key: key.to_vec() }, "{bucket}");
+        let error = read(&BoltDatabase::open(&file).unwrap()).unwrap_err();
+        assert_eq!(error, SchemaError::Pair { bucket, key: key.to_vec() }, "{bucket}");
     }
 }

@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::etcd::bolt::Database;
-use crate::etcd::schema::{self, Change, Record};
+use crate::etcd::bolt::BoltDatabase;
+use crate::etcd::schema::{self, ChangeKind, KeyRecord};
 use etchd_consensus::cluster::Member;
 use etchd_consensus::raft::{ConfState, MemberId};
 use etchd_stdx::prng::Prng;
@@ -46,7 +46,7 @@ fn view(store: &mut Store, leases: &LeaseTable) -> View {
         hashes: Default::default(),
         db_bytes: 0,
         db_bytes_in_use: 0,
-        settings: crate::node::Settings::STANDARD,
+        settings: crate::node::RuntimeSettings::STANDARD,
         others_wrote_at: None,
         marks: Default::default(),
         lock_rules: etchd_consensus::peers::LockRules::EntersAgain,
@@ -79,14 +79,14 @@ fn file(
     units: u32,
     mut meanwhile: impl FnMut(&mut Store, Revision),
 ) -> Vec<u8> {
-    let mut snapshot = Snapshot::new(&view(store, leases));
+    let mut snapshot = SnapshotGenerator::new(&view(store, leases));
     let mut next_view = |store: &mut Store, pinned: Revision| {
         meanwhile(store, pinned);
         store.view()
     };
     let bytes = loop {
         let view = next_view(store, snapshot.pinned());
-        if let Step::Done(bytes) = snapshot.measure(&view, &mut Work::new(units)) {
+        if let SliceStep::Done(bytes) = snapshot.measure(&view, &mut WorkBudget::new(units)) {
             break bytes as usize;
         }
     };
@@ -94,24 +94,24 @@ fn file(
     while file.len() < bytes {
         let view = next_view(store, snapshot.pinned());
         let (before, bytes_max) = (file.len(), 1 + units as usize);
-        let taken = snapshot.read(&view, &mut file, bytes_max, &mut Work::new(units));
+        let taken = snapshot.read(&view, &mut file, bytes_max, &mut WorkBudget::new(units));
         assert!(taken == file.len() - before && taken <= bytes_max);
     }
-    assert_eq!(snapshot.read(&store.view(), &mut file, 1, &mut Work::new(units)), 0);
+    assert_eq!(snapshot.read(&store.view(), &mut file, 1, &mut WorkBudget::new(units)), 0);
     file
 }
 
 /// Computes HashKV at a revision from the contents of the file, as etcd does.
 fn hash_of_file(records: &[(Vec<u8>, Vec<u8>)], compacted: Revision, revision: Revision) -> u32 {
-    let decoded = || records.iter().map(|(key, value)| (Record::decode(key, value).unwrap(), key, value));
+    let decoded = || records.iter().map(|(key, value)| (KeyRecord::decode(key, value).unwrap(), key, value));
     let mut newest = BTreeMap::new();
     for (record, ..) in decoded().filter(|(record, ..)| record.main <= revision) {
         newest.insert(record.key, record);
     }
-    newest.retain(|_, record| record.change != Change::Delete);
-    let is_hashed = |record: &Record<'_>| {
+    newest.retain(|_, record| record.change != ChangeKind::Delete);
+    let is_hashed = |record: &KeyRecord<'_>| {
         let is_kept = newest.is_empty() || newest.get(record.key) == Some(record);
-        let is_last_tombstone = record.main == compacted && record.change == Change::Delete;
+        let is_last_tombstone = record.main == compacted && record.change == ChangeKind::Delete;
         record.main <= revision && (record.main > compacted || is_kept) && !is_last_tombstone
     };
     decoded()
@@ -122,9 +122,9 @@ fn hash_of_file(records: &[(Vec<u8>, Vec<u8>)], compacted: Revision, revision: R
 }
 
 fn hash_of_store(view: &KvView, revision: Revision) -> u32 {
-    match HashWalk::new(view, revision).step(view, &mut Work::new(u32::MAX)) {
-        Step::Done(hash) => hash,
-        Step::More => unreachable!("there was work enough"),
+    match HashWalk::new(view, revision).step(view, &mut WorkBudget::new(u32::MAX)) {
+        SliceStep::Done(hash) => hash,
+        SliceStep::More => unreachable!("there was work enough"),
     }
 }
 
@@ -142,7 +142,7 @@ fn a_snapshot_has_the_history_of_its_instant() {
         }
         let quiet = file(&mut store, &leases, 10_000, |_, _| ());
         let (revision, compacted) = (store.revision(), store.compact_revision());
-        let (tables, mut pairs) = schema::read(&Database::open(&quiet).unwrap()).unwrap();
+        let (tables, mut pairs) = schema::read(&BoltDatabase::open(&quiet).unwrap()).unwrap();
         assert_eq!(tables.finished_compaction, Some(compacted).filter(|revision| *revision >= 0));
         let mut records = Vec::new();
         while let Some((key, value)) = pairs.next().unwrap() {
@@ -162,7 +162,7 @@ fn a_snapshot_has_the_history_of_its_instant() {
                 store.compact(store.revision());
             }
             let up_to = pinned.min(store.compact_revision());
-            while store.clean(up_to, true, &mut Work::new(1_000)) != Step::Done(()) {}
+            while store.clean(up_to, true, &mut WorkBudget::new(1_000)) != SliceStep::Done(()) {}
             drop(store.take_retired());
         });
         assert!(busy == quiet, "seed {seed}: what comes later leaves no trace");
@@ -178,24 +178,24 @@ fn everything_else_is_there_too() {
     leases.checkpoint(77, 5);
     let file = file(&mut store, &leases, 1, |_, _| ());
     let view = view(&mut store, &leases);
-    let (tables, mut records) = schema::read(&Database::open(&file).unwrap()).unwrap();
+    let (tables, mut records) = schema::read(&BoltDatabase::open(&file).unwrap()).unwrap();
     assert_eq!(records.next().unwrap(), None);
     let ids: Vec<LeaseId> = tables.leases.iter().map(|lease| lease.id).collect();
     assert_eq!(ids, [1, 2, 77, i64::MAX, i64::MIN, -1]);
-    assert_eq!(tables.leases[2], Lease { id: 77, ttl: 60, remaining_ttl: 5 });
-    let expected = Tables {
+    assert_eq!(tables.leases[2], StoredLease { id: 77, ttl: 60, remaining_ttl: 5 });
+    let expected = EtcdTables {
         consistent_index: LogIndex(40),
         term: Term(2),
         conf_state: Some(ConfState { voters: vec![MemberId(7)], learners: vec![MemberId(3)] }),
         storage_version: Some("3.7.0".to_owned()),
         leases: tables.leases.clone(),
-        membership: Membership {
+        membership: EtcdMembership {
             members: view.members.to_vec(),
             removed: Vec::new(),
             cluster_version: Some("3.7.0".to_owned()),
         },
-        auth: schema::Auth { revision: 1, ..Default::default() },
-        ..Tables::default()
+        auth: schema::AuthTables { revision: 1, ..Default::default() },
+        ..EtcdTables::default()
     };
     assert_eq!(tables, expected);
 }
@@ -207,6 +207,6 @@ fn the_storage_version_is_that_of_the_cluster() {
     {
         let view =
             View { cluster_version: cluster.map(Into::into), ..view(&mut store, &LeaseTable::default()) };
-        assert_eq!(Pairs::new(&view).tables.storage_version.as_deref(), expected);
+        assert_eq!(SnapshotPairs::new(&view).tables.storage_version.as_deref(), expected);
     }
 }

@@ -3,7 +3,7 @@
 //! The memory that a request needs is reserved until it is applied. One that does not fit next to the reservations
 //! waits until they are released. It is rejected only if it does not fit alone, according to its needs at that
 //! moment. A leader checks forwarded requests in the same way, because each member knows only its own.
-//! `Storage::propose` also rejects a put that there is no memory to hold while it waits.
+//! `StorageManager::propose` also rejects a put that there is no memory to hold while it waits.
 //!
 //! Always true: waiting requests keep their order, and no later one overtakes them. Lock cleanup relies on that.
 
@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::memory::{Memory, RemainingBudget, Write};
-use crate::node::core::Core;
+use super::memory::{MemoryPolicy, RemainingBudget, WritePolicy};
+use crate::node::core::NodeState;
 use crate::node::messages::{Proposal, Ticket};
 use etchd_consensus::raft::Message;
 use etchd_state::api::log_payload;
@@ -21,18 +21,18 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
 /// A request that awaits admission.
-pub(super) enum Request {
+pub(super) enum AdmissionRequest {
     /// The request of a client of this member. It uses one of a shard's credits, which limits their number.
     Own(Ticket, Proposal),
     /// The proposals that another member has sent to this leader.
     Forwarded(Message),
 }
 
-impl Request {
+impl AdmissionRequest {
     fn bytes(&self) -> u64 {
         match self {
-            Request::Own(_, proposal) => proposal.payload.len() as u64,
-            Request::Forwarded(message) => bytes_of(message),
+            AdmissionRequest::Own(_, proposal) => proposal.payload.len() as u64,
+            AdmissionRequest::Forwarded(message) => bytes_of(message),
         }
     }
 }
@@ -43,13 +43,13 @@ pub(super) fn bytes_of(message: &Message) -> u64 {
 }
 
 /// True while a new leader can't check requests, because nothing is reserved for the entries of previous leaders.
-fn awaits_former_entries(core: &Core, space: &RemainingBudget) -> bool {
+fn awaits_former_entries(core: &NodeState, space: &RemainingBudget) -> bool {
     space.needs_exact_admission() && core.leads() && core.applied_term != core.raft.term()
 }
 
 /// The decision about a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum AdmissionVerdict {
     /// It may be proposed, with this many bytes reserved.
     Fits(u64),
     /// It must be checked again later.
@@ -70,29 +70,29 @@ pub(super) struct ReclaimStatus {
 /// The reservations for other members, and the requests that wait.
 /// [`Requests`](crate::node::requests::Requests) has this member's own reservations.
 #[derive(Default)]
-pub(crate) struct Admission {
+pub(crate) struct WriteAdmission {
     /// The index of the last entry of each forwarded message, with its bytes, and the sum of those.
     forwarded: VecDeque<(LogIndex, u64)>,
     forwarded_bytes: u64,
-    waiting: VecDeque<(Monotonic, Request)>,
+    waiting: VecDeque<(Monotonic, AdmissionRequest)>,
     pub waiting_bytes: u64,
     /// The applied index when the first waiting request was last checked.
     checked_at: LogIndex,
 }
 
-impl Admission {
+impl WriteAdmission {
     /// Checks a client's request.
     #[inline]
     pub(super) fn check_own(
         &self,
-        core: &Core,
-        memory: &Memory,
+        core: &NodeState,
+        memory: &MemoryPolicy,
         proposal: &Proposal,
         reclaim_status: ReclaimStatus,
-    ) -> Verdict {
-        let Some(space) = memory.budget() else { return Verdict::Fits(0) };
+    ) -> AdmissionVerdict {
+        let Some(space) = memory.budget() else { return AdmissionVerdict::Fits(0) };
         match space.estimate(proposal.payload.len() as u64, self.reserved(core)) {
-            Some(bytes) if proposal.is_plain => Verdict::Fits(bytes),
+            Some(bytes) if proposal.is_plain => AdmissionVerdict::Fits(bytes),
             _ => self.classify(core, memory, &proposal.payload, true, reclaim_status),
         }
     }
@@ -101,18 +101,18 @@ impl Admission {
     /// are queued and checked one by one, because each can change what the next one needs.
     pub(super) fn check_forwarded(
         &mut self,
-        core: &Core,
-        memory: &Memory,
+        core: &NodeState,
+        memory: &MemoryPolicy,
         message: &Message,
         reclaim_status: ReclaimStatus,
-    ) -> Verdict {
-        let Some(space) = memory.budget() else { return Verdict::Fits(0) };
+    ) -> AdmissionVerdict {
+        let Some(space) = memory.budget() else { return AdmissionVerdict::Fits(0) };
         let verdict = match (space.estimate(bytes_of(message), self.reserved(core)), &message.entries[..]) {
-            (Some(bytes), _) => Verdict::Fits(bytes),
+            (Some(bytes), _) => AdmissionVerdict::Fits(bytes),
             (None, [entry]) => self.classify(core, memory, &entry.payload, false, reclaim_status),
-            (None, _) => Verdict::Waits,
+            (None, _) => AdmissionVerdict::Waits,
         };
-        if let Verdict::Fits(bytes) = verdict {
+        if let AdmissionVerdict::Fits(bytes) = verdict {
             self.forwarded
                 .push_back((LogIndex(core.raft.last_index().0 + message.entries.len() as u64), bytes));
             self.forwarded_bytes += bytes;
@@ -123,7 +123,7 @@ impl Admission {
     /// The bytes that are reserved. A request that has timed out has no reservation, and may still be in the
     /// log.
     #[inline]
-    fn reserved(&self, core: &Core) -> u64 {
+    fn reserved(&self, core: &NodeState) -> u64 {
         if core.bugs().reserves_nothing {
             return 0;
         }
@@ -133,12 +133,12 @@ impl Admission {
     #[cold]
     fn classify(
         &self,
-        core: &Core,
-        memory: &Memory,
+        core: &NodeState,
+        memory: &MemoryPolicy,
         payload: &Bytes,
         is_own: bool,
         reclaim_status: ReclaimStatus,
-    ) -> Verdict {
+    ) -> AdmissionVerdict {
         let (space, reserved) = (memory.budget().expect("the caller has looked"), self.reserved(core));
         let request = log_payload::decode(payload).ok();
         let need_after = |ahead| {
@@ -150,22 +150,22 @@ impl Admission {
         };
         let now = need_after(0);
         let rule = if is_own { memory.rules().put } else { memory.rules().entry };
-        if now.adds && rule == Write::Delayed && reclaim_status.has_checkpoints {
-            return Verdict::Waits;
+        if now.adds && rule == WritePolicy::Delayed && reclaim_status.has_checkpoints {
+            return AdmissionVerdict::Waits;
         }
         let left = space.for_writes(core, now.adds, is_own);
         if now.data > left {
             return if reclaim_status.is_cleaning {
-                Verdict::Waits
+                AdmissionVerdict::Waits
             } else {
-                Verdict::TooLarge { needed: now.data, left }
+                AdmissionVerdict::TooLarge { needed: now.data, left }
             };
         }
         if now.response > space.budget.response_max {
-            return Verdict::TooLarge { needed: now.response, left: space.budget.response_max };
+            return AdmissionVerdict::TooLarge { needed: now.response, left: space.budget.response_max };
         }
         if awaits_former_entries(core, space) {
-            return Verdict::Waits;
+            return AdmissionVerdict::Waits;
         }
         let unapplied = core.raft.last_index().0.saturating_sub(core.applied.0) as usize;
         let MemoryEstimate { data, response, adds } =
@@ -175,9 +175,9 @@ impl Admission {
             && fits(data, space.for_writes(core, adds, is_own))
             && fits(response, space.budget.response_max);
         if reserved == 0 || fits_beside_others {
-            Verdict::Fits(payload.len() as u64 + data + response)
+            AdmissionVerdict::Fits(payload.len() as u64 + data + response)
         } else {
-            Verdict::Waits
+            AdmissionVerdict::Waits
         }
     }
 
@@ -188,28 +188,28 @@ impl Admission {
     }
 
     /// Queues a request behind all others. A forwarded message is split into single proposals.
-    pub(super) fn hold(&mut self, request: Request, now: Monotonic) {
+    pub(super) fn hold(&mut self, request: AdmissionRequest, now: Monotonic) {
         self.waiting_bytes += request.bytes();
-        let Request::Forwarded(mut message) = request else { return self.waiting.push_back((now, request)) };
+        let AdmissionRequest::Forwarded(mut message) = request else { return self.waiting.push_back((now, request)) };
         for entry in std::mem::take(&mut message.entries) {
             self.waiting
-                .push_back((now, Request::Forwarded(Message { entries: vec![entry], ..message.clone() })));
+                .push_back((now, AdmissionRequest::Forwarded(Message { entries: vec![entry], ..message.clone() })));
         }
     }
 
     /// Makes a new leader recheck those of its own requests that it admitted as a follower and could not forward.
     #[inline]
-    pub(super) fn recall_unproposed(&mut self, core: &mut Core, memory: &Memory) {
+    pub(super) fn recall_unproposed(&mut self, core: &mut NodeState, memory: &MemoryPolicy) {
         if memory.budget().is_some_and(|space| awaits_former_entries(core, space)) {
             for (ticket, proposal) in core.requests.withdraw(|_| true).into_iter().rev() {
-                self.put_back(core.now, Request::Own(ticket, proposal));
+                self.put_back(core.now, AdmissionRequest::Own(ticket, proposal));
             }
         }
     }
 
     /// Takes the first waiting request, with the time at which it was queued.
     #[inline]
-    pub(super) fn take_first(&mut self, core: &Core) -> Option<(Monotonic, Request)> {
+    pub(super) fn take_first(&mut self, core: &NodeState) -> Option<(Monotonic, AdmissionRequest)> {
         let first = self.waiting.pop_front()?;
         self.waiting_bytes -= first.1.bytes();
         self.checked_at = core.applied;
@@ -217,25 +217,25 @@ impl Admission {
     }
 
     /// Puts a request at the front of the queue.
-    pub(super) fn put_back(&mut self, since: Monotonic, request: Request) {
+    pub(super) fn put_back(&mut self, since: Monotonic, request: AdmissionRequest) {
         self.waiting_bytes += request.bytes();
         self.waiting.push_front((since, request));
     }
 
     /// True if reservations may have been released since the first request was checked.
     #[inline]
-    pub(super) fn has_updates(&self, core: &Core) -> bool {
+    pub(super) fn has_updates(&self, core: &NodeState) -> bool {
         self.has_waiting() && self.checked_at != core.applied
     }
 
     /// The latest time at which the first request must be checked again.
-    pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
+    pub(super) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
         self.waiting.front().map(|(since, _)| *since + core.request_timeout())
     }
 
     /// Releases the reservations for forwarded entries that are applied, or that Raft has not accepted.
     #[inline]
-    pub(super) fn release_applied(&mut self, core: &Core) {
+    pub(super) fn release_applied(&mut self, core: &NodeState) {
         while let Some(&(index, bytes)) = self.forwarded.front()
             && (index <= core.applied || index > core.raft.last_index() || !core.leads())
         {

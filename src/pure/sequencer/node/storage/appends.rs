@@ -6,34 +6,34 @@
 use std::collections::VecDeque;
 
 use super::admission::bytes_of;
-use super::memory::{Memory, RemainingBudget};
-use crate::node::core::Core;
+use super::memory::{MemoryPolicy, RemainingBudget};
+use crate::node::core::NodeState;
 use etchd_consensus::raft::{Entry, EntryKind, Message};
 use etchd_state::api::log_payload;
 use etchd_state::apply::need::{EstimateContext, MemoryEstimate};
 use etchd_stdx::types::LogIndex;
 
 /// The bytes that the entries of one message will need when they are applied.
-struct Reservation {
+struct AppendReservation {
     last: LogIndex,
     bytes: u64,
 }
 
 /// Memory reserved for entries that are appended but not yet applied.
 #[derive(Default)]
-pub(super) struct Appends {
+pub(super) struct AppendReservations {
     /// In log order, with at most one for each unapplied entry.
-    reservations: VecDeque<Reservation>,
+    reservations: VecDeque<AppendReservation>,
     reserved_bytes: u64,
 }
 
-impl Appends {
+impl AppendReservations {
     /// Truncates an append message to the entries that fit. Returns `None` if nothing useful remains. The
     /// leader resends the rest, as after a lost message.
     pub(super) fn admit(
         &mut self,
-        core: &Core,
-        memory: &mut Memory,
+        core: &NodeState,
+        memory: &mut MemoryPolicy,
         mut message: Message,
     ) -> Option<Message> {
         // Even a rejection would make the leader send another window of entries.
@@ -54,7 +54,7 @@ impl Appends {
         };
         let kept = message.entries.last().map_or(message.index, |entry| entry.index);
         if kept > last {
-            self.reservations.push_back(Reservation { last: kept, bytes });
+            self.reservations.push_back(AppendReservation { last: kept, bytes });
             self.reserved_bytes += bytes;
         } else if let Some(bytes) = unmet
             && core.applied == last
@@ -68,7 +68,7 @@ impl Appends {
     /// Cuts the message at the first entry that does not fit. Returns the bytes that the new entries before
     /// it need, and the bytes that this entry needs.
     #[cold]
-    fn truncate(&self, core: &Core, space: &RemainingBudget, message: &mut Message) -> (u64, Option<u64>) {
+    fn truncate(&self, core: &NodeState, space: &RemainingBudget, message: &mut Message) -> (u64, Option<u64>) {
         let (space, last, mut bytes) = (space.for_appends(core), core.raft.last_index(), 0);
         for (position, entry) in message.entries.iter().enumerate().filter(|(_, entry)| entry.index > last) {
             // Uncommitted entries of earlier terms commit only together, so none can wait for another.
@@ -100,7 +100,7 @@ impl Appends {
     }
 }
 
-fn need_of(core: &Core, entry: &Entry, estimate_context: EstimateContext) -> MemoryEstimate {
+fn need_of(core: &NodeState, entry: &Entry, estimate_context: EstimateContext) -> MemoryEstimate {
     let request = (entry.kind == EntryKind::Normal).then(|| log_payload::decode(&entry.payload).ok());
     request.flatten().map_or_else(MemoryEstimate::default, |request| {
         core.applier.need(&request.operation, estimate_context)

@@ -12,13 +12,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::log::Log;
-use crate::node::core::Core;
-use crate::node::messages::{Rejection, Reply, Ticket};
-use crate::node::reports::Report;
+use super::log::WalDriver;
+use crate::node::core::NodeState;
+use crate::node::messages::{RequestRejection, SequencerReply, Ticket};
+use crate::node::reports::NodeReport;
 use etchd_consensus::raft::Entry;
 use etchd_consensus::wal::Lsn;
-use etchd_state::checkpoint::{Checkpointer, Done, Snapshot};
+use etchd_state::checkpoint::{Checkpointer, CheckpointJobResult, StateSnapshot};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 use etchd_store::files::{FileJob, FileName, JobToken, NoSpace};
@@ -34,11 +34,11 @@ const PART_IN_PAUSE: u64 = 8;
 /// The checkpoints of a member, taken one at a time. One begins when the WAL has grown enough since the last one
 /// began, when a burst of writes has ended, or when files have become obsolete. Without requests there are none,
 /// so that an idle member does not use its disk.
-pub(crate) struct Checkpoints {
+pub(crate) struct CheckpointScheduler {
     writer: Checkpointer,
     /// The state of a checkpoint that has begun, held until its last entry is durable in the WAL. Startup needs
     /// the WAL to reach that far.
-    taken: Option<Snapshot>,
+    taken: Option<StateSnapshot>,
     /// The end of the WAL when the last checkpoint began.
     begun_at: Lsn,
     /// The last entry whose effect is in the last checkpoint.
@@ -65,7 +65,7 @@ pub(crate) struct Checkpoints {
     is_removing: bool,
 }
 
-impl Checkpoints {
+impl CheckpointScheduler {
     /// Continues after a startup that has read the WAL from `begun_at` on. `records_bytes` is the size of the last
     /// checkpoint's records.
     pub(super) fn new(
@@ -73,8 +73,8 @@ impl Checkpoints {
         begun_at: Lsn,
         applied: LogIndex,
         records_bytes: u64,
-    ) -> Checkpoints {
-        Checkpoints {
+    ) -> CheckpointScheduler {
+        CheckpointScheduler {
             writer,
             taken: None,
             begun_at,
@@ -93,13 +93,13 @@ impl Checkpoints {
     }
 
     /// Forgets the positions in the old WAL.
-    pub(super) fn wal_replaced(&mut self, core: &Core) {
+    pub(super) fn wal_replaced(&mut self, core: &NodeState) {
         (self.begun_at, self.applied) = (Lsn(0), core.applied);
         self.durable = (self.begun_at, self.applied);
     }
 
     /// Takes over the waiting clients from the checkpoints of a state that was replaced.
-    pub(super) fn inherit(&mut self, former: Checkpoints) {
+    pub(super) fn inherit(&mut self, former: CheckpointScheduler) {
         self.waiting.extend(former.served.into_iter().chain(former.waiting));
     }
 
@@ -138,7 +138,7 @@ impl Checkpoints {
     /// The bytes that a new WAL segment must leave free. If the WAL took the space needed to checkpoint the
     /// records that only it holds, it could never shrink. If the checkpoint does not fit anyway, the WAL has
     /// priority, because deletes need it.
-    pub(super) fn owed_bytes(&self, core: &Core, log: &Log) -> u64 {
+    pub(super) fn owed_bytes(&self, core: &NodeState, log: &WalDriver) -> u64 {
         if self.lacks_space || !log.writer.would_release(log.writer.start_after(core.applied)) {
             return 0;
         }
@@ -146,19 +146,19 @@ impl Checkpoints {
     }
 
     /// The bytes of new records that are in no file, not even one of the checkpoint in progress.
-    pub(super) fn unwritten_bytes(&self, core: &Core) -> u64 {
+    pub(super) fn unwritten_bytes(&self, core: &NodeState) -> u64 {
         core.applier.store().unwritten_bytes(|file| self.writer.has_file(file))
     }
 
     /// The bytes of in-memory segments that can't be evicted yet, because they have no durable file.
-    pub(super) fn undurable_bytes(&self, core: &Core) -> u64 {
+    pub(super) fn undurable_bytes(&self, core: &NodeState) -> u64 {
         let in_memory = core.applier.store().segments().filter(|(_, image)| !image.is_in_file());
         let undurable = in_memory.filter(|(file, _)| !self.files().contains(&FileName::Records(*file)));
         undurable.map(|(_, image)| image.len() as u64).sum()
     }
 
-    /// The part of [`Checkpoints::undurable_bytes`] that the cleaner has rewritten.
-    pub(super) fn rewritten_bytes(&self, core: &Core) -> u64 {
+    /// The part of [`CheckpointScheduler::undurable_bytes`] that the cleaner has rewritten.
+    pub(super) fn rewritten_bytes(&self, core: &NodeState) -> u64 {
         core.applier.store().rewritten_bytes(|file| self.files().contains(&FileName::Records(file)))
     }
 
@@ -169,7 +169,7 @@ impl Checkpoints {
 
     /// The approximate memory that startup would need to hold the WAL: now, and once the latest checkpoint is
     /// durable.
-    pub(super) fn replayed_bytes(&self, core: &Core, log: &Log) -> (u64, u64) {
+    pub(super) fn replayed_bytes(&self, core: &NodeState, log: &WalDriver) -> (u64, u64) {
         let since = |(lsn, applied): (Lsn, LogIndex)| {
             log.writer.bytes_since(lsn) + (core.applied.0 - applied.0) * 2 * size_of::<Entry>() as u64
         };
@@ -191,7 +191,7 @@ impl Checkpoints {
 
     /// Begins a checkpoint if one is due, and continues the current one. `delays_writes` is true if
     /// writes wait for the memory that it frees.
-    pub(super) fn turn(&mut self, core: &mut Core, log: &mut Log, is_disk_full: bool, delays_writes: bool) {
+    pub(super) fn turn(&mut self, core: &mut NodeState, log: &mut WalDriver, is_disk_full: bool, delays_writes: bool) {
         let bytes = core.applier.store().bytes().total;
         let has_many = bytes >= self.records_bytes + core.config.checkpoint_log_bytes / PART_IN_PAUSE;
         let pause_at = if has_many { log.resting_since().map(|since| since + PAUSE) } else { None };
@@ -215,7 +215,7 @@ impl Checkpoints {
         }
         let is_logged = self.applied <= core.raft.persisted() || core.bugs().checkpoints_early;
         if let Some(taken) = self.taken.take_if(|_| is_logged) {
-            self.writer.begin(Snapshot { log: log.writer.start_after(taken.applied.1), ..taken });
+            self.writer.begin(StateSnapshot { log: log.writer.start_after(taken.applied.1), ..taken });
         }
         let is_behind = if self.writer.is_writing() {
             // It has to end before the next one is due, or the WAL would grow without bound.
@@ -235,7 +235,7 @@ impl Checkpoints {
             core.start_job(JobToken::LogRemoval, FileJob::RemoveLogSegment { number });
         }
         if self.is_tidy() && !self.is_removing {
-            self.served.drain(..).for_each(|ticket| core.reply(ticket, Reply::Done));
+            self.served.drain(..).for_each(|ticket| core.reply(ticket, SequencerReply::Done));
         }
     }
 
@@ -246,12 +246,12 @@ impl Checkpoints {
 
     /// True if a checkpoint that begins now would make files obsolete, because records were cleaned or because WAL
     /// segments are no longer needed.
-    fn would_make_space(&self, core: &Core, log: &Log) -> bool {
+    fn would_make_space(&self, core: &NodeState, log: &WalDriver) -> bool {
         core.applier.store().bytes().total < self.records_bytes
             || log.writer.would_release(log.writer.start_after(core.applied))
     }
 
-    fn begin(&mut self, core: &mut Core, log: &Log) {
+    fn begin(&mut self, core: &mut NodeState, log: &WalDriver) {
         self.begun_at = log.writer.end();
         self.applied = core.applied;
         self.records_bytes = core.applier.store().bytes().total;
@@ -260,7 +260,7 @@ impl Checkpoints {
         self.is_wanted = false;
         self.served.append(&mut self.waiting);
         let applied = LogIndex(core.applied.0 - u64::from(core.bugs().applied_lags));
-        self.taken = Some(Snapshot {
+        self.taken = Some(StateSnapshot {
             identity: log.writer.identity(),
             applied: (core.applied_term, applied),
             kv: core.applier.store_mut().cut(),
@@ -281,13 +281,13 @@ impl Checkpoints {
     /// There was no space for the checkpoint, which is then retried later.
     pub(super) fn step_done(
         &mut self,
-        core: &mut Core,
-        log: &mut Log,
+        core: &mut NodeState,
+        log: &mut WalDriver,
         result: Result<(), NoSpace>,
     ) -> Result<(), NoSpace> {
         match self.writer.handle_done(result) {
-            Done::Step => Ok(()),
-            Done::Durable(start) => {
+            CheckpointJobResult::Step => Ok(()),
+            CheckpointJobResult::Durable(start) => {
                 self.durable = (self.begun_at, self.applied);
                 core.applier.store_mut().keep_originals(|file| self.writer.has_file(file));
                 self.lacks_space = self.writer.is_stepping();
@@ -300,17 +300,17 @@ impl Checkpoints {
                 if self.lacks_space {
                     self.resume();
                 }
-                core.report(Report::Checkpointed { applied: self.applied });
+                core.report(NodeReport::Checkpointed { applied: self.applied });
                 Ok(())
             }
-            Done::TooLarge => {
+            CheckpointJobResult::TooLarge => {
                 self.lacks_space = true;
                 self.resume();
                 Err(NoSpace)
             }
-            Done::NoSpace => {
+            CheckpointJobResult::NoSpace => {
                 self.lacks_space = true;
-                self.served.drain(..).for_each(|ticket| core.reject(ticket, Rejection::NoSpace));
+                self.served.drain(..).for_each(|ticket| core.reject(ticket, RequestRejection::NoSpace));
                 self.want();
                 self.retry_at = Some(core.now + RETRY);
                 Err(NoSpace)

@@ -1,21 +1,21 @@
 //! The progress of cleaning after compactions, and the clients that wait for the space.
 
-use crate::node::messages::{Reply, Ticket};
-use etchd_state::apply::Outcome;
+use crate::node::messages::{SequencerReply, Ticket};
+use etchd_state::apply::ApplyOutcome;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::Store;
 
 /// Drives the garbage collection of the key space.
 ///
 /// Always true: `cleaned_to` never decreases and is at most the compact revision.
-pub(crate) struct Cleaner {
+pub(crate) struct CleanerDriver {
     /// All versions that are invisible at this revision and later have been removed.
     cleaned_to: Revision,
     /// The pass in progress.
-    pass: Option<Pass>,
+    pass: Option<ScheduledPass>,
     /// The clients that wait for physical compactions, with the revisions and the outcomes.
-    compactions: Vec<(Revision, Ticket, Outcome)>,
+    compactions: Vec<(Revision, Ticket, ApplyOutcome)>,
     defragments: Vec<Ticket>,
     /// True while the quota waits for space.
     space_demanded: bool,
@@ -26,7 +26,7 @@ pub(crate) struct Cleaner {
 }
 
 #[derive(Clone, Copy)]
-struct Pass {
+struct ScheduledPass {
     up_to: Revision,
     /// The compact revision when the pass began. The pass serves clients that wait for this revision or an
     /// earlier one. Versions that a reader still needs are kept, and no client waits for a reader, which may
@@ -35,12 +35,12 @@ struct Pass {
     forced: bool,
 }
 
-impl Cleaner {
-    pub(super) fn new(cleaned_to: Revision) -> Cleaner {
-        Cleaner {
+impl CleanerDriver {
+    pub(super) fn new(cleaned_to: Revision) -> CleanerDriver {
+        CleanerDriver {
             cleaned_to,
             // The member may have stopped before it had rewritten all sparse segments.
-            pass: (cleaned_to > 0).then_some(Pass {
+            pass: (cleaned_to > 0).then_some(ScheduledPass {
                 up_to: cleaned_to,
                 compacted: cleaned_to,
                 forced: false,
@@ -54,14 +54,14 @@ impl Cleaner {
     }
 
     /// Takes over the waiting clients from the cleaner of a store that was replaced.
-    pub(super) fn inherit(&mut self, former: Cleaner) {
+    pub(super) fn inherit(&mut self, former: CleanerDriver) {
         (self.compactions, self.defragments) = (former.compactions, former.defragments);
         self.space_demanded = former.space_demanded;
     }
 
     /// Holds the reply to a physical compaction until all versions below `revision` that no reader needs are
     /// removed.
-    pub(super) fn wait(&mut self, ticket: Ticket, outcome: Outcome, revision: Revision) {
+    pub(super) fn wait(&mut self, ticket: Ticket, outcome: ApplyOutcome, revision: Revision) {
         self.compactions.push((revision, ticket, outcome));
     }
 
@@ -75,7 +75,7 @@ impl Cleaner {
         self.cleaned_to
     }
 
-    /// Requests a pass that removes all dead records. [`Cleaner::take_space_made`] reports its completion.
+    /// Requests a pass that removes all dead records. [`CleanerDriver::take_space_made`] reports its completion.
     pub(super) fn demand_space(&mut self) {
         self.space_demanded = true;
     }
@@ -121,30 +121,30 @@ impl Cleaner {
         &mut self,
         store: &mut Store,
         oldest_pinned: Option<Revision>,
-        work: &mut Work,
-    ) -> Vec<(Ticket, Reply)> {
+        work: &mut WorkBudget,
+    ) -> Vec<(Ticket, SequencerReply)> {
         let compacted = store.compact_revision();
         let now = compacted.min(oldest_pinned.unwrap_or(Revision::MAX)).max(self.cleaned_to);
         let forced = self.is_forced();
-        let pass = *self.pass.get_or_insert(Pass { up_to: now, compacted, forced });
+        let pass = *self.pass.get_or_insert(ScheduledPass { up_to: now, compacted, forced });
         match store.clean(pass.up_to, pass.forced, work) {
-            Step::More => Vec::new(),
-            Step::Done(()) => self.finish(pass),
+            SliceStep::More => Vec::new(),
+            SliceStep::Done(()) => self.finish(pass),
         }
     }
 
-    fn finish(&mut self, pass: Pass) -> Vec<(Ticket, Reply)> {
+    fn finish(&mut self, pass: ScheduledPass) -> Vec<(Ticket, SequencerReply)> {
         self.pass = None;
         self.cleaned_to = self.cleaned_to.max(pass.up_to);
         let mut done = Vec::new();
         let (ready, waiting) =
             self.compactions.drain(..).partition(|(revision, ..)| *revision <= pass.compacted);
         self.compactions = waiting;
-        let ready: Vec<(Revision, Ticket, Outcome)> = ready;
-        done.extend(ready.into_iter().map(|(_, ticket, outcome)| (ticket, Reply::Applied(outcome))));
+        let ready: Vec<(Revision, Ticket, ApplyOutcome)> = ready;
+        done.extend(ready.into_iter().map(|(_, ticket, outcome)| (ticket, SequencerReply::Applied(outcome))));
         if pass.forced {
             self.space_made = std::mem::take(&mut self.space_demanded);
-            done.extend(self.defragments.drain(..).map(|ticket| (ticket, Reply::Done)));
+            done.extend(self.defragments.drain(..).map(|ticket| (ticket, SequencerReply::Done)));
         }
         done
     }
@@ -156,10 +156,10 @@ mod tests {
 
     #[test]
     fn a_start_after_a_compaction_cleans_once() {
-        assert!(!Cleaner::new(-1).wants(-1, None));
-        let mut cleaner = Cleaner::new(5);
+        assert!(!CleanerDriver::new(-1).wants(-1, None));
+        let mut cleaner = CleanerDriver::new(5);
         assert!(cleaner.wants(5, None));
-        cleaner.clean(&mut Store::new(1), None, &mut Work::new(100));
+        cleaner.clean(&mut Store::new(1), None, &mut WorkBudget::new(100));
         assert!(!cleaner.wants(5, None));
     }
 }

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use super::cleaner::Cleaner;
-use crate::node::core::Core;
-use crate::node::reports::Report;
-use etchd_state::api::requests::{AlarmRequest, Operation};
+use super::cleaner::CleanerDriver;
+use crate::node::core::NodeState;
+use crate::node::reports::NodeReport;
+use etchd_state::api::requests::{AlarmRequest, LogOperation};
 use etchd_state::apply::alarms::{action, kind};
 use etchd_stdx::time::Monotonic;
 
@@ -20,14 +20,14 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of the periodic check while the alarm is active.
 #[derive(Default)]
-pub(super) struct Disarm {
+pub(super) struct AutoDisarm {
     pub check_at: Option<Monotonic>,
     below_since: Option<Monotonic>,
 }
 
-impl Disarm {
+impl AutoDisarm {
     /// The id of the member whose alarm should be cleared next.
-    fn alarm(core: &Core) -> Option<u64> {
+    fn alarm(core: &NodeState) -> Option<u64> {
         let alarms =
             Some(core.applier.alarms()).filter(|alarms| core.policy.disarms && alarms.has(kind::NO_SPACE))?;
         let is_orphan = |id: &u64| core.leads() && core.members().iter().all(|member| member.id != *id);
@@ -35,10 +35,10 @@ impl Disarm {
         ids.find(|id| *id == core.config.member_id || is_orphan(id))
     }
 
-    pub(crate) fn turn(&mut self, core: &mut Core, cleaner: &mut Cleaner) {
+    pub(crate) fn turn(&mut self, core: &mut NodeState, cleaner: &mut CleanerDriver) {
         // During startup, the size is that of an earlier state.
-        let Some(member_id) = Disarm::alarm(core).filter(|_| core.is_ready()) else {
-            *self = Disarm::default();
+        let Some(member_id) = AutoDisarm::alarm(core).filter(|_| core.is_ready()) else {
+            *self = AutoDisarm::default();
             return;
         };
         let bytes = core.applier.store().bytes();
@@ -61,9 +61,9 @@ impl Disarm {
         {
             // If the proposal is lost, it is repeated after another `CALM`.
             self.below_since = None;
-            core.report(Report::Disarming);
+            core.report(NodeReport::Disarming);
             core.propose(
-                Operation::Alarm(AlarmRequest {
+                LogOperation::Alarm(AlarmRequest {
                     action: action::DEACTIVATE,
                     member_id,
                     alarm: kind::NO_SPACE,

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::node::core::Core;
-use etchd_consensus::raft::{Persist, Persisted};
-use etchd_consensus::wal::{BatchBuffer, Lsn, NeedSegment, Poisoned, WriteBatch, Writer};
+use crate::node::core::NodeState;
+use etchd_consensus::raft::{PersistRequest, PersistedPosition};
+use etchd_consensus::wal::{BatchBuffer, Lsn, NeedSegment, WalPoisoned, WriteBatch, WalWriter};
 use etchd_stdx::limits::log::APPLY_LEAD_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken, NoSpace};
@@ -17,8 +17,8 @@ const END_MARK_AFTER: Duration = Duration::from_secs(1);
 const SEGMENT_RETRY: Duration = Duration::from_secs(1);
 
 /// The WAL writer, with its timers.
-pub(crate) struct Log {
-    pub(super) writer: Writer,
+pub(crate) struct WalDriver {
+    pub(super) writer: WalWriter,
     /// When the write in flight began.
     writing_since: Option<Monotonic>,
     /// When the last write completed.
@@ -34,12 +34,12 @@ pub(crate) struct Log {
     /// True once shutdown has requested the final end mark.
     has_last_mark: bool,
     /// Set while a snapshot replaces the WAL: Raft's writes, queued for the new WAL. The old one is closed.
-    queued: Option<Vec<Persist>>,
+    queued: Option<Vec<PersistRequest>>,
 }
 
-impl Log {
-    pub(super) fn new(writer: Writer) -> Log {
-        Log {
+impl WalDriver {
+    pub(super) fn new(writer: WalWriter) -> WalDriver {
+        WalDriver {
             writer,
             writing_since: None,
             written_at: None,
@@ -59,13 +59,13 @@ impl Log {
     }
 
     /// Continues in the WAL that follows the snapshot.
-    pub(super) fn replace(&mut self, core: &mut Core, writer: Writer) {
-        let queued = std::mem::replace(self, Log::new(writer)).queued.expect("the old WAL was closed");
+    pub(super) fn replace(&mut self, core: &mut NodeState, writer: WalWriter) {
+        let queued = std::mem::replace(self, WalDriver::new(writer)).queued.expect("the old WAL was closed");
         queued.into_iter().for_each(|persist| self.append(core, persist));
     }
 
     /// Runs the timers that are due.
-    pub(crate) fn turn(&mut self, core: &mut Core) {
+    pub(crate) fn turn(&mut self, core: &mut NodeState) {
         if self.next_mark().is_some_and(|at| at <= core.now) {
             self.write_end_mark(core);
         }
@@ -90,7 +90,7 @@ impl Log {
     }
 
     #[cold]
-    fn write_end_mark(&mut self, core: &mut Core) {
+    fn write_end_mark(&mut self, core: &mut NodeState) {
         (self.marked_to, self.mark_at, self.is_marking) = (self.writer.acknowledged_to(), None, true);
         let (mark, is_last) = (self.writer.end_mark().encode(), self.has_last_mark);
         core.start_job(JobToken::EndMark, FileJob::WriteEndMark { mark, is_last });
@@ -98,7 +98,7 @@ impl Log {
 
     /// Appends Raft's hard state and entries. Unless the disk is far behind, entries may be applied before they
     /// are durable here, so that a slow write delays no client.
-    pub(crate) fn append(&mut self, core: &mut Core, persist: Persist) {
+    pub(crate) fn append(&mut self, core: &mut NodeState, persist: PersistRequest) {
         if let Some(queued) = &mut self.queued {
             return queued.push(persist);
         }
@@ -111,7 +111,7 @@ impl Log {
     }
 
     /// Requests the segments that the WAL will need. `owed` returns the disk bytes that a new one must leave free.
-    pub(super) fn request_segments(&mut self, core: &mut Core, owed: impl Fn(&Core, &Log) -> u64) {
+    pub(super) fn request_segments(&mut self, core: &mut NodeState, owed: impl Fn(&NodeState, &WalDriver) -> u64) {
         if self.queued.is_some() {
             return;
         }
@@ -174,7 +174,7 @@ impl Log {
     ///
     /// # Panics
     /// Panics if the write was short. That has to be reported as a failure.
-    pub(crate) fn written(&mut self, token: u64, bytes: usize, now: Monotonic) -> Persisted {
+    pub(crate) fn written(&mut self, token: u64, bytes: usize, now: Monotonic) -> PersistedPosition {
         self.writing_since = None;
         self.written_at = Some(now);
         self.idle_since = Some(now);
@@ -190,13 +190,13 @@ impl Log {
     ///
     /// # Errors
     /// Always returns an error, unless a test has injected a bug.
-    pub(crate) fn write_failed(&mut self, token: u64) -> Result<Persisted, Poisoned> {
+    pub(crate) fn write_failed(&mut self, token: u64) -> Result<PersistedPosition, WalPoisoned> {
         self.writer.handle_write_failed(token)
     }
 
     /// Updates the end mark and, if needed, writes an empty batch to prove that all earlier writes are durable.
     /// Returns true until both are on disk.
-    pub(crate) fn prove_end(&mut self, core: &mut Core) -> bool {
+    pub(crate) fn prove_end(&mut self, core: &mut NodeState) -> bool {
         let is_marked = self.has_last_mark && self.mark_at.is_none();
         if !is_marked && !self.is_marking && self.queued.is_none() {
             self.has_last_mark = true;

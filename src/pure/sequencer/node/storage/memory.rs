@@ -3,9 +3,9 @@
 //! The kernel kills a process that exceeds its limit, and kills it again at each start if its keys are the reason.
 //! So every large allocation is checked first. A request is admitted only if it fits beside all those admitted
 //! earlier (`admission.rs`, and `appends.rs` on a follower), and an entry is applied only if it fits now
-//! ([`Memory::may_apply`]).
+//! ([`MemoryPolicy::may_apply`]).
 //!
-//! Owns: the last measurement, the [`State`], and the entry that waits for memory.
+//! Owns: the last measurement, the [`MemoryState`], and the entry that waits for memory.
 //! Always true: a member that is never measured has unlimited memory.
 //! Not here: the arithmetic (`memory/budget.rs`) and its constants (`memory/thresholds.rs`).
 
@@ -15,19 +15,19 @@ mod thresholds;
 
 use std::time::Duration;
 
-use self::budget::{AdmissionMode, Budget, Previous, Usage, WriteKind};
-pub(super) use self::state::{Cleaning, Write};
-use self::state::{Rules, State};
+use self::budget::{AdmissionMode, MemoryBudget, PreviousBudget, AccountedUsage, WriteKind};
+pub(super) use self::state::{CleaningPolicy, WritePolicy};
+use self::state::{StateRules, MemoryState};
 use self::thresholds::{
     CHECKPOINT_TRIGGER_SHARE, CLEANER_BACKLOG_SHARE, NEW_VERSIONS_FACTOR, REMEASURE_AFTER, RESPONSE_MIN,
 };
-use super::checkpoints::Checkpoints;
-use super::log::Log;
-use crate::node::core::Core;
+use super::checkpoints::CheckpointScheduler;
+use super::log::WalDriver;
+use crate::node::core::NodeState;
 use crate::node::memory_use::{MemoryUse, start_bytes};
-use crate::node::reports::Report;
+use crate::node::reports::NodeReport;
 use etchd_consensus::raft::Entry;
-use etchd_state::api::requests::{Operation, PutView};
+use etchd_state::api::requests::{LogOperation, PutView};
 use etchd_state::apply::need::{self, EstimateContext, LEASE_BYTES};
 use etchd_stdx::limits::memory::{LIMIT_BYTES_MIN, PLAIN_GROWTH_MAX};
 use etchd_stdx::time::Monotonic;
@@ -40,7 +40,7 @@ const INTERVAL_WHILE_SMALL: Duration = Duration::from_secs(10);
 /// The budget of the last measurement, and what has been used of it.
 #[derive(Clone, Copy)]
 pub(super) struct RemainingBudget {
-    pub budget: Budget,
+    pub budget: MemoryBudget,
     /// The store's `grown_bytes` at the measurement.
     grown_bytes_before: u64,
     /// Bytes of the entries and requests received since the measurement.
@@ -49,28 +49,28 @@ pub(super) struct RemainingBudget {
 
 impl RemainingBudget {
     /// Bytes that the store, entries and requests have taken since the measurement.
-    fn spent(&self, core: &Core) -> u64 {
+    fn spent(&self, core: &NodeState) -> u64 {
         core.applier.store().grown_bytes() - self.grown_bytes_before + self.received_bytes
     }
 
     /// The bytes available for `step` at the time of the measurement.
-    fn for_entry(&self, step: Step) -> u64 {
+    fn for_entry(&self, step: EntryStage) -> u64 {
         match step {
-            Step::Append(_) => self.budget.append_max,
-            Step::Apply => self.budget.apply_max,
-            Step::RevokeLease => self.budget.transient_max,
+            EntryStage::Append(_) => self.budget.append_max,
+            EntryStage::Apply => self.budget.apply_max,
+            EntryStage::RevokeLease => self.budget.transient_max,
         }
     }
 
     /// Bytes that requests may take if they are admitted now.
-    pub(crate) fn for_writes(&self, core: &Core, adds_data: bool, is_local: bool) -> u64 {
+    pub(crate) fn for_writes(&self, core: &NodeState, adds_data: bool, is_local: bool) -> u64 {
         let store = core.applier.store();
         let is_store_compacted = store.known_keys() == store.live_keys();
         self.budget.write_max(self.spent(core), WriteKind { adds_data, is_local, is_store_compacted })
     }
 
     /// Bytes that all unapplied entries may take if a follower appends a put now.
-    pub(crate) fn for_appends(&self, core: &Core) -> u64 {
+    pub(crate) fn for_appends(&self, core: &NodeState) -> u64 {
         self.budget.append_max.saturating_sub(self.spent(core))
     }
 
@@ -90,7 +90,7 @@ impl RemainingBudget {
 
 /// The stage at which an entry needs memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum EntryStage {
     /// The leader of this term has sent it, and it is not in the log yet.
     Append(Term),
     Apply,
@@ -117,22 +117,22 @@ pub(crate) enum MayApply {
 
 /// An entry that waits for memory.
 #[derive(Clone, Copy)]
-struct Blocked {
+struct BlockedEntry {
     bytes: u64,
-    step: Step,
+    step: EntryStage,
     since: Monotonic,
 }
 
-impl Blocked {
+impl BlockedEntry {
     /// True if the entry may no longer exist, because another leader has been elected.
-    fn is_obsolete(&self, core: &Core) -> bool {
-        matches!(self.step, Step::Append(term) if term != core.raft.term())
+    fn is_obsolete(&self, core: &NodeState) -> bool {
+        matches!(self.step, EntryStage::Append(term) if term != core.raft.term())
     }
 }
 
 /// Values at the last measurement. A change in them triggers the next one.
 #[derive(Clone, Copy, Default)]
-struct Marks {
+struct MeasurementTriggers {
     at: Monotonic,
     written: u64,
     /// Tracks the cleaner's allocations: each segment that it copies gets a new file number.
@@ -142,12 +142,12 @@ struct Marks {
 
 /// The state of a member's memory policy.
 #[derive(Default)]
-pub(crate) struct Memory {
-    state: State,
+pub(crate) struct MemoryPolicy {
+    state: MemoryState,
     space: Option<RemainingBudget>,
     auth_size: Option<AuthSize>,
-    blocked: Option<Blocked>,
-    marks: Marks,
+    blocked: Option<BlockedEntry>,
+    marks: MeasurementTriggers,
     /// True while the cleaner waits for a checkpoint of the segments that it has rewritten.
     is_cleaner_ahead: bool,
     /// True if some other event requires a new measurement.
@@ -159,9 +159,9 @@ pub(crate) struct Memory {
 }
 
 /// The state of the other storage components at a measurement.
-pub(super) struct Circumstances<'a> {
-    pub log: &'a Log,
-    pub checkpoints: &'a mut Checkpoints,
+pub(super) struct StorageConditions<'a> {
+    pub log: &'a WalDriver,
+    pub checkpoints: &'a mut CheckpointScheduler,
     pub is_cleaning: bool,
     /// The size of the requests that wait for memory.
     pub waiting_bytes: u64,
@@ -169,13 +169,13 @@ pub(super) struct Circumstances<'a> {
     pub written: u64,
 }
 
-impl Memory {
-    pub(super) fn rules(&self) -> Rules {
+impl MemoryPolicy {
+    pub(super) fn rules(&self) -> StateRules {
         self.state.rules()
     }
 
     pub(super) fn pauses_cleaner(&self) -> bool {
-        self.is_cleaner_ahead || self.rules().cleaning == Cleaning::Paused
+        self.is_cleaner_ahead || self.rules().cleaning == CleaningPolicy::Paused
     }
 
     /// The budget left from the last measurement, if there was one.
@@ -186,12 +186,12 @@ impl Memory {
     /// The latest memory usage while puts are rejected, otherwise `None`.
     pub(super) fn shortage(&self) -> Option<MemoryUse> {
         let space = self.space.as_ref()?;
-        if self.rules().put == Write::Rejected { Some(space.budget.permanent) } else { None }
+        if self.rules().put == WritePolicy::Rejected { Some(space.budget.permanent) } else { None }
     }
 
     /// True if this member has stopped applying entries.
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.state == State::Exhausted
+        self.state == MemoryState::Exhausted
     }
 
     /// True while the next entry waits for memory.
@@ -215,13 +215,13 @@ impl Memory {
     }
 
     /// Rebases the budget on the new store until the next measurement, which is due at once.
-    pub(crate) fn store_replaced(&mut self, core: &Core) {
+    pub(crate) fn store_replaced(&mut self, core: &NodeState) {
         self.space.iter_mut().for_each(|space| space.grown_bytes_before = core.applier.store().grown_bytes());
         (self.auth_size, self.is_store_replaced, self.is_outdated) = (None, true, true);
     }
 
     /// True if a measurement is due.
-    pub(super) fn is_due(&self, core: &Core, written: u64, now: Monotonic) -> bool {
+    pub(super) fn is_due(&self, core: &NodeState, written: u64, now: Monotonic) -> bool {
         self.space.as_ref().is_none_or(|space| {
             written.abs_diff(self.marks.written).max(space.received_bytes)
                 > space.budget.of_margin(REMEASURE_AFTER)
@@ -241,14 +241,14 @@ impl Memory {
     }
 
     /// Collects the inputs of the budget.
-    fn usage(&mut self, core: &Core, memory: MemoryUse, around: &Circumstances<'_>) -> Usage {
+    fn usage(&mut self, core: &NodeState, memory: MemoryUse, around: &StorageConditions<'_>) -> AccountedUsage {
         let (store, leases, auth) = (core.applier.store(), core.applier.leases(), core.applier.auth());
         let revision = auth.revision();
         self.auth_size.take_if(|size| size.revision != revision);
         let auth = self.auth_size.get_or_insert_with(|| AuthSize { revision, bytes: need::auth_bytes(auth) });
         let can_replay_wait =
             !core.is_ready() && memory.budget.is_some() && !around.checkpoints.lacks_space();
-        Usage {
+        AccountedUsage {
             keys: store.key_bytes(),
             leases_and_auth: leases.len() as u64 * LEASE_BYTES + auth.bytes,
             records: store.bytes().total,
@@ -262,7 +262,7 @@ impl Memory {
             is_starting: !core.is_ready(),
             is_single_member: core.raft.is_alone(),
             previous: self.space.as_ref().filter(|_| !self.is_store_replaced).map(
-                |RemainingBudget { budget, .. }| Previous {
+                |RemainingBudget { budget, .. }| PreviousBudget {
                     data: budget.data,
                     overhead: budget.overhead,
                     age: core.now.since(self.marks.at),
@@ -272,15 +272,15 @@ impl Memory {
     }
 
     /// Handles a new measurement. Returns true if a segment should be evicted to its file.
-    pub(super) fn measured(&mut self, core: &mut Core, memory: MemoryUse, around: Circumstances<'_>) -> bool {
+    pub(super) fn measured(&mut self, core: &mut NodeState, memory: MemoryUse, around: StorageConditions<'_>) -> bool {
         let usage = self.usage(core, memory, &around);
-        let (budget, store) = (Budget::new(memory, usage), core.applier.store());
+        let (budget, store) = (MemoryBudget::new(memory, usage), core.applier.store());
         let mut space =
             RemainingBudget { budget, grown_bytes_before: store.grown_bytes(), received_bytes: 0 };
         self.blocked
             .take_if(|blocked| blocked.is_obsolete(core) || blocked.bytes <= space.for_entry(blocked.step));
-        let Circumstances { log, checkpoints, is_cleaning, written, .. } = around;
-        self.marks = Marks { at: core.now, written, next_file: store.next_file(), is_ready: core.is_ready() };
+        let StorageConditions { log, checkpoints, is_cleaning, written, .. } = around;
+        self.marks = MeasurementTriggers { at: core.now, written, next_file: store.next_file(), is_ready: core.is_ready() };
         (self.is_outdated, self.is_store_replaced) = (false, false);
 
         let (in_memory, backlog_max) = (usage.records_in_memory, budget.backlog_max);
@@ -314,14 +314,14 @@ impl Memory {
             budget.is_short(self.shortage().is_some()) && !(usage.is_starting && usage.is_single_member);
         let has_waited = self.blocked.is_some_and(|blocked| blocked.since + INTERVAL <= core.now);
         let state = match (is_short, lags) {
-            (_, false) if has_waited && !is_cleaning => State::Exhausted,
-            (true, true) => State::Jammed,
-            (true, false) => State::Short,
-            (false, _) if is_crowded => State::Crowded,
-            (false, _) if lags || self.is_blocking() => State::Holding,
-            (false, _) => State::Normal,
+            (_, false) if has_waited && !is_cleaning => MemoryState::Exhausted,
+            (true, true) => MemoryState::Jammed,
+            (true, false) => MemoryState::Short,
+            (false, _) if is_crowded => MemoryState::Crowded,
+            (false, _) if lags || self.is_blocking() => MemoryState::Holding,
+            (false, _) => MemoryState::Normal,
         };
-        if state != State::Normal {
+        if state != MemoryState::Normal {
             space.budget.admission = AdmissionMode::Exact;
         }
         self.enter(core, state, space);
@@ -332,7 +332,7 @@ impl Memory {
     }
 
     /// Passes the store and Raft their shares of the budget.
-    fn set_limits(&self, core: &mut Core, budget: &Budget) {
+    fn set_limits(&self, core: &mut NodeState, budget: &MemoryBudget) {
         let log_max = if core.bugs().keeps_any_log { u64::MAX } else { budget.log_max(self.is_exhausted()) };
         let log_max = match core.is_installing() {
             true => log_max.min(budget.log_max_beside_snapshot(self.snapshot_bytes)),
@@ -344,27 +344,27 @@ impl Memory {
     }
 
     /// Changes the state, and reports to the operator any change that affects clients.
-    fn enter(&mut self, core: &mut Core, state: State, space: RemainingBudget) {
+    fn enter(&mut self, core: &mut NodeState, state: MemoryState, space: RemainingBudget) {
         let before = std::mem::replace(&mut self.state, state);
-        let was_short = before.rules().put == Write::Rejected;
+        let was_short = before.rules().put == WritePolicy::Rejected;
         self.space = Some(space);
         let newly_blocked = if self.is_exhausted() && before != state { self.blocked } else { None };
         match (newly_blocked, was_short, self.shortage()) {
-            (Some(Blocked { bytes, step, .. }), ..) => {
-                core.report(Report::EntryWaits { needed: bytes, left: space.for_entry(step) });
+            (Some(BlockedEntry { bytes, step, .. }), ..) => {
+                core.report(NodeReport::EntryWaits { needed: bytes, left: space.for_entry(step) });
             }
-            (None, false, Some(memory)) => core.report(Report::MemoryFull(memory)),
-            (None, true, None) => core.report(Report::MemoryAvailable),
+            (None, false, Some(memory)) => core.report(NodeReport::MemoryFull(memory)),
+            (None, true, None) => core.report(NodeReport::MemoryAvailable),
             (None, ..) => {}
         }
         core.is_view_outdated |=
-            was_short != self.shortage().is_some() || self.is_exhausted() != (before == State::Exhausted);
+            was_short != self.shortage().is_some() || self.is_exhausted() != (before == MemoryState::Exhausted);
     }
 
     /// Accounts for received entries or a request of size `bytes`, if they fit. They may use half of the reserve
     /// that applying entries leaves free.
     #[inline]
-    pub(super) fn may_receive(&mut self, core: &Core, bytes: u64) -> bool {
+    pub(super) fn may_receive(&mut self, core: &NodeState, bytes: u64) -> bool {
         let Some(space) = &mut self.space else { return true };
         let fits = bytes == 0 || space.spent(core) + bytes <= space.budget.receive_max;
         space.received_bytes += if fits { bytes } else { 0 };
@@ -372,45 +372,45 @@ impl Memory {
     }
 
     /// Notes that the whole log is applied, and that the leader's next entry needs `bytes` and does not fit.
-    pub(super) fn block_append(&mut self, core: &Core, bytes: u64) {
-        self.blocked = Some(Blocked { bytes, step: Step::Append(core.raft.term()), since: core.now });
+    pub(super) fn block_append(&mut self, core: &NodeState, bytes: u64) {
+        self.blocked = Some(BlockedEntry { bytes, step: EntryStage::Append(core.raft.term()), since: core.now });
         self.is_outdated = true;
     }
 
-    /// True from [`Memory::block_append`] until a measurement shows that the entry fits.
+    /// True from [`MemoryPolicy::block_append`] until a measurement shows that the entry fits.
     pub(super) fn is_append_blocked(&self) -> bool {
-        matches!(self.blocked, Some(Blocked { step: Step::Append(_), .. }))
+        matches!(self.blocked, Some(BlockedEntry { step: EntryStage::Append(_), .. }))
     }
 
     /// True if a put whose log entry has size `bytes` may be applied. The reserve covers the version chunk that it
     /// may allocate.
     #[inline]
-    pub(crate) fn may_put(&mut self, core: &Core, put: &PutView<'_>, bytes: usize) -> bool {
+    pub(crate) fn may_put(&mut self, core: &NodeState, put: &PutView<'_>, bytes: usize) -> bool {
         let bytes = if put.ignore_value { core.applier.need_of_put(put, 0).data } else { bytes as u64 };
-        self.fits(core, bytes, Step::Apply)
+        self.fits(core, bytes, EntryStage::Apply)
     }
 
     /// Decides whether any other entry may be applied. `has_response` returns whether a client of this member
     /// waits for it.
     pub(crate) fn may_apply(
         &mut self,
-        core: &Core,
+        core: &NodeState,
         entry: &Entry,
-        operation: &Operation,
+        operation: &LogOperation,
         has_response: impl FnOnce() -> bool,
     ) -> MayApply {
         let Some(budget) = &self.space else { return MayApply::Yes };
-        let left = budget.for_entry(Step::Apply).saturating_sub(budget.spent(core));
+        let left = budget.for_entry(EntryStage::Apply).saturating_sub(budget.spent(core));
         let most = entry.payload.len() as u64 * PLAIN_GROWTH_MAX
             + NEW_VERSIONS_FACTOR * core.applier.store().key_bytes();
         let (need, step) = match operation {
-            Operation::LeaseRevoke(revoke) => {
+            LogOperation::LeaseRevoke(revoke) => {
                 let data = core.applier.leases().get(revoke.id).map_or(0, |lease| lease.tombstones_bytes);
-                (need::MemoryEstimate { data, ..need::MemoryEstimate::default() }, Step::RevokeLease)
+                (need::MemoryEstimate { data, ..need::MemoryEstimate::default() }, EntryStage::RevokeLease)
             }
-            Operation::Txn(txn) if most <= left && need::is_plain(txn) => return MayApply::Yes,
-            Operation::DeleteRange(_) if most <= left => return MayApply::Yes,
-            _ => (core.applier.need(operation, EstimateContext { ahead: 0, space: left }), Step::Apply),
+            LogOperation::Txn(txn) if most <= left && need::is_plain(txn) => return MayApply::Yes,
+            LogOperation::DeleteRange(_) if most <= left => return MayApply::Yes,
+            _ => (core.applier.need(operation, EstimateContext { ahead: 0, space: left }), EntryStage::Apply),
         };
         let small = budget.budget.of_margin(RESPONSE_MIN);
         let for_response = budget.budget.response_max.saturating_sub(budget.spent(core));
@@ -429,10 +429,10 @@ impl Memory {
 
     /// True if an entry may allocate `bytes`. Otherwise it is blocked until the next measurement.
     #[inline]
-    fn fits(&mut self, core: &Core, bytes: u64, step: Step) -> bool {
+    fn fits(&mut self, core: &NodeState, bytes: u64, step: EntryStage) -> bool {
         let fits = self.space.as_ref().is_none_or(|space| space.spent(core) + bytes <= space.for_entry(step));
         if !fits && !core.bugs().applies_anything {
-            self.blocked = Some(Blocked { bytes, step, since: core.now });
+            self.blocked = Some(BlockedEntry { bytes, step, since: core.now });
             self.is_outdated = true;
         }
         !self.is_blocking()

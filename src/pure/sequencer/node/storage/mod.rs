@@ -2,7 +2,7 @@
 //!
 //! Owns: the WAL writer, the checkpoints, the disk reserve, the quota, the memory policy, segment eviction, and
 //! the cleaning after compactions.
-//! Always true: only [`Storage::may_write`] decides whether a request may be written. On a full disk, requests
+//! Always true: only [`StorageManager::may_write`] decides whether a request may be written. On a full disk, requests
 //! that add data are rejected and those that free space are accepted. A client that is rejected for lack of space
 //! sees the alarm in the next view.
 //! Not here: files and threads (`edge/platform/disk`), and formats (`wal`, `checkpoint`).
@@ -26,56 +26,56 @@ mod scrubber;
 
 use std::mem::replace;
 
-use admission::{Admission, ReclaimStatus, Request, Verdict};
-use appends::Appends;
-use checkpoints::Checkpoints;
-use cleaner::Cleaner;
-use disarm::Disarm;
+use admission::{WriteAdmission, ReclaimStatus, AdmissionRequest, AdmissionVerdict};
+use appends::AppendReservations;
+use checkpoints::CheckpointScheduler;
+use cleaner::CleanerDriver;
+use disarm::AutoDisarm;
 use eviction::Eviction;
-use log::Log;
-use memory::{Circumstances, Cleaning, RemainingBudget, Write};
-pub(super) use memory::{MayApply, Memory};
-use quota::Quota;
-use reserve::Reserve;
+use log::WalDriver;
+use memory::{StorageConditions, CleaningPolicy, RemainingBudget, WritePolicy};
+pub(super) use memory::{MayApply, MemoryPolicy};
+use quota::QuotaGate;
+use reserve::DiskReserve;
 use scrubber::Scrubber;
 
-use super::core::{Core, Stop};
+use super::core::{NodeState, StopState};
 use super::fatal_error::FatalError;
 use super::leader_transfer::LeaderTransfer;
 use super::memory_use::MemoryUse;
-use super::messages::{Proposal, Rejection, Reply, Ticket};
+use super::messages::{Proposal, RequestRejection, SequencerReply, Ticket};
 use super::reports::TransferReason;
-use super::reports::{Disk, Report};
-use super::requests::Waiter;
+use super::reports::{FullDisk, NodeReport};
+use super::requests::RequestWaiter;
 use etchd_consensus::raft::{Message, MessageKind};
-use etchd_consensus::wal::{Identity, Lsn, Writer};
-use etchd_state::api::rpcs::Priority;
-use etchd_state::apply::{ApplyError, Outcome};
+use etchd_consensus::wal::{WalIdentity, Lsn, WalWriter};
+use etchd_state::api::rpcs::RequestPriority;
+use etchd_state::apply::{ApplyError, ApplyOutcome};
 use etchd_state::checkpoint::Checkpointer;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Revision};
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 use etchd_store::files::{FileJob, FileName, JobToken, NoSpace, StoredFile};
 use etchd_store::mvcc::HistoryHash;
 
 /// The components that manage disk and memory capacity.
-pub(super) struct Storage {
-    pub(super) log: Log,
-    pub(super) checkpoints: Checkpoints,
-    pub(super) reserve: Reserve,
-    pub(super) quota: Quota,
-    disarm: Disarm,
-    pub(super) cleaner: Cleaner,
+pub(super) struct StorageManager {
+    pub(super) log: WalDriver,
+    pub(super) checkpoints: CheckpointScheduler,
+    pub(super) reserve: DiskReserve,
+    pub(super) quota: QuotaGate,
+    disarm: AutoDisarm,
+    pub(super) cleaner: CleanerDriver,
     scrubber: Scrubber,
-    pub(super) memory: Memory,
-    pub(super) admission: Admission,
-    appends: Appends,
+    pub(super) memory: MemoryPolicy,
+    pub(super) admission: WriteAdmission,
+    appends: AppendReservations,
     eviction: Eviction,
     /// The last entry in the last snapshot that could not be stored, or 0.
     pub(super) rejected_snapshot: LogIndex,
     /// The disk last reported as full. The next field is `is_left_behind` as of the last view.
-    reported_full: Option<Disk>,
+    reported_full: Option<FullDisk>,
     shown_left_behind: bool,
 }
 
@@ -92,37 +92,37 @@ enum MayWrite {
     /// No, because it needs more bytes of memory than are left.
     TooLarge { needed: u64, left: u64 },
     /// No, because of an alarm or a full disk.
-    Rejected(Rejection),
+    Rejected(RequestRejection),
     /// No, and the request counts as a failed proposal.
-    Failed(Rejection),
+    Failed(RequestRejection),
 }
 
-impl Storage {
+impl StorageManager {
     /// The member and the cluster to which the WAL belongs.
-    pub(super) fn identity(&self) -> Identity {
+    pub(super) fn identity(&self) -> WalIdentity {
         self.log.writer.identity()
     }
 
     /// Resumes after a startup that replayed the WAL from `log_start`. `records_bytes` is the size of the last
     /// checkpoint's records.
     pub(super) fn new(
-        writer: Writer,
+        writer: WalWriter,
         checkpointer: Checkpointer,
         log_start: Lsn,
         applied: LogIndex,
         (cleaned_to, records_bytes): (Revision, u64),
-    ) -> Storage {
-        Storage {
-            log: Log::new(writer),
-            checkpoints: Checkpoints::new(checkpointer, log_start, applied, records_bytes),
-            reserve: Reserve::Wanted,
-            quota: Quota::default(),
-            disarm: Disarm::default(),
-            cleaner: Cleaner::new(cleaned_to),
+    ) -> StorageManager {
+        StorageManager {
+            log: WalDriver::new(writer),
+            checkpoints: CheckpointScheduler::new(checkpointer, log_start, applied, records_bytes),
+            reserve: DiskReserve::Wanted,
+            quota: QuotaGate::default(),
+            disarm: AutoDisarm::default(),
+            cleaner: CleanerDriver::new(cleaned_to),
             scrubber: Scrubber::default(),
-            memory: Memory::default(),
-            admission: Admission::default(),
-            appends: Appends::default(),
+            memory: MemoryPolicy::default(),
+            admission: WriteAdmission::default(),
+            appends: AppendReservations::default(),
             eviction: Eviction::default(),
             rejected_snapshot: LogIndex(0),
             reported_full: None,
@@ -134,20 +134,20 @@ impl Storage {
     pub(super) fn begin_install(&mut self, snapshot_bytes: u64) {
         self.log.close();
         self.memory.begin_install(snapshot_bytes);
-        self.appends = Appends::default();
+        self.appends = AppendReservations::default();
         self.rejected_snapshot = LogIndex(0);
     }
 
     /// Continues in the WAL that follows the snapshot.
-    pub(super) fn wal_replaced(&mut self, core: &mut Core, writer: Writer) {
+    pub(super) fn wal_replaced(&mut self, core: &mut NodeState, writer: WalWriter) {
         self.log.replace(core, writer);
         self.checkpoints.wal_replaced(core);
     }
 
     /// Continues with the snapshot's checkpoint, whose state the core now has.
-    pub(super) fn state_replaced(&mut self, core: &Core, checkpointer: Checkpointer) {
+    pub(super) fn state_replaced(&mut self, core: &NodeState, checkpointer: Checkpointer) {
         // This names every part, so that the compiler reports a new one that is missing.
-        let Storage {
+        let StorageManager {
             log: _,
             checkpoints,
             reserve,
@@ -165,35 +165,35 @@ impl Storage {
         } = self;
         let store = core.applier.store();
         let former =
-            replace(checkpoints, Checkpoints::new(checkpointer, Lsn(0), core.applied, store.bytes().total));
+            replace(checkpoints, CheckpointScheduler::new(checkpointer, Lsn(0), core.applied, store.bytes().total));
         checkpoints.inherit(former);
-        let former = replace(cleaner, Cleaner::new(store.cleaned_to()));
+        let former = replace(cleaner, CleanerDriver::new(store.cleaned_to()));
         cleaner.inherit(former);
         // The reserve was among the old checkpoint's files.
-        *reserve = Reserve::Wanted;
+        *reserve = DiskReserve::Wanted;
         (*disarm, *scrubber, *eviction) = Default::default();
         memory.store_replaced(core);
     }
 
     /// Decides whether a request may be written. The quota and the reserve matter only if the request adds
     /// data, so that its `cost` is above 0. `is_behind_held` is true if earlier requests wait for memory.
-    fn may_write(&self, core: &Core, proposal: &Proposal, is_behind_held: bool) -> MayWrite {
+    fn may_write(&self, core: &NodeState, proposal: &Proposal, is_behind_held: bool) -> MayWrite {
         // The memory that a request needs depends on the state being installed.
         if core.is_installing() {
-            return if core.stop == Stop::No {
+            return if core.stop == StopState::No {
                 MayWrite::AfterOthers
             } else {
-                MayWrite::Failed(Rejection::Stopped)
+                MayWrite::Failed(RequestRejection::Stopped)
             };
         }
         // The clients of a single member cannot fail over.
-        let no_space = if core.is_alone { Rejection::NoSpace } else { Rejection::NotHere };
+        let no_space = if core.is_alone { RequestRejection::NoSpace } else { RequestRejection::NotHere };
         if proposal.cost > 0 {
-            let is_full = self.is_disk_full() || self.memory.rules().put == Write::Rejected;
+            let is_full = self.is_disk_full() || self.memory.rules().put == WritePolicy::Rejected;
             // Another member may already have acknowledged a disarm. So in a cluster, as in etcd, a write
             // that fits is checked against the alarms only when it is applied.
             if let Some(error) = core.applier.alarms().growth_error()
-                && (core.is_alone || is_full || !Quota::has_space(core, proposal.cost))
+                && (core.is_alone || is_full || !QuotaGate::has_space(core, proposal.cost))
             {
                 return MayWrite::Rejected(rejection_of(error));
             }
@@ -205,32 +205,32 @@ impl Storage {
             }
             // Earlier requests are still waiting, and may need the remaining space.
             let is_behind_others = !self.quota.waiting.is_empty();
-            if is_behind_others || !Quota::has_space(core, proposal.cost) {
-                let may_gain = is_behind_others || Quota::has_dead_bytes(core, &self.cleaner);
+            if is_behind_others || !QuotaGate::has_space(core, proposal.cost) {
+                let may_gain = is_behind_others || QuotaGate::has_dead_bytes(core, &self.cleaner);
                 return if may_gain { MayWrite::AfterCleaning } else { MayWrite::OverQuota };
             }
         }
         let backlog_max = match proposal.priority {
-            Priority::Normal => limits::request::APPLY_BACKLOG_ENTRIES_MAX,
-            Priority::High => 2 * limits::request::APPLY_BACKLOG_ENTRIES_MAX,
+            RequestPriority::Normal => limits::request::APPLY_BACKLOG_ENTRIES_MAX,
+            RequestPriority::High => 2 * limits::request::APPLY_BACKLOG_ENTRIES_MAX,
         };
-        if core.stop == Stop::Done {
-            MayWrite::Failed(Rejection::Stopped)
+        if core.stop == StopState::Done {
+            MayWrite::Failed(RequestRejection::Stopped)
         } else if self.is_left_behind(core) {
-            MayWrite::Failed(Rejection::NotHere)
+            MayWrite::Failed(RequestRejection::NotHere)
         } else if self.memory.is_exhausted() {
             MayWrite::Failed(no_space)
-        } else if Writer::cost_of(proposal.payload.len()) > self.log.writer.spare_capacity() {
-            MayWrite::Failed(Rejection::NoSpace)
+        } else if WalWriter::cost_of(proposal.payload.len()) > self.log.writer.spare_capacity() {
+            MayWrite::Failed(RequestRejection::NoSpace)
         } else if core.committed.len() as u64 > backlog_max {
-            MayWrite::Failed(Rejection::TooManyRequests)
+            MayWrite::Failed(RequestRejection::TooManyRequests)
         } else if is_behind_held {
             MayWrite::AfterOthers
         } else {
             match self.admission.check_own(core, &self.memory, proposal, self.reclaim_status()) {
-                Verdict::Fits(bytes) => MayWrite::Yes(bytes),
-                Verdict::Waits => MayWrite::AfterOthers,
-                Verdict::TooLarge { needed, left } => MayWrite::TooLarge { needed, left },
+                AdmissionVerdict::Fits(bytes) => MayWrite::Yes(bytes),
+                AdmissionVerdict::Waits => MayWrite::AfterOthers,
+                AdmissionVerdict::TooLarge { needed, left } => MayWrite::TooLarge { needed, left },
             }
         }
     }
@@ -242,7 +242,7 @@ impl Storage {
 
     /// True if the leader's entries do not fit on disk or in memory. The other members continue without this one,
     /// and should serve its clients.
-    pub(super) fn is_left_behind(&self, core: &Core) -> bool {
+    pub(super) fn is_left_behind(&self, core: &NodeState) -> bool {
         let wal = &self.log.writer;
         let is_wal_full =
             if core.bugs().forgets_full_wal { wal.spare_capacity() == 0 } else { wal.is_full() };
@@ -253,7 +253,7 @@ impl Storage {
     }
 
     /// True if the next entry, or the snapshot that supersedes it, does not fit.
-    pub(super) fn has_stopped_applying(&self, core: &Core) -> bool {
+    pub(super) fn has_stopped_applying(&self, core: &NodeState) -> bool {
         self.memory.is_exhausted() || core.applied < self.rejected_snapshot && !core.leads()
     }
 
@@ -261,7 +261,7 @@ impl Storage {
     /// if they do not fit, and the leader resends them later. Proposals may be queued here.
     pub(super) fn take(
         &mut self,
-        core: &mut Core,
+        core: &mut NodeState,
         transfer: &mut LeaderTransfer,
         message: Message,
     ) -> Option<Message> {
@@ -272,7 +272,7 @@ impl Storage {
         };
         let has_entries = matches!(message.kind, MessageKind::Append | MessageKind::Propose);
         if has_entries
-            && (core.stop == Stop::Done || !self.memory.may_receive(core, admission::bytes_of(&message)))
+            && (core.stop == StopState::Done || !self.memory.may_receive(core, admission::bytes_of(&message)))
         {
             return None;
         }
@@ -280,9 +280,9 @@ impl Storage {
             MessageKind::Propose if core.leads() || self.holds_for_next_leader(core) => {
                 let is_behind_held = self.admission.has_waiting();
                 match self.check_forwarded(core, transfer, &message, is_behind_held) {
-                    Verdict::Fits(_) => return Some(message),
-                    Verdict::Waits => self.admission.hold(Request::Forwarded(message), core.now),
-                    Verdict::TooLarge { .. } => {}
+                    AdmissionVerdict::Fits(_) => return Some(message),
+                    AdmissionVerdict::Waits => self.admission.hold(AdmissionRequest::Forwarded(message), core.now),
+                    AdmissionVerdict::TooLarge { .. } => {}
                 }
                 None
             }
@@ -292,16 +292,16 @@ impl Storage {
 
     fn takes_entries(&self) -> bool {
         match self.memory.rules().entry {
-            Write::Taken => true,
+            WritePolicy::Taken => true,
             // On a full disk no checkpoint would end the delay, and deletes must get through.
-            Write::Delayed => self.is_disk_full(),
-            Write::Rejected => false,
+            WritePolicy::Delayed => self.is_disk_full(),
+            WritePolicy::Rejected => false,
         }
     }
 
     /// True if forwarded proposals must wait here for the next leader. If Raft held them and this member were
     /// elected, they would bypass admission.
-    fn holds_for_next_leader(&self, core: &Core) -> bool {
+    fn holds_for_next_leader(&self, core: &NodeState) -> bool {
         core.raft.is_between_leaders()
             && self.memory.budget().is_some_and(RemainingBudget::needs_exact_admission)
     }
@@ -310,20 +310,20 @@ impl Storage {
     /// and should lead, so they wait for a leadership transfer.
     fn check_forwarded(
         &mut self,
-        core: &mut Core,
+        core: &mut NodeState,
         transfer: &mut LeaderTransfer,
         message: &Message,
         is_behind_held: bool,
-    ) -> Verdict {
+    ) -> AdmissionVerdict {
         let verdict = match self.memory.rules().entry {
-            Write::Rejected => Verdict::TooLarge { needed: admission::bytes_of(message), left: 0 },
-            _ if is_behind_held || self.holds_for_next_leader(core) => Verdict::Waits,
+            WritePolicy::Rejected => AdmissionVerdict::TooLarge { needed: admission::bytes_of(message), left: 0 },
+            _ if is_behind_held || self.holds_for_next_leader(core) => AdmissionVerdict::Waits,
             _ => self.admission.check_forwarded(core, &self.memory, message, self.reclaim_status()),
         };
-        if let Verdict::TooLarge { .. } = verdict {
+        if let AdmissionVerdict::TooLarge { .. } = verdict {
             transfer.begin(core, TransferReason::Memory { has_space: Some(message.from) });
             if core.raft.is_between_leaders() {
-                return Verdict::Waits;
+                return AdmissionVerdict::Waits;
             }
         }
         verdict
@@ -331,8 +331,8 @@ impl Storage {
 
     /// True if a learner should not request promotion, because as a voter it would reject writes or block those of
     /// the whole cluster.
-    pub(super) fn is_ineligible_to_vote(&self, core: &Core) -> bool {
-        !Quota::has_space(core, 0) || self.memory.shortage().is_some()
+    pub(super) fn is_ineligible_to_vote(&self, core: &NodeState) -> bool {
+        !QuotaGate::has_space(core, 0) || self.memory.shortage().is_some()
     }
 
     /// The last memory measurement, excluding evictable memory.
@@ -359,18 +359,18 @@ impl Storage {
     }
 
     /// True if the memory should be measured now.
-    pub(super) fn wants_memory_measured(&self, core: &Core, now: Monotonic) -> bool {
+    pub(super) fn wants_memory_measured(&self, core: &NodeState, now: Monotonic) -> bool {
         self.memory.is_due(core, self.written(core), now)
     }
 
     /// A counter that changes by at least the memory that writes consume.
-    fn written(&self, core: &Core) -> u64 {
+    fn written(&self, core: &NodeState) -> u64 {
         self.log.writer.end().0 + core.applier.store().grown_bytes() + self.admission.waiting_bytes
     }
 
     /// Handles a new memory measurement.
-    pub(super) fn memory_measured(&mut self, core: &mut Core, memory: MemoryUse) {
-        let around = Circumstances {
+    pub(super) fn memory_measured(&mut self, core: &mut NodeState, memory: MemoryUse) {
+        let around = StorageConditions {
             written: self.written(core),
             log: &self.log,
             checkpoints: &mut self.checkpoints,
@@ -384,7 +384,7 @@ impl Storage {
     }
 
     /// Requests the segments that the WAL will need.
-    pub(super) fn request_segments(&mut self, core: &mut Core) {
+    pub(super) fn request_segments(&mut self, core: &mut NodeState) {
         self.log.request_segments(core, |core, log| match core.is_installing() {
             true => self.memory.snapshot_bytes(),
             false => self.checkpoints.owed_bytes(core, log),
@@ -397,7 +397,7 @@ impl Storage {
     }
 
     /// The disk that is full, if any. If both are, the one that filled up first.
-    pub(super) fn full_disk(&self) -> Option<Disk> {
+    pub(super) fn full_disk(&self) -> Option<FullDisk> {
         self.reported_full
     }
 
@@ -408,14 +408,14 @@ impl Storage {
 
     /// Proposes a client's request if it may be written.
     #[inline]
-    pub(super) fn propose(&mut self, core: &mut Core, ticket: Ticket, proposal: Proposal) {
+    pub(super) fn propose(&mut self, core: &mut NodeState, ticket: Ticket, proposal: Proposal) {
         // A waiting request uses memory too. Deletes and compactions are exempt: they are small, and they end a
         // shortage.
         let decision = match self.may_write(core, &proposal, self.admission.has_waiting()) {
             MayWrite::Yes(_) | MayWrite::AfterOthers
                 if proposal.cost > 0 && !self.memory.may_receive(core, proposal.payload.len() as u64) =>
             {
-                MayWrite::Failed(Rejection::TooManyRequests)
+                MayWrite::Failed(RequestRejection::TooManyRequests)
             }
             decision => decision,
         };
@@ -423,29 +423,29 @@ impl Storage {
     }
 
     #[inline]
-    fn carry_out(&mut self, core: &mut Core, ticket: Ticket, proposal: Proposal, decision: MayWrite) {
+    fn carry_out(&mut self, core: &mut NodeState, ticket: Ticket, proposal: Proposal, decision: MayWrite) {
         match decision {
             MayWrite::Yes(reserved) => {
                 let Proposal { id, payload, until_clean, .. } = proposal;
                 core.requests.push(id, payload);
                 let waiter =
-                    if until_clean { Waiter::ClientAfterCleaning(ticket) } else { Waiter::Client(ticket) };
+                    if until_clean { RequestWaiter::ClientAfterCleaning(ticket) } else { RequestWaiter::Client(ticket) };
                 core.wait_with_reserve(id, waiter, reserved);
             }
             MayWrite::AfterCleaning => {
                 self.quota.waiting.push((ticket, proposal));
                 self.cleaner.demand_space();
             }
-            MayWrite::AfterOthers => self.admission.hold(Request::Own(ticket, proposal), core.now),
+            MayWrite::AfterOthers => self.admission.hold(AdmissionRequest::Own(ticket, proposal), core.now),
             MayWrite::OverQuota => self.quota.reject(core, ticket),
             MayWrite::TooLarge { needed, left } => {
-                core.report(Report::RequestTooLarge { needed, left });
-                core.reject(ticket, Rejection::NoMemory);
+                core.report(NodeReport::RequestTooLarge { needed, left });
+                core.reject(ticket, RequestRejection::NoMemory);
             }
             MayWrite::Rejected(rejection) => core.reject(ticket, rejection),
             MayWrite::Failed(rejection) => {
                 // As in etcd, these two do not count as failures.
-                let is_failure = !matches!(rejection, Rejection::TooManyRequests | Rejection::Stopped);
+                let is_failure = !matches!(rejection, RequestRejection::TooManyRequests | RequestRejection::Stopped);
                 core.counters.proposals_failed += u64::from(is_failure);
                 core.reject(ticket, rejection);
             }
@@ -454,28 +454,28 @@ impl Storage {
 
     /// Retries admission for the requests that wait for memory, and drops those that have timed out.
     #[inline]
-    pub(super) fn release_held(&mut self, core: &mut Core, transfer: &mut LeaderTransfer) {
+    pub(super) fn release_held(&mut self, core: &mut NodeState, transfer: &mut LeaderTransfer) {
         self.admission.release_applied(core);
         self.admission.recall_unproposed(core, &self.memory);
         while let Some((since, request)) = self.admission.take_first(core) {
             let is_late = core.now.since(since) >= core.request_timeout();
             match request {
-                Request::Own(ticket, _) if is_late => core.reject(ticket, Rejection::NotProposed),
-                Request::Own(ticket, proposal) => match self.may_write(core, &proposal, false) {
+                AdmissionRequest::Own(ticket, _) if is_late => core.reject(ticket, RequestRejection::NotProposed),
+                AdmissionRequest::Own(ticket, proposal) => match self.may_write(core, &proposal, false) {
                     MayWrite::AfterOthers => {
-                        return self.admission.put_back(since, Request::Own(ticket, proposal));
+                        return self.admission.put_back(since, AdmissionRequest::Own(ticket, proposal));
                     }
                     decision => self.carry_out(core, ticket, proposal, decision),
                 },
                 // The other member lets its clients time out, as for any proposal that is lost.
-                Request::Forwarded(_) if is_late || core.stop == Stop::Done => {}
-                Request::Forwarded(message) if core.has_leader() && !core.leads() => {
+                AdmissionRequest::Forwarded(_) if is_late || core.stop == StopState::Done => {}
+                AdmissionRequest::Forwarded(message) if core.has_leader() && !core.leads() => {
                     _ = core.raft.handle_message(message.from, message)
                 }
-                Request::Forwarded(message) => match self.check_forwarded(core, transfer, &message, false) {
-                    Verdict::Fits(_) => _ = core.raft.handle_message(message.from, message),
-                    Verdict::Waits => return self.admission.put_back(since, Request::Forwarded(message)),
-                    Verdict::TooLarge { .. } => {}
+                AdmissionRequest::Forwarded(message) => match self.check_forwarded(core, transfer, &message, false) {
+                    AdmissionVerdict::Fits(_) => _ = core.raft.handle_message(message.from, message),
+                    AdmissionVerdict::Waits => return self.admission.put_back(since, AdmissionRequest::Forwarded(message)),
+                    AdmissionVerdict::TooLarge { .. } => {}
                 },
             }
         }
@@ -483,33 +483,33 @@ impl Storage {
 
     /// True if the requests that wait for memory must be checked again at once.
     #[inline]
-    pub(super) fn has_updates_for_held(&self, core: &Core) -> bool {
+    pub(super) fn has_updates_for_held(&self, core: &NodeState) -> bool {
         self.admission.has_updates(core)
     }
 
     /// Continues the checkpoint. This is done before the replies of a turn are sent, because some of them
     /// wait for it.
-    pub(super) fn turn_checkpoints(&mut self, core: &mut Core) {
+    pub(super) fn turn_checkpoints(&mut self, core: &mut NodeState) {
         let is_disk_full = self.is_disk_full();
-        let delays_writes = self.memory.rules().entry == Write::Delayed || !self.quota.waiting.is_empty();
+        let delays_writes = self.memory.rules().entry == WritePolicy::Delayed || !self.quota.waiting.is_empty();
         self.checkpoints.turn(core, &mut self.log, is_disk_full, delays_writes);
     }
 
     /// Runs the work that is due at the end of a turn.
-    pub(super) fn end_turn(&mut self, core: &mut Core) {
+    pub(super) fn end_turn(&mut self, core: &mut NodeState) {
         let lacks_space = self.lacks_space();
         self.reserve.turn(core, lacks_space);
         self.report_space(core);
         self.quota.turn(core, &mut self.cleaner);
         self.disarm.turn(core, &mut self.cleaner);
-        let is_thorough = self.memory.rules().cleaning == Cleaning::Thorough;
+        let is_thorough = self.memory.rules().cleaning == CleaningPolicy::Thorough;
         self.cleaner.clean_all(is_thorough.then(|| core.applier.store().compact_revision()));
         self.scrubber.turn(core, &self.checkpoints, &self.log);
     }
 
-    pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
+    pub(super) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
         // This names every part, so that the compiler reports a new one that is missing.
-        let Storage {
+        let StorageManager {
             log,
             checkpoints,
             reserve,
@@ -536,14 +536,14 @@ impl Storage {
     }
 
     /// Reports once when the disk becomes full or has space again, not at each failed write.
-    fn report_space(&mut self, core: &mut Core) {
+    fn report_space(&mut self, core: &mut NodeState) {
         if self.is_disk_full() != self.reported_full.is_some() {
-            let disk = if self.log.writer.lacks_space() { Disk::Log } else { Disk::Data };
+            let disk = if self.log.writer.lacks_space() { FullDisk::Log } else { FullDisk::Data };
             self.reported_full = self.reported_full.is_none().then_some(disk);
             let is_alone = core.is_alone;
             core.report(match self.reported_full {
-                Some(disk) => Report::DiskFull { disk, is_alone },
-                None => Report::DiskHasSpace,
+                Some(disk) => NodeReport::DiskFull { disk, is_alone },
+                None => NodeReport::DiskHasSpace,
             });
             core.is_view_outdated = true;
         }
@@ -553,7 +553,7 @@ impl Storage {
     }
 
     /// Handles the result of a file job. Errors other than a full disk end the process.
-    pub(super) fn file_done(&mut self, core: &mut Core, token: JobToken, result: Result<(), NoSpace>) {
+    pub(super) fn file_done(&mut self, core: &mut NodeState, token: JobToken, result: Result<(), NoSpace>) {
         let now = core.now;
         let has_space = match token {
             JobToken::LogSegment(number) => {
@@ -607,7 +607,7 @@ impl Storage {
     }
 
     /// Handles a corrupt file. The member can continue only if the content is still in memory.
-    pub(super) fn file_corrupt(&mut self, core: &mut Core, file: StoredFile, reason: String) {
+    pub(super) fn file_corrupt(&mut self, core: &mut NodeState, file: StoredFile, reason: String) {
         match file {
             StoredFile::Checkpoint(name @ FileName::Records(number))
                 if self.eviction.depends_on(core, number) && !core.is_installing() =>
@@ -622,25 +622,25 @@ impl Storage {
     }
 
     /// Handles a file that was removed externally. Its content is still in memory or mapped.
-    pub(super) fn file_missing(&mut self, core: &mut Core, file: StoredFile) {
+    pub(super) fn file_missing(&mut self, core: &mut NodeState, file: StoredFile) {
         if self.report_corrupt(core, file, "it was removed") {
             self.replace_file(core, file);
         }
     }
 
     /// Returns false if the file is known to be corrupt, or was replaced while the scrubber read it.
-    fn report_corrupt(&mut self, core: &mut Core, file: StoredFile, reason: &str) -> bool {
+    fn report_corrupt(&mut self, core: &mut NodeState, file: StoredFile, reason: &str) -> bool {
         let is_needed = !core.is_installing() && scrubber::is_needed(file, &self.checkpoints, &self.log);
         let is_new = is_needed && self.scrubber.begin_replacing(file);
         if is_new {
             core.counters.corrupt_files += 1;
-            core.report(Report::FileCorrupt { file, reason: reason.to_owned() });
+            core.report(NodeReport::FileCorrupt { file, reason: reason.to_owned() });
         }
         is_new
     }
 
     /// Starts replacing a file. This ends with a checkpoint that no longer needs it.
-    fn replace_file(&mut self, core: &mut Core, file: StoredFile) {
+    fn replace_file(&mut self, core: &mut NodeState, file: StoredFile) {
         match file {
             StoredFile::Wal(number) if scrubber::is_needed(file, &self.checkpoints, &self.log) => {
                 self.log.writer.abandon_segment(number);
@@ -656,12 +656,12 @@ impl Storage {
     }
 
     /// Holds the reply to a physical compaction until the space is freed.
-    pub(super) fn wait_for_cleaning(&mut self, core: &Core, ticket: Ticket, outcome: Outcome) {
+    pub(super) fn wait_for_cleaning(&mut self, core: &NodeState, ticket: Ticket, outcome: ApplyOutcome) {
         self.cleaner.wait(ticket, outcome, core.applier.store().compact_revision());
     }
 
     /// True if a compaction has left garbage that `oldest_pinned` does not protect.
-    pub(super) fn wants_cleaning(&self, core: &Core, oldest_pinned: Option<Revision>) -> bool {
+    pub(super) fn wants_cleaning(&self, core: &NodeState, oldest_pinned: Option<Revision>) -> bool {
         !self.memory.pauses_cleaner()
             && self.cleaner.wants(core.applier.store().compact_revision(), oldest_pinned)
     }
@@ -669,10 +669,10 @@ impl Storage {
     /// Runs one slice of cleaning. `hashes` are those of the newest compactions.
     pub(super) fn clean(
         &mut self,
-        core: &mut Core,
+        core: &mut NodeState,
         oldest_pinned: Option<Revision>,
         hashes: &[HistoryHash],
-        work: &mut Work,
+        work: &mut WorkBudget,
     ) {
         let cleaned_to = self.cleaner.cleaned_to();
         let done = self.cleaner.clean(core.applier.store_mut(), oldest_pinned, work);
@@ -695,26 +695,26 @@ impl Storage {
             core.is_view_outdated = true;
             match reply {
                 // A defragmentation must also free the disk space, which takes a checkpoint.
-                Reply::Done => self.checkpoints.wait(ticket),
+                SequencerReply::Done => self.checkpoints.wait(ticket),
                 reply => core.reply(ticket, reply),
             }
         }
         core.is_view_outdated |= work.used() > 0;
     }
 
-    fn report_cleaned(&self, core: &mut Core, hashes: &[HistoryHash]) {
+    fn report_cleaned(&self, core: &mut NodeState, hashes: &[HistoryHash]) {
         let revision = self.cleaner.cleaned_to();
         let hash = hashes.iter().find(|hash| hash.revision == revision).copied();
         let bytes = core.applier.store().bytes();
         let (bytes, bytes_in_use) = (bytes.total, bytes.retained);
-        core.report(Report::Compacted { revision, hash, bytes, bytes_in_use });
+        core.report(NodeReport::Compacted { revision, hash, bytes, bytes_in_use });
     }
 }
 
 /// The rejection that corresponds to an alarm.
-pub(super) fn rejection_of(error: ApplyError) -> Rejection {
+pub(super) fn rejection_of(error: ApplyError) -> RequestRejection {
     match error {
-        ApplyError::Corrupt => Rejection::Corrupt,
-        _ => Rejection::NoSpace,
+        ApplyError::Corrupt => RequestRejection::Corrupt,
+        _ => RequestRejection::NoSpace,
     }
 }

@@ -6,17 +6,17 @@
 //!
 //! A member without a vote raises no alarm. It is often on trial in a cluster that must not depend on it.
 
-use super::cleaner::Cleaner;
-use crate::node::core::Core;
-use crate::node::messages::{Proposal, Rejection, Ticket};
-use crate::node::reports::Report;
-use crate::node::requests::Waiter;
-use etchd_state::api::requests::{AlarmRequest, Operation};
+use super::cleaner::CleanerDriver;
+use crate::node::core::NodeState;
+use crate::node::messages::{Proposal, RequestRejection, Ticket};
+use crate::node::reports::NodeReport;
+use crate::node::requests::RequestWaiter;
+use etchd_state::api::requests::{AlarmRequest, LogOperation};
 use etchd_state::apply::alarms::{action, kind};
 
 /// The requests that wait for quota. Each uses one of a shard's credits, which limits their number.
 #[derive(Default)]
-pub(crate) struct Quota {
+pub(crate) struct QuotaGate {
     /// Requests that wait for the cleaner.
     pub(super) waiting: Vec<(Ticket, Proposal)>,
     /// Clients to reject once the alarm has been raised.
@@ -32,21 +32,21 @@ pub(crate) struct Quota {
     has_warned: bool,
 }
 
-impl Quota {
+impl QuotaGate {
     /// True if this many bytes may be added to the data.
-    pub(super) fn has_space(core: &Core, bytes: u64) -> bool {
+    pub(super) fn has_space(core: &NodeState, bytes: u64) -> bool {
         let total = core.applier.store().bytes().total;
         core.config.settings.quota_bytes.is_none_or(|quota| total + bytes < quota)
     }
 
     /// True if the cleaner may find dead bytes. Those of a compaction may not be counted yet.
-    pub(super) fn has_dead_bytes(core: &Core, cleaner: &Cleaner) -> bool {
+    pub(super) fn has_dead_bytes(core: &NodeState, cleaner: &CleanerDriver) -> bool {
         let bytes = core.applier.store().bytes();
         bytes.retained < bytes.total || cleaner.wants(core.applier.store().compact_revision(), None)
     }
 
     /// Raises the alarm, and rejects the request once that is done.
-    pub(super) fn reject(&mut self, core: &mut Core, ticket: Ticket) {
+    pub(super) fn reject(&mut self, core: &mut NodeState, ticket: Ticket) {
         self.rejected.push(ticket);
         if !self.is_raising {
             self.raise_alarm(core);
@@ -56,13 +56,13 @@ impl Quota {
     /// Checks whether the data has become larger than the quota. Other members may have a higher quota than
     /// this one, and accept writes that do not fit here. As in etcd, this member then raises the alarm. This
     /// is only checked after a write, so that an operator can clear the alarm and free space.
-    pub(super) fn turn(&mut self, core: &mut Core, cleaner: &mut Cleaner) {
+    pub(super) fn turn(&mut self, core: &mut NodeState, cleaner: &mut CleanerDriver) {
         let puts = std::mem::replace(&mut self.puts, core.counters.puts);
         let is_known = self.is_raising || self.is_exceeded || !self.waiting.is_empty();
         if puts == core.counters.puts || core.is_alone || is_known {
             return;
         }
-        if Quota::has_space(core, 0) {
+        if QuotaGate::has_space(core, 0) {
             self.has_warned = false;
             return;
         }
@@ -71,7 +71,7 @@ impl Quota {
             if let Some(quota) = core.config.settings.quota_bytes
                 && !self.has_warned
             {
-                core.report(Report::LearnerOverQuota { bytes: core.applier.store().bytes().total, quota });
+                core.report(NodeReport::LearnerOverQuota { bytes: core.applier.store().bytes().total, quota });
             }
             self.has_warned = true;
             return;
@@ -80,7 +80,7 @@ impl Quota {
         if !core.is_ready() || core.applier.alarms().growth_error().is_some() {
             return;
         }
-        if Quota::has_dead_bytes(core, cleaner) {
+        if QuotaGate::has_dead_bytes(core, cleaner) {
             self.is_exceeded = true;
             cleaner.demand_space();
         } else {
@@ -89,16 +89,16 @@ impl Quota {
     }
 
     /// True if requests wait, and all of them fit now.
-    pub(super) fn has_space_for_waiting(&self, core: &Core) -> bool {
+    pub(super) fn has_space_for_waiting(&self, core: &NodeState) -> bool {
         !self.waiting.is_empty()
-            && Quota::has_space(core, self.waiting.iter().map(|(_, proposal)| proposal.cost).sum())
+            && QuotaGate::has_space(core, self.waiting.iter().map(|(_, proposal)| proposal.cost).sum())
     }
 
     /// Returns the waiting requests that fit now, and queues the others for rejection.
-    pub(super) fn take_fitting(&mut self, core: &Core) -> Vec<(Ticket, Proposal)> {
+    pub(super) fn take_fitting(&mut self, core: &NodeState) -> Vec<(Ticket, Proposal)> {
         let (mut added, mut fitting) = (0, Vec::new());
         for (ticket, proposal) in std::mem::take(&mut self.waiting) {
-            if Quota::has_space(core, added + proposal.cost) {
+            if QuotaGate::has_space(core, added + proposal.cost) {
                 added += proposal.cost;
                 fitting.push((ticket, proposal));
             } else {
@@ -109,23 +109,23 @@ impl Quota {
     }
 
     /// Raises the alarm if the cleaner has not freed enough.
-    pub(super) fn check_cleaning(&mut self, core: &mut Core) {
-        let is_exceeded = std::mem::take(&mut self.is_exceeded) && !Quota::has_space(core, 0);
+    pub(super) fn check_cleaning(&mut self, core: &mut NodeState) {
+        let is_exceeded = std::mem::take(&mut self.is_exceeded) && !QuotaGate::has_space(core, 0);
         if is_exceeded || !self.rejected.is_empty() {
             self.raise_alarm(core);
         }
     }
 
-    fn raise_alarm(&mut self, core: &mut Core) {
+    fn raise_alarm(&mut self, core: &mut NodeState) {
         self.is_raising = true;
         let member_id = core.config.member_id;
         let alarm = AlarmRequest { action: action::ACTIVATE, member_id, alarm: kind::NO_SPACE };
-        core.propose(Operation::Alarm(alarm), Some(Waiter::NoSpaceAlarm));
+        core.propose(LogOperation::Alarm(alarm), Some(RequestWaiter::NoSpaceAlarm));
     }
 
     /// Rejects the requests that wait for the alarm. Called when it was raised, or its proposal timed out.
-    pub(crate) fn alarm_raised(&mut self, core: &mut Core) {
+    pub(crate) fn alarm_raised(&mut self, core: &mut NodeState) {
         self.is_raising = false;
-        self.rejected.drain(..).for_each(|ticket| core.reject(ticket, Rejection::NoSpace));
+        self.rejected.drain(..).for_each(|ticket| core.reject(ticket, RequestRejection::NoSpace));
     }
 }

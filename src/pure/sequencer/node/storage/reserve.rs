@@ -9,9 +9,9 @@
 
 use std::time::Duration;
 
-use super::checkpoints::Checkpoints;
-use super::log::Log;
-use crate::node::core::Core;
+use super::checkpoints::CheckpointScheduler;
+use super::log::WalDriver;
+use crate::node::core::NodeState;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken, NoSpace};
 
@@ -20,7 +20,7 @@ const RETRY: Duration = Duration::from_secs(2);
 
 /// The state of the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reserve {
+pub(crate) enum DiskReserve {
     /// The reserve has yet to be created, and has not been needed so far.
     Wanted,
     /// The reserve is being created. The value is true if it was spent before.
@@ -33,42 +33,42 @@ pub(crate) enum Reserve {
     Spent(Monotonic),
 }
 
-impl Reserve {
+impl DiskReserve {
     /// True if the reserve was released because the disk was full.
     pub(super) fn is_spent(self) -> bool {
-        matches!(self, Reserve::Freeing | Reserve::Spent(_) | Reserve::Making(true))
+        matches!(self, DiskReserve::Freeing | DiskReserve::Spent(_) | DiskReserve::Making(true))
     }
 
-    /// When [`Reserve::turn`] next has work. `lacks_space` is true if the WAL or a checkpoint waits for space.
+    /// When [`DiskReserve::turn`] next has work. `lacks_space` is true if the WAL or a checkpoint waits for space.
     /// They take priority over the reserve.
     pub(super) fn next_timeout(self, lacks_space: bool) -> Option<Monotonic> {
         match self {
-            Reserve::Spent(at) if !lacks_space => Some(at),
-            Reserve::Spent(_) | Reserve::Wanted | Reserve::Making(_) | Reserve::Held | Reserve::Freeing => {
+            DiskReserve::Spent(at) if !lacks_space => Some(at),
+            DiskReserve::Spent(_) | DiskReserve::Wanted | DiskReserve::Making(_) | DiskReserve::Held | DiskReserve::Freeing => {
                 None
             }
         }
     }
 
     /// Creates the reserve if it is missing and due.
-    pub(super) fn turn(&mut self, core: &mut Core, lacks_space: bool) {
+    pub(super) fn turn(&mut self, core: &mut NodeState, lacks_space: bool) {
         let was_spent = match *self {
-            Reserve::Wanted if core.is_ready() => false,
-            Reserve::Spent(at) if at <= core.now && !lacks_space => true,
-            Reserve::Wanted | Reserve::Spent(_) | Reserve::Making(_) | Reserve::Held | Reserve::Freeing => {
+            DiskReserve::Wanted if core.is_ready() => false,
+            DiskReserve::Spent(at) if at <= core.now && !lacks_space => true,
+            DiskReserve::Wanted | DiskReserve::Spent(_) | DiskReserve::Making(_) | DiskReserve::Held | DiskReserve::Freeing => {
                 return;
             }
         };
-        *self = Reserve::Making(was_spent);
+        *self = DiskReserve::Making(was_spent);
         let bytes = core.config.reserve_bytes;
         core.start_job(JobToken::Reserve, FileJob::MakeReserve { bytes });
     }
 
     /// Releases the reserve because the disk is full. This also applies in `Wanted`: an earlier process may have
     /// left a reserve that occupies the space this startup needs.
-    pub(crate) fn spend(&mut self, core: &mut Core) {
-        if matches!(self, Reserve::Held | Reserve::Wanted) {
-            *self = Reserve::Freeing;
+    pub(crate) fn spend(&mut self, core: &mut NodeState) {
+        if matches!(self, DiskReserve::Held | DiskReserve::Wanted) {
+            *self = DiskReserve::Freeing;
             core.start_job(JobToken::Reserve, FileJob::FreeReserve);
         }
     }
@@ -76,24 +76,24 @@ impl Reserve {
     /// Handles the result of creating or removing the reserve.
     pub(super) fn job_done(
         &mut self,
-        log: &mut Log,
-        checkpoints: &mut Checkpoints,
+        log: &mut WalDriver,
+        checkpoints: &mut CheckpointScheduler,
         result: Result<(), NoSpace>,
         now: Monotonic,
     ) {
         *self = match (*self, result) {
-            (Reserve::Making(_), Ok(())) => Reserve::Held,
-            (Reserve::Making(_), Err(NoSpace)) => {
+            (DiskReserve::Making(_), Ok(())) => DiskReserve::Held,
+            (DiskReserve::Making(_), Err(NoSpace)) => {
                 log.writer.give_back_spares();
-                Reserve::Spent(now + RETRY)
+                DiskReserve::Spent(now + RETRY)
             }
-            (Reserve::Freeing, _) => {
+            (DiskReserve::Freeing, _) => {
                 // Jobs that failed for lack of space are retried at once.
                 log.retry_segment_now(now);
                 checkpoints.retry_now(now);
-                Reserve::Spent(now + RETRY)
+                DiskReserve::Spent(now + RETRY)
             }
-            (Reserve::Wanted | Reserve::Held | Reserve::Spent(_), _) => unreachable!("no job was under way"),
+            (DiskReserve::Wanted | DiskReserve::Held | DiskReserve::Spent(_), _) => unreachable!("no job was under way"),
         };
     }
 }

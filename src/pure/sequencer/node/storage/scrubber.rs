@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use super::checkpoints::Checkpoints;
-use super::log::Log;
-use crate::node::core::Core;
-use crate::node::reports::Report;
+use super::checkpoints::CheckpointScheduler;
+use super::log::WalDriver;
+use crate::node::core::NodeState;
+use crate::node::reports::NodeReport;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, FileName, JobToken, StoredFile};
 
@@ -33,13 +33,13 @@ pub(super) struct Scrubber {
     replacing: Vec<StoredFile>,
 }
 
-fn needed_files<'a>(checkpoints: &'a Checkpoints, log: &'a Log) -> impl Iterator<Item = StoredFile> + 'a {
+fn needed_files<'a>(checkpoints: &'a CheckpointScheduler, log: &'a WalDriver) -> impl Iterator<Item = StoredFile> + 'a {
     let segments = log.writer.needed_segments().map(|(number, _)| StoredFile::Wal(number));
     checkpoints.files().iter().copied().map(StoredFile::Checkpoint).chain(segments)
 }
 
 /// True if a restart would read the file.
-pub(super) fn is_needed(file: StoredFile, checkpoints: &Checkpoints, log: &Log) -> bool {
+pub(super) fn is_needed(file: StoredFile, checkpoints: &CheckpointScheduler, log: &WalDriver) -> bool {
     match file {
         StoredFile::Checkpoint(name) => checkpoints.files().contains(&name),
         StoredFile::Wal(number) => log.writer.needed_segments().any(|(needed, _)| needed == number),
@@ -65,7 +65,7 @@ impl Scrubber {
 
     /// Starts the next job if it is due.
     #[inline]
-    pub(super) fn turn(&mut self, core: &mut Core, checkpoints: &Checkpoints, log: &Log) {
+    pub(super) fn turn(&mut self, core: &mut NodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
         if !self.replacing.is_empty() {
             self.note_replaced(core, checkpoints, log);
         }
@@ -75,15 +75,15 @@ impl Scrubber {
     }
 
     #[cold]
-    fn note_replaced(&mut self, core: &mut Core, checkpoints: &Checkpoints, log: &Log) {
+    fn note_replaced(&mut self, core: &mut NodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
         for file in self.replacing.extract_if(.., |file| !is_needed(*file, checkpoints, log)) {
             core.counters.repairs_from_memory += 1;
-            core.report(Report::FileReplaced(file));
+            core.report(NodeReport::FileReplaced(file));
         }
     }
 
     #[cold]
-    fn start_job(&mut self, core: &mut Core, checkpoints: &Checkpoints, log: &Log) {
+    fn start_job(&mut self, core: &mut NodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
         let now = core.now;
         if *self.find_at.get_or_insert(now + FIND_PAUSE) <= now {
             (self.find_at, self.is_busy) = (Some(now + FIND_PAUSE), true);
@@ -110,7 +110,7 @@ impl Scrubber {
     }
 
     /// Handles the completion of a job.
-    pub(super) fn job_done(&mut self, core: &mut Core, token: JobToken) {
+    pub(super) fn job_done(&mut self, core: &mut NodeState, token: JobToken) {
         self.is_busy = false;
         // A requested pass has superseded the one that the file belonged to.
         let is_abandoned = self.is_requested && self.pause.is_some();
@@ -121,10 +121,10 @@ impl Scrubber {
         }
     }
 
-    fn end_pass_if_done(&mut self, core: &mut Core) {
+    fn end_pass_if_done(&mut self, core: &mut NodeState) {
         if self.queue.is_empty() {
             self.check_at = Some(core.now);
-            core.report(Report::Scrubbed { was_requested: self.pause.is_none() });
+            core.report(NodeReport::Scrubbed { was_requested: self.pause.is_none() });
         }
     }
 
@@ -138,7 +138,7 @@ impl Scrubber {
 
 /// The size of a revision file, which could be truncated between two records, or the durable bytes of a WAL
 /// segment.
-fn expected_bytes(file: StoredFile, core: &Core, log: &Log) -> Option<u64> {
+fn expected_bytes(file: StoredFile, core: &NodeState, log: &WalDriver) -> Option<u64> {
     match file {
         StoredFile::Checkpoint(FileName::Records(number)) => {
             core.applier.store().segments().find(|(of, _)| *of == number).map(|(_, image)| image.len() as u64)

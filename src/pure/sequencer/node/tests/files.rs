@@ -26,7 +26,7 @@ impl NodeFixture {
             value: vec![b'v'; VALUE_BYTES].into(),
             ..PutRequest::default()
         };
-        let proposal = Proposal { cost: VALUE_BYTES as u64, ..self.proposal(Operation::Put(put)) };
+        let proposal = Proposal { cost: VALUE_BYTES as u64, ..self.proposal(LogOperation::Put(put)) };
         self.send_request(request, SequencerRequest::Propose(proposal));
     }
 
@@ -41,7 +41,7 @@ impl NodeFixture {
     }
 }
 
-fn desk_with_files() -> NodeFixture {
+fn fixture_with_files() -> NodeFixture {
     let mut fixture = fixture();
     fixture.put_large(1);
     fixture.settle();
@@ -50,7 +50,7 @@ fn desk_with_files() -> NodeFixture {
 }
 
 /// A member with more records in memory than may wait for a checkpoint.
-fn crowded_desk() -> NodeFixture {
+fn crowded_fixture() -> NodeFixture {
     let mut fixture = fixture();
     for request in 1..=6 {
         fixture.put_large(request);
@@ -60,10 +60,10 @@ fn crowded_desk() -> NodeFixture {
     fixture
 }
 
-fn compare(target: i32, operand: CompareOperand) -> Operation {
+fn compare(target: i32, operand: CompareOperand) -> LogOperation {
     let compare = Compare { result: 0, target, key: "1".into(), operand, range_end: Bytes::new() };
     let put = PutRequest { key: "1".into(), value: "new".into(), prev_kv: true, ..PutRequest::default() };
-    Operation::Txn(TxnRequest { compare: vec![compare], success: vec![RequestOp::Put(put)], failure: vec![] })
+    LogOperation::Txn(TxnRequest { compare: vec![compare], success: vec![RequestOp::Put(put)], failure: vec![] })
 }
 
 #[test]
@@ -87,20 +87,20 @@ fn segments_move_oldest_first_and_only_beyond_half_of_the_budget() {
     assert_eq!(places(350_000), [true, false, false]);
     assert_eq!(places(0), [true, true, true]);
     assert_eq!(
-        fixture.reports.iter().filter(|report| matches!(report, Report::ReadsFromDisk { .. })).count(),
+        fixture.reports.iter().filter(|report| matches!(report, NodeReport::ReadsFromDisk { .. })).count(),
         1
     );
 }
 
 #[test]
 fn writes_wait_for_a_checkpoint_instead_of_being_rejected() {
-    let mut fixture = crowded_desk();
+    let mut fixture = crowded_fixture();
     fixture.put_large(7);
     fixture.settle();
     assert!(!fixture.replies().contains(&7) && !fixture.view().is_full());
     fixture.measure(LIMIT);
     fixture.settle();
-    assert!(matches!(fixture.reply(7), Reply::Applied(Outcome::Put { .. })));
+    assert!(matches!(fixture.reply(7), SequencerReply::Applied(ApplyOutcome::Put { .. })));
 }
 
 #[test]
@@ -123,8 +123,8 @@ fn writes_that_run_ahead_go_on_with_each_file_of_a_checkpoint() {
 }
 
 /// A member with 720 KB of live records in files, each of which also has a dead record.
-fn fragmented_desk() -> NodeFixture {
-    let mut fixture = fixture_as(wal::Config::standard(), |config| config.clean_units = 8);
+fn fragmented_fixture() -> NodeFixture {
+    let mut fixture = fixture_as(wal::WalConfig::standard(), |config| config.clean_units = 8);
     fixture.node.testing().set_record_segment_bytes(100_000);
     fixture.settle();
     for request in 1..=12 {
@@ -134,7 +134,7 @@ fn fragmented_desk() -> NodeFixture {
         fixture.move_to_files();
     }
     let revision = fixture.view().kv.revision();
-    fixture.propose(200, Operation::Compaction(CompactionRequest { revision, physical: false }));
+    fixture.propose(200, LogOperation::Compaction(CompactionRequest { revision, physical: false }));
     fixture.settle();
     fixture
 }
@@ -155,12 +155,12 @@ impl NodeFixture {
 
 #[test]
 fn the_cleaner_waits_for_a_checkpoint_before_puts_do() {
-    let mut fixture = fragmented_desk();
+    let mut fixture = fragmented_fixture();
     fixture.send_request(201, SequencerRequest::Defragment);
     for request in 300..340 {
         fixture.clean_ahead_of_disk();
         assert!(request > 300 || fixture.node.storage.cleaner.is_in_pass(), "the cleaner has paused");
-        let put = Operation::Put(PutRequest { key: format!("{request}").into(), ..PutRequest::default() });
+        let put = LogOperation::Put(PutRequest { key: format!("{request}").into(), ..PutRequest::default() });
         let proposal = Proposal { cost: 100, ..fixture.proposal(put) };
         fixture.send_request(request, SequencerRequest::Propose(proposal));
         fixture.turn();
@@ -170,12 +170,12 @@ fn the_cleaner_waits_for_a_checkpoint_before_puts_do() {
             fixture.measure(0);
         }
     }
-    assert!(matches!(fixture.reply(201), Reply::Done));
+    assert!(matches!(fixture.reply(201), SequencerReply::Done));
 }
 
 #[test]
 fn the_cleaner_does_not_wait_for_a_checkpoint_that_has_no_space() {
-    let mut fixture = fragmented_desk();
+    let mut fixture = fragmented_fixture();
     fixture.send_request(201, SequencerRequest::Defragment);
     fixture.clean_ahead_of_disk();
     fixture.node.handle_file_done(JobToken::Checkpoint, Err(NoSpace), fixture.now);
@@ -185,7 +185,7 @@ fn the_cleaner_does_not_wait_for_a_checkpoint_that_has_no_space() {
 
 #[test]
 fn a_put_at_the_quota_does_not_wait_for_the_whole_pass() {
-    let mut fixture = fragmented_desk();
+    let mut fixture = fragmented_fixture();
     fixture.node.core.config.settings.quota_bytes = Some(fixture.view().db_bytes + VALUE_BYTES as u64);
     fixture.put_large(300);
     fixture.turn();
@@ -196,13 +196,13 @@ fn a_put_at_the_quota_does_not_wait_for_the_whole_pass() {
 
 #[test]
 fn a_write_that_waits_for_a_disk_that_stands_still_times_out() {
-    let mut fixture = crowded_desk();
+    let mut fixture = crowded_fixture();
     fixture.put_large(7);
     fixture.turn();
     assert!(fixture.node.next_timeout().is_some_and(|at| at <= fixture.now + Duration::from_secs(1)));
     fixture.now = fixture.now + Duration::from_secs(7);
     fixture.turn();
-    assert!(matches!(fixture.reply(7), Reply::Rejected(Rejection::NotProposed)));
+    assert!(matches!(fixture.reply(7), SequencerReply::Rejected(RequestRejection::NotProposed)));
 }
 
 #[test]
@@ -211,19 +211,19 @@ fn only_an_entry_that_reads_a_value_waits_for_it() {
     let delete = DeleteRangeRequest { key: "0".into(), range_end: "9".into(), prev_kv: true };
     let cases = [
         (compare(2, CompareOperand::ModRevision(2)), false),
-        (Operation::DeleteRange(delete), false),
+        (LogOperation::DeleteRange(delete), false),
         (compare(3, CompareOperand::Value(vec![b'v'; VALUE_BYTES].into())), true),
-        (Operation::Put(keep_value), true),
+        (LogOperation::Put(keep_value), true),
     ];
     for (operation, reads) in cases {
-        let mut fixture = desk_with_files();
+        let mut fixture = fixture_with_files();
         fixture.propose(2, operation);
         fixture.settle();
         assert_eq!((fixture.fetches.len(), fixture.replies().contains(&2)), (usize::from(reads), !reads));
         fixture.fetches.drain(..).for_each(Fetch::carry_out);
         fixture.settle();
         assert!(
-            matches!(fixture.reply(2), Reply::Applied(outcome) if outcome.revision_of_write() == Some(3))
+            matches!(fixture.reply(2), SequencerReply::Applied(outcome) if outcome.revision_of_write() == Some(3))
         );
         assert_eq!((fixture.cache.take_faults(), fixture.cache.has_loaded()), (0, reads));
     }
@@ -232,9 +232,9 @@ fn only_an_entry_that_reads_a_value_waits_for_it() {
 #[test]
 fn a_compaction_reads_all_records_only_if_members_compare_its_hash() {
     for compactions in [None, Some(Duration::from_secs(60))] {
-        let mut fixture = desk_with_files();
+        let mut fixture = fixture_with_files();
         fixture.node.core.policy.corruption_checks.compactions = compactions;
-        fixture.propose(2, Operation::Compaction(CompactionRequest { revision: 2, physical: false }));
+        fixture.propose(2, LogOperation::Compaction(CompactionRequest { revision: 2, physical: false }));
         fixture.settle();
         while fixture.node.wants_cleaning(None) {
             fixture.node.clean(None);
@@ -247,7 +247,7 @@ fn a_compaction_reads_all_records_only_if_members_compare_its_hash() {
 
 #[test]
 fn a_corrupt_file_ends_the_member_if_it_is_the_only_copy() {
-    let mut fixture = desk_with_files();
+    let mut fixture = fixture_with_files();
     let (name, corruption) = (FileName::Records(1), "a bit".to_owned());
     find_corruption(&mut fixture, name, corruption.clone());
     assert_eq!(fixture.node.status().fatal_error(), Some(&FatalError::Corrupt { name, corruption }));
@@ -255,14 +255,14 @@ fn a_corrupt_file_ends_the_member_if_it_is_the_only_copy() {
 
 #[test]
 fn a_mapped_file_that_was_removed_is_written_again() {
-    let (mut fixture, file) = (desk_with_files(), StoredFile::Checkpoint(FileName::Records(1)));
+    let (mut fixture, file) = (fixture_with_files(), StoredFile::Checkpoint(FileName::Records(1)));
     fixture.now = fixture.now + Duration::from_secs(61);
     fixture.turn();
     assert!(
         fixture.jobs.iter().any(|(_, job)| matches!(job, FileJob::Find { files } if files.contains(&file)))
     );
     fixture.files.clear();
-    fixture.node.handle_event(Event::FileMissing(file), fixture.now);
+    fixture.node.handle_event(NodeEvent::FileMissing(file), fixture.now);
     fixture.settle();
     assert!(fixture.files.iter().any(|job| matches!(job, Job::Written(FileName::Records(2)))));
     assert_eq!(fixture.node.status().fatal_error(), None);

@@ -3,7 +3,7 @@
 use super::keepalives::message;
 use super::*;
 use etchd_state::api::requests::PasswordHash;
-use etchd_state::auth::{Auth, User};
+use etchd_state::auth::{AuthState, User};
 
 const POSITION: (Term, LogIndex) = (Term(5), LogIndex(100));
 
@@ -20,21 +20,21 @@ fn replace_wal(fixture: &mut NodeFixture) {
     fixture.settle();
     assert_eq!(fixture.install_jobs.pop(), Some(None));
     let hard_state = HardState { term: POSITION.0, vote: MemberId(0), commit: POSITION.1 };
-    let config = wal::Config::standard();
+    let config = wal::WalConfig::standard();
     let (_, resume) =
         wal::NoLog::EMPTY.create_after(&config, 2, fixture.node.identity(), hard_state, POSITION, &[]);
-    fixture.node.handle_event(Event::WalReplaced(Box::new(Writer::resume(config, resume))), fixture.now);
+    fixture.node.handle_event(NodeEvent::WalReplaced(Box::new(WalWriter::resume(config, resume))), fixture.now);
     fixture.settle();
     assert_eq!(fixture.install_jobs.pop(), Some(Some(true)));
 }
 
 /// Delivers the snapshot's state, which is at revision 50.
-fn load(fixture: &mut NodeFixture, auth: Auth) {
-    let mut state = Restored { applied: POSITION, ..Restored::empty(1, PageSource::HEAP, &[]) };
+fn load(fixture: &mut NodeFixture, auth: AuthState) {
+    let mut state = RestoredState { applied: POSITION, ..RestoredState::empty(1, PageSource::HEAP, &[]) };
     state.replicated.members = Arc::clone(fixture.node.status().members());
     state.replicated.auth = auth;
     state.store.bump_revision(50);
-    fixture.node.handle_event(Event::SnapshotLoaded(Some(Box::new(state))), fixture.now);
+    fixture.node.handle_event(NodeEvent::SnapshotLoaded(Some(Box::new(state))), fixture.now);
     fixture.settle();
 }
 
@@ -82,9 +82,9 @@ fn a_member_appends_and_votes_while_it_loads_but_does_not_apply_or_campaign() {
     assert_eq!(fixture.node.core.raft.hard_state().vote, MemberId(9));
     assert_eq!(fixture.sent.last(), Some(&MessageKind::VoteResponse));
 
-    load(&mut fixture, Auth::default());
+    load(&mut fixture, AuthState::default());
     let view = fixture.view();
-    assert_eq!((view.applied, view.generation, view.install), (POSITION.1.next(), 1, Install::None));
+    assert_eq!((view.applied, view.generation, view.install), (POSITION.1.next(), 1, InstallPhase::None));
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn a_proposal_completes_if_it_follows_the_snapshot_and_a_new_one_waits_for_the_s
     fixture.put(3, "new");
     append(&mut fixture, after);
     assert!(fixture.forwarded.is_empty() && fixture.replies().is_empty());
-    load(&mut fixture, Auth::default());
+    load(&mut fixture, AuthState::default());
     assert_eq!((fixture.replies(), fixture.forwarded.len()), (vec![2], 1));
 }
 
@@ -113,15 +113,15 @@ fn a_state_that_does_not_fit_is_loaded_once_the_old_one_is_freed() {
     fixture.hear(MessageKind::AppendResponse);
     accept(&mut fixture);
     replace_wal(&mut fixture);
-    fixture.node.handle_event(Event::SnapshotLoaded(None), fixture.now);
+    fixture.node.handle_event(NodeEvent::SnapshotLoaded(None), fixture.now);
     (0..3).for_each(|_| fixture.settle());
     let view = fixture.node.view();
-    assert_eq!((view.install, view.kv.revision(), view.kv.live_keys()), (Install::NoData, 2, 0));
+    assert_eq!((view.install, view.kv.revision(), view.kv.live_keys()), (InstallPhase::NoData, 2, 0));
     assert!(fixture.install_jobs.is_empty(), "earlier views keep the old state");
     fixture.seen.clear();
     (0..3).for_each(|_| fixture.settle());
     assert_eq!(fixture.install_jobs, [Some(false)]);
-    load(&mut fixture, Auth::default());
+    load(&mut fixture, AuthState::default());
     assert_eq!((fixture.view().generation, fixture.view().kv.revision()), (2, 50));
 }
 
@@ -133,10 +133,10 @@ fn tokens_outlive_a_snapshot_unless_their_user_is_gone_or_has_another_password()
         roles: Vec::new(),
         no_password: false,
     };
-    let auth = |is_enabled, users| Auth::restore(is_enabled, 9, users, Vec::new());
+    let auth = |is_enabled, users| AuthState::restore(is_enabled, 9, users, Vec::new());
     for is_enabled in [true, false] {
         let mut fixture = majority::leader();
-        let Node { core, tokens, .. } = &mut fixture.node;
+        let SequencerNode { core, tokens, .. } = &mut fixture.node;
         let mut replicated = core.applier.replicated();
         replicated.auth = auth(true, vec![user("a", "x"), user("b", "x"), user("c", "x")]);
         core.applier.replace(core.applier.store().placeholder(), replicated);

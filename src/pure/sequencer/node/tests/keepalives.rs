@@ -23,8 +23,8 @@ fn a_member_that_installs_a_snapshot_forwards_keepalives_to_the_current_leader()
 #[test]
 fn a_keepalive_is_repeated_if_the_next_leader_has_begun_with_the_old_checkpoint() {
     let mut fixture = majority::leader();
-    fixture.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(600, 5)));
-    fixture.propose(2, Operation::LeaseCheckpoint(vec![LeaseCheckpoint { id: 5, remaining_ttl: 20 }]));
+    fixture.propose(1, LogOperation::LeaseGrant(LeaseGrantRequest::new(600, 5)));
+    fixture.propose(2, LogOperation::LeaseCheckpoint(vec![LeaseCheckpoint { id: 5, remaining_ttl: 20 }]));
     fixture.settle();
     fixture.hear(MessageKind::AppendResponse);
     fixture.send_request(3, SequencerRequest::MoveLeader(MemberId(8)));
@@ -48,7 +48,7 @@ fn a_keepalive_is_repeated_if_the_next_leader_has_begun_with_the_old_checkpoint(
 #[test]
 fn only_overlapping_keepalives_wait_to_share_a_round() {
     let mut fixture = majority::leader();
-    fixture.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(600, 5)));
+    fixture.propose(1, LogOperation::LeaseGrant(LeaseGrantRequest::new(600, 5)));
     fixture.settle();
     fixture.hear(MessageKind::AppendResponse);
     let pass = |fixture: &mut NodeFixture, micros| {

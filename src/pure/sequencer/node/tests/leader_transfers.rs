@@ -12,7 +12,7 @@ impl NodeFixture {
             self.gets_response_from(*member, MessageKind::AppendResponse, Bytes::new());
         }
         let connected = members.iter().map(|member| (MemberId(*member), self.now)).collect();
-        self.node.handle_event(Event::Connected(connected), self.now);
+        self.node.handle_event(NodeEvent::Connected(connected), self.now);
     }
 
     fn hears_of_avoiders(&mut self, members: &[u64]) {
@@ -21,13 +21,13 @@ impl NodeFixture {
             ..PeerCapabilities::default()
         };
         self.node
-            .handle_event(Event::Voters([8, 9].map(|id| (MemberId(id), capabilities(id))).into()), self.now);
+            .handle_event(NodeEvent::Voters([8, 9].map(|id| (MemberId(id), capabilities(id))).into()), self.now);
     }
 
     fn leader_transfers(&mut self) -> Vec<(u64, TransferReason)> {
         self.settle();
         let begun = self.reports.iter().filter_map(|report| match report {
-            Report::LeaderTransfer { to, reason } => Some((to.0, *reason)),
+            NodeReport::LeaderTransfer { to, reason } => Some((to.0, *reason)),
             _ => None,
         });
         begun.collect()
@@ -49,7 +49,7 @@ fn a_leader_that_stops_chooses_a_member_that_runs_and_wants_to_lead() {
         let mut fixture = leader();
         fixture.is_followed_by(&[8, 9]);
         prepare(&mut fixture);
-        fixture.node.handle_event(Event::Stopping, fixture.now);
+        fixture.node.handle_event(NodeEvent::Stopping, fixture.now);
         fixture.leader_transfers()
     };
     assert_eq!(stopped(|_| {}), [(9, TransferReason::Stop)]);
@@ -57,14 +57,14 @@ fn a_leader_that_stops_chooses_a_member_that_runs_and_wants_to_lead() {
     assert_eq!(stopped(|fixture| fixture.hears_of_avoiders(&[8, 9])), [(9, TransferReason::Stop)]);
     let has_just_stopped = |fixture: &mut NodeFixture| {
         fixture.is_followed_by(&[8]);
-        fixture.node.handle_event(Event::Unreachable(MemberId(9)), fixture.now);
+        fixture.node.handle_event(NodeEvent::Unreachable(MemberId(9)), fixture.now);
     };
     assert_eq!(stopped(has_just_stopped), [(8, TransferReason::Stop)]);
 }
 
 #[test]
 fn a_leader_that_avoids_leading_transfers_only_to_a_member_that_does_not() {
-    let mut fixture = desk_with_raft(&[MEMBER, 8, 9], wal::Config::standard(), true, |_| {});
+    let mut fixture = fixture_with_raft(&[MEMBER, 8, 9], wal::WalConfig::standard(), true, |_| {});
     fixture.settle();
     fixture.is_elected();
     fixture.hears_of_avoiders(&[8, 9]);
@@ -91,14 +91,14 @@ fn all_calls_that_move_the_leader_get_responses() {
             [(9, TransferReason::Operator), (8, TransferReason::Operator)]
         );
         fixture.is_led_by(8);
-        assert!(matches!([fixture.reply(2), fixture.reply(3)], [Reply::Done, Reply::Done]));
+        assert!(matches!([fixture.reply(2), fixture.reply(3)], [SequencerReply::Done, SequencerReply::Done]));
         match stops {
-            true => fixture.node.handle_event(Event::Stopping, fixture.now),
+            true => fixture.node.handle_event(NodeEvent::Stopping, fixture.now),
             false => fixture.now = fixture.now + fixture.node.core.request_timeout(),
         }
         fixture.settle();
-        let rejection = if stops { Rejection::Stopped } else { Rejection::TimedOut };
-        assert!(matches!(fixture.reply(1), Reply::Rejected(reported) if *reported == rejection));
+        let rejection = if stops { RequestRejection::Stopped } else { RequestRejection::TimedOut };
+        assert!(matches!(fixture.reply(1), SequencerReply::Rejected(reported) if *reported == rejection));
     }
 }
 
@@ -112,16 +112,16 @@ fn a_member_that_stops_waits_for_its_requests_only_if_a_majority_is_there() {
         fixture.settle();
         if !has_majority {
             fixture.is_followed_by(&[]);
-            fixture.node.handle_event(Event::Unreachable(MemberId(8)), fixture.now);
+            fixture.node.handle_event(NodeEvent::Unreachable(MemberId(8)), fixture.now);
         }
-        fixture.node.handle_event(Event::Stopping, fixture.now);
+        fixture.node.handle_event(NodeEvent::Stopping, fixture.now);
         fixture.settle();
         assert_eq!(fixture.node.is_idle(fixture.now), !has_majority);
         if !has_majority {
             let replies = [fixture.reply(1), fixture.reply(2)];
             assert!(matches!(
                 replies,
-                [Reply::Rejected(Rejection::Stopped), Reply::Rejected(Rejection::Stopped)]
+                [SequencerReply::Rejected(RequestRejection::Stopped), SequencerReply::Rejected(RequestRejection::Stopped)]
             ));
         }
     }

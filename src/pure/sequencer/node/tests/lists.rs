@@ -6,7 +6,7 @@ const ELECTION: Duration = Duration::from_secs(1);
 
 /// A member whose unconfirmed list has itself as the only voter, plus these learners.
 fn doubting(learners: &[u64]) -> NodeFixture {
-    let mut fixture = fixture_with(wal::Config::standard());
+    let mut fixture = fixture_with(wal::WalConfig::standard());
     let changes = [MEMBER].iter().chain(learners).zip(1..).map(|(id, index)| {
         let kind = if *id == MEMBER { ConfChangeKind::AddNode } else { ConfChangeKind::AddLearnerNode };
         let context = context::encode(&listed(*id, *id != MEMBER)).into();
@@ -14,8 +14,8 @@ fn doubting(learners: &[u64]) -> NodeFixture {
         Entry { kind: EntryKind::ConfChange, term: Term(1), index: LogIndex(index), payload }
     });
     let entries: Vec<Entry> = changes.collect();
-    let config = raft::Config { doubts_members: true, ..raft::Config::standard(MemberId(MEMBER), 1) };
-    fixture.node.core.raft = Raft::restart(config, raft::Start::default()).expect("it has no entries");
+    let config = raft::RaftConfig { doubts_members: true, ..raft::RaftConfig::standard(MemberId(MEMBER), 1) };
+    fixture.node.core.raft = Raft::restart(config, raft::StartState::default()).expect("it has no entries");
     fixture.node.core.policy.learners_max = learners.len();
     let commit = LogIndex(entries.len() as u64);
     let (from, to) = (MemberId(8), MemberId(MEMBER));
@@ -55,8 +55,8 @@ impl NodeFixture {
     ) {
         let members: Vec<Vec<u8>> = members.iter().map(context::encode).collect();
         let body = [b"[", &members.join(&b',')[..], b"]"].concat().into();
-        let response = Ok(peers::Reply { status: 200, cluster: Some(cluster), body });
-        self.node.handle_event(Event::Responded { member: MemberId(member), requester, response }, self.now);
+        let response = Ok(peers::PeerReply { status: 200, cluster: Some(cluster), body });
+        self.node.handle_event(NodeEvent::Responded { member: MemberId(member), requester, response }, self.now);
         self.settle();
     }
 
@@ -103,7 +103,7 @@ fn one_member_that_knows_another_vote_outweighs_those_that_agree() {
     fixture.is_listed(8, promoted);
     fixture.waits(20 * ELECTION);
     assert!(fixture.is_held_back() && fixture.node.status().fatal_error().is_none(), "it may only be behind");
-    assert_eq!(fixture.reports.iter().filter(|report| matches!(report, Report::OtherList { .. })).count(), 1);
+    assert_eq!(fixture.reports.iter().filter(|report| matches!(report, NodeReport::OtherList { .. })).count(), 1);
     fixture.node.list_check.read_ended(Some(fixture.now));
     fixture.settle();
     assert_eq!(fixture.node.status().fatal_error(), Some(&ABOUT_8));

@@ -3,7 +3,7 @@
 use super::*;
 
 pub(super) fn leader() -> NodeFixture {
-    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |_| {});
     fixture.settle();
     fixture.is_elected();
     fixture.seen.clear();
@@ -65,8 +65,8 @@ fn a_follower_hurries_to_an_election_only_while_it_hears_a_majority() {
         let mut fixture = leader();
         fixture.is_led_by(8);
         let now = fixture.now;
-        let heard = |ids: &[u64]| Event::Connected(ids.iter().map(|id| (MemberId(*id), now)).collect());
-        for event in [heard(before), Event::Gone(MemberId(8)), heard(after)] {
+        let heard = |ids: &[u64]| NodeEvent::Connected(ids.iter().map(|id| (MemberId(*id), now)).collect());
+        for event in [heard(before), NodeEvent::Gone(MemberId(8)), heard(after)] {
             fixture.node.handle_event(event, now);
         }
         for _ in 0..8 {
@@ -90,14 +90,14 @@ fn a_late_response_to_a_round_still_counts() {
     }
     assert!(fixture.heartbeat_context != first, "another round has begun");
     fixture.gets_response_from(8, MessageKind::HeartbeatResponse, first);
-    assert!(matches!(fixture.reply(1), Reply::ReadIndex));
+    assert!(matches!(fixture.reply(1), SequencerReply::ReadIndex));
 }
 
 /// The revoke may be lost with the leader that has proposed it.
 #[test]
 fn a_keepalive_that_waits_for_a_revoke_is_passed_to_the_next_leader() {
     let mut fixture = leader();
-    fixture.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
+    fixture.propose(1, LogOperation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
     fixture.settle();
     fixture.hear(MessageKind::AppendResponse);
     fixture.now = fixture.now + Duration::from_millis(2_100);
@@ -108,7 +108,7 @@ fn a_keepalive_that_waits_for_a_revoke_is_passed_to_the_next_leader() {
     fixture.is_led_by(8);
     fixture.now = fixture.now + fixture.node.core.request_timeout();
     fixture.settle();
-    assert!(matches!(fixture.reply(2), Reply::Rejected(_)), "the next leader has not answered in time");
+    assert!(matches!(fixture.reply(2), SequencerReply::Rejected(_)), "the next leader has not answered in time");
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_put_does_not_wait_for_the_own_disk_but_a_checkpoint_does() {
     fixture.gets_response_from(8, MessageKind::AppendResponse, Bytes::new());
     assert!(fixture.replies().is_empty(), "only one member has the entry on disk");
     fixture.gets_response_from(9, MessageKind::AppendResponse, Bytes::new());
-    assert!(matches!(fixture.reply(1), Reply::Applied(_)) && fixture.in_flight.is_some());
+    assert!(matches!(fixture.reply(1), SequencerReply::Applied(_)) && fixture.in_flight.is_some());
 
     fixture.node.core.config.checkpoint_entries = 1;
     (0..5).for_each(|_| fixture.turn());
@@ -146,7 +146,7 @@ fn a_read_is_given_up_if_it_waits_for_a_disk_that_stands_still() {
     assert!(!fixture.replies().contains(&0));
     fixture.now = until;
     fixture.turn();
-    assert!(matches!(fixture.reply(0), Reply::Rejected(Rejection::TimedOut)));
+    assert!(matches!(fixture.reply(0), SequencerReply::Rejected(RequestRejection::TimedOut)));
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn a_read_waits_for_a_lagging_follower_only_while_it_has_a_leader() {
         fixture.now = fixture.now + Duration::from_millis(100);
         fixture.settle();
     }
-    assert!(matches!(fixture.reply(1), Reply::Rejected(Rejection::TimedOut)));
+    assert!(matches!(fixture.reply(1), SequencerReply::Rejected(RequestRejection::TimedOut)));
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn a_member_that_stops_takes_no_more_entries() {
     let mut fixture = leader();
     fixture.is_led_by(8);
     let last = fixture.node.core.raft.last_index();
-    fixture.node.handle_event(Event::Stopped, fixture.now);
+    fixture.node.handle_event(NodeEvent::Stopped, fixture.now);
     fixture.is_led_by(9);
     assert_eq!(fixture.node.core.raft.last_index(), last);
 }

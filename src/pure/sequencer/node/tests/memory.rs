@@ -22,8 +22,8 @@ fn put(key: Bytes) -> PutRequest {
     PutRequest { key, ..PutRequest::default() }
 }
 
-fn put_of(bytes: usize) -> Operation {
-    Operation::Put(PutRequest { value: vec![b'v'; bytes].into(), ..put("a".into()) })
+fn put_of(bytes: usize) -> LogOperation {
+    LogOperation::Put(PutRequest { value: vec![b'v'; bytes].into(), ..put("a".into()) })
 }
 
 fn delete(from: u64, to: u64) -> DeleteRangeRequest {
@@ -35,14 +35,14 @@ fn txn(success: Vec<RequestOp>) -> TxnRequest {
 }
 
 /// A txn with a put and `count` ranges over a thousand keys.
-fn lists(count: usize) -> Operation {
+fn lists(count: usize) -> LogOperation {
     let list =
         RequestOp::Range(RangeRequest { key: key(0), range_end: key(1_000), ..RangeRequest::default() });
-    Operation::Txn(txn([vec![RequestOp::Put(put("a".into()))], vec![list; count]].concat()))
+    LogOperation::Txn(txn([vec![RequestOp::Put(put("a".into()))], vec![list; count]].concat()))
 }
 
-fn thousand_keys() -> Operation {
-    Operation::Txn(txn((0..1_000).map(|nth| RequestOp::Put(put(key(nth)))).collect()))
+fn thousand_keys() -> LogOperation {
+    LogOperation::Txn(txn((0..1_000).map(|nth| RequestOp::Put(put(key(nth)))).collect()))
 }
 
 impl NodeFixture {
@@ -68,27 +68,27 @@ impl NodeFixture {
         }
     }
 
-    fn submits(&mut self, request: u64, operation: Operation) {
+    fn submits(&mut self, request: u64, operation: LogOperation) {
         let cost = match &operation {
-            Operation::Put(put) => cost::of_put(&put.into()),
-            Operation::Txn(txn) => cost::of_txn(txn),
+            LogOperation::Put(put) => cost::of_put(&put.into()),
+            LogOperation::Txn(txn) => cost::of_txn(txn),
             _ => 0,
         };
         let proposal = Proposal { cost, ..self.proposal(operation) };
         self.send_request(request, SequencerRequest::Propose(proposal));
     }
 
-    fn rejected(&mut self, request: u64) -> Option<Rejection> {
-        if let Reply::Rejected(rejection) = self.reply(request) { Some(*rejection) } else { None }
+    fn rejected(&mut self, request: u64) -> Option<RequestRejection> {
+        if let SequencerReply::Rejected(rejection) = self.reply(request) { Some(*rejection) } else { None }
     }
 
-    fn rejection_of(&mut self, request: u64, operation: Operation) -> Option<Rejection> {
+    fn rejection_of(&mut self, request: u64, operation: LogOperation) -> Option<RequestRejection> {
         self.submits(request, operation);
         self.settle();
         self.rejected(request)
     }
 
-    fn gets_proposals<const N: usize>(&mut self, operations: [Operation; N]) {
+    fn gets_proposals<const N: usize>(&mut self, operations: [LogOperation; N]) {
         let entries =
             operations.map(|of| Entry { payload: self.proposal(of).payload, ..Entry::default() }).into();
         let (from, to) = (MemberId(8), MemberId(MEMBER));
@@ -98,7 +98,7 @@ impl NodeFixture {
     }
 }
 
-fn desk_with_keys() -> NodeFixture {
+fn fixture_with_keys() -> NodeFixture {
     let mut fixture = fixture();
     assert_eq!(fixture.rejection_of(0, thousand_keys()), None);
     fixture
@@ -124,7 +124,7 @@ fn short_memory_rejects_puts_until_deletes_have_made_space() {
     fixture.has_memory(LIMIT * 3 / 4);
     assert_eq!(fixture.rejection_of(2, put_of(0)), None, "the margin is left");
     fixture.has_memory(SHORT);
-    assert_eq!(fixture.rejection_of(3, put_of(0)), Some(Rejection::NoSpace));
+    assert_eq!(fixture.rejection_of(3, put_of(0)), Some(RequestRejection::NoSpace));
     let view = fixture.view();
     assert_eq!(
         (view.shown_alarms(MEMBER, kind::NO_SPACE).len(), view.alarms.has(kind::NO_SPACE)),
@@ -133,9 +133,9 @@ fn short_memory_rejects_puts_until_deletes_have_made_space() {
 
     fixture.propose(
         4,
-        Operation::DeleteRange(DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() }),
+        LogOperation::DeleteRange(DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() }),
     );
-    fixture.propose(5, Operation::Compaction(CompactionRequest { revision: 5, physical: false }));
+    fixture.propose(5, LogOperation::Compaction(CompactionRequest { revision: 5, physical: false }));
     fixture.settle();
     while fixture.node.wants_cleaning(None) {
         fixture.node.clean(None);
@@ -147,15 +147,15 @@ fn short_memory_rejects_puts_until_deletes_have_made_space() {
     let reported = fixture
         .reports
         .iter()
-        .filter(|report| matches!(report, Report::MemoryFull(_) | Report::MemoryAvailable));
+        .filter(|report| matches!(report, NodeReport::MemoryFull(_) | NodeReport::MemoryAvailable));
     assert!(
-        reported.eq(&[Report::MemoryFull(MemoryUse::within(LIMIT, SHORT, None)), Report::MemoryAvailable])
+        reported.eq(&[NodeReport::MemoryFull(MemoryUse::within(LIMIT, SHORT, None)), NodeReport::MemoryAvailable])
     );
 }
 
 #[test]
 fn what_clients_hold_for_a_moment_rejects_no_put() {
-    let mut fixture = desk_with_keys();
+    let mut fixture = fixture_with_keys();
     fixture.has_memory(LIMIT / 2);
     let mut is_short_after = |seconds| {
         fixture.now = fixture.now + Duration::from_secs(seconds);
@@ -178,43 +178,43 @@ fn a_request_is_checked_by_what_it_needs_now() {
             operand: CompareOperand::Version(version),
             range_end: Bytes::new(),
         };
-        Operation::Txn(TxnRequest {
+        LogOperation::Txn(TxnRequest {
             compare: vec![compare],
             success: Vec::new(),
             failure: deletes(&[(0, 1_000)]),
         })
     };
     let cases = [
-        (Operation::DeleteRange(delete(0, 1_000)), false),
-        (Operation::DeleteRange(delete(0, 400)), true),
-        (Operation::Txn(txn(vec![RequestOp::Txn(txn(deletes(&[(0, 600)])))])), false),
-        (Operation::Txn(txn(deletes(&[(0, 300), (300, 600)]))), false),
-        (Operation::Txn(txn(deletes(&[(100, 400), (0, 300), (0, 400)]))), true),
+        (LogOperation::DeleteRange(delete(0, 1_000)), false),
+        (LogOperation::DeleteRange(delete(0, 400)), true),
+        (LogOperation::Txn(txn(vec![RequestOp::Txn(txn(deletes(&[(0, 600)])))])), false),
+        (LogOperation::Txn(txn(deletes(&[(0, 300), (300, 600)]))), false),
+        (LogOperation::Txn(txn(deletes(&[(100, 400), (0, 300), (0, 400)]))), true),
         (unless_version(1), true),
         (unless_version(2), false),
         (lists(1), true),
         (lists(10), false),
     ];
     for (nth, (operation, fits)) in cases.into_iter().enumerate() {
-        let mut fixture = desk_with_keys();
+        let mut fixture = fixture_with_keys();
         fixture.has_memory(290_000);
-        assert_eq!(fixture.rejection_of(1, operation), (!fits).then_some(Rejection::NoMemory), "{nth}");
+        assert_eq!(fixture.rejection_of(1, operation), (!fits).then_some(RequestRejection::NoMemory), "{nth}");
         let deliver_responses =
-            fixture.reports.iter().any(|report| matches!(report, Report::RequestTooLarge { .. }));
+            fixture.reports.iter().any(|report| matches!(report, NodeReport::RequestTooLarge { .. }));
         assert_eq!(deliver_responses, !fits, "{nth}");
     }
 }
 
 #[test]
 fn requests_that_each_fit_alone_are_not_all_admitted() {
-    let mut fixture = desk_with_keys();
+    let mut fixture = fixture_with_keys();
     fixture.has_memory(290_000);
-    (1..=3).for_each(|nth| fixture.submits(nth, Operation::DeleteRange(delete(nth * 200 - 200, nth * 200))));
-    fixture.submits(4, Operation::DeleteRange(delete(999, 1_000)));
+    (1..=3).for_each(|nth| fixture.submits(nth, LogOperation::DeleteRange(delete(nth * 200 - 200, nth * 200))));
+    fixture.submits(4, LogOperation::DeleteRange(delete(999, 1_000)));
     fixture.settle();
     assert_eq!(
         [1, 2, 3, 4].map(|request| fixture.rejected(request)),
-        [None, None, Some(Rejection::NoMemory), None]
+        [None, None, Some(RequestRejection::NoMemory), None]
     );
     assert_eq!(fixture.node.core.requests.reserved_bytes(), 0);
 }
@@ -223,20 +223,20 @@ fn requests_that_each_fit_alone_are_not_all_admitted() {
 fn a_request_that_would_take_the_last_memory_is_not_kept() {
     let mut fixture = fixture();
     fixture.has_memory(LIMIT - 15_000);
-    assert_eq!(fixture.rejection_of(1, put_of(10_000)), Some(Rejection::TooManyRequests));
+    assert_eq!(fixture.rejection_of(1, put_of(10_000)), Some(RequestRejection::TooManyRequests));
     assert_eq!(fixture.rejection_of(2, put_of(1)), None);
 }
 
 #[test]
 fn permissions_count_as_data() {
     let mut fixture = fixture();
-    fixture.propose(0, Operation::Auth(AuthOperation::RoleAdd(AuthRoleAddRequest { name: "r".into() })));
+    fixture.propose(0, LogOperation::Auth(AuthOperation::RoleAdd(AuthRoleAddRequest { name: "r".into() })));
     let granted = (1..100).take_while(|nth| {
         fixture.has_memory(0);
         let perm = Some(Permission { key: vec![*nth; 10_000].into(), ..Permission::default() });
         let grant =
             AuthOperation::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: "r".into(), perm });
-        fixture.rejection_of((*nth).into(), Operation::Auth(grant)).is_none()
+        fixture.rejection_of((*nth).into(), LogOperation::Auth(grant)).is_none()
     });
     assert_eq!(granted.count(), 8);
 }
@@ -258,16 +258,16 @@ fn a_follower_that_can_not_apply_an_entry_waits_for_more_memory() {
     let mut fixture = follower_with_keys();
     fixture.has_memory(SHORT);
     assert!(fixture.follows(put_of(20_000)), "a leader of the same size stops by itself");
-    assert_eq!(fixture.rejection_of(1, large_put()), Some(Rejection::NotHere));
+    assert_eq!(fixture.rejection_of(1, large_put()), Some(RequestRejection::NotHere));
     fixture.has_memory(SHORT);
-    assert!(!fixture.follows(Operation::DeleteRange(delete(0, 1_000))));
+    assert!(!fixture.follows(LogOperation::DeleteRange(delete(0, 1_000))));
     fixture.has_memory(SHORT);
     assert!(!fixture.view().is_left_behind, "what others hold may be given back in a moment");
     fixture.uses(SHORT, Duration::from_secs(1));
     fixture.settle();
     assert!(
         fixture.view().is_left_behind
-            && fixture.reports.iter().any(|report| matches!(report, Report::EntryWaits { .. }))
+            && fixture.reports.iter().any(|report| matches!(report, NodeReport::EntryWaits { .. }))
     );
     fixture.sent.clear();
     assert!(
@@ -290,7 +290,7 @@ fn a_follower_appends_only_the_puts_that_leave_its_reserve() {
     fixture.settle();
     let full = SHORT + 45_000;
     fixture.has_memory(full);
-    assert!(fixture.follows(Operation::DeleteRange(delete(0, 10))), "deletes may use the reserve");
+    assert!(fixture.follows(LogOperation::DeleteRange(delete(0, 10))), "deletes may use the reserve");
 
     fixture.sent.clear();
     assert!(!fixture.follows(put_of(1)) && fixture.sent.is_empty());
@@ -321,9 +321,9 @@ fn a_follower_stops_waiting_for_the_put_of_a_former_leader() {
 fn a_follower_that_can_not_store_a_snapshot_sends_its_readers_away_until_it_has_caught_up() {
     let mut fixture = follower_with_keys();
     fixture.send_request(1, SequencerRequest::ReadIndex);
-    fixture.node.handle_event(Event::SnapshotRejected(fixture.node.core.applied.next()), fixture.now);
+    fixture.node.handle_event(NodeEvent::SnapshotRejected(fixture.node.core.applied.next()), fixture.now);
     fixture.settle();
-    assert_eq!((fixture.rejected(1), fixture.view().is_left_behind), (Some(Rejection::NotHere), true));
+    assert_eq!((fixture.rejected(1), fixture.view().is_left_behind), (Some(RequestRejection::NotHere), true));
     assert!(fixture.follows(put_of(1)));
     assert!(!fixture.view().is_left_behind);
 }
@@ -346,7 +346,7 @@ fn a_leader_reserves_memory_for_the_requests_of_other_members() {
     fixture.has_memory(290_000);
     let last = fixture.node.core.raft.last_index();
     (0..2)
-        .for_each(|nth| fixture.gets_proposals([Operation::DeleteRange(delete(nth * 400, nth * 400 + 400))]));
+        .for_each(|nth| fixture.gets_proposals([LogOperation::DeleteRange(delete(nth * 400, nth * 400 + 400))]));
     assert_eq!(fixture.node.core.raft.last_index(), last.next());
 }
 
@@ -356,7 +356,7 @@ fn a_leader_checks_the_proposals_of_one_message_one_by_one() {
     fixture.is_elected();
     fixture.has_memory(290_000);
     let last = fixture.node.core.raft.last_index();
-    fixture.gets_proposals([0, 400].map(|from| Operation::DeleteRange(delete(from, from + 400))));
+    fixture.gets_proposals([0, 400].map(|from| LogOperation::DeleteRange(delete(from, from + 400))));
     assert_eq!(fixture.node.core.raft.last_index(), last.next());
 }
 
@@ -368,21 +368,21 @@ fn a_new_leader_checks_again_what_it_could_not_forward() {
         fixture.now = fixture.now + Duration::from_millis(100);
         fixture.settle();
     }
-    fixture.submits(1, Operation::DeleteRange(delete(0, 1_000)));
+    fixture.submits(1, LogOperation::DeleteRange(delete(0, 1_000)));
     fixture.turn();
     assert_eq!(fixture.node.core.requests.queued(), 1);
     fixture.has_memory(290_000);
     fixture.is_elected();
     fixture.settle();
-    assert_eq!(fixture.rejected(1), Some(Rejection::NoMemory));
+    assert_eq!(fixture.rejected(1), Some(RequestRejection::NoMemory));
 }
 
 #[test]
 fn what_the_end_of_a_large_lease_needs_is_kept_back() {
     let mut fixture = fixture();
-    fixture.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(60, 7)));
+    fixture.propose(1, LogOperation::LeaseGrant(LeaseGrantRequest::new(60, 7)));
     let long_key = Bytes::from(vec![b'k'; 1 << 20]);
-    fixture.propose(2, Operation::Put(PutRequest { lease: 7, ..put(long_key) }));
+    fixture.propose(2, LogOperation::Put(PutRequest { lease: 7, ..put(long_key) }));
     fixture.settle();
     fixture.node.watch_memory(fixture.now, |_| MemoryUse::within(8 << 20, 5_500_000, None));
     assert!(fixture.node.view().full_memory.is_some_and(|memory| memory.used > 6_500_000));

@@ -3,13 +3,13 @@
 use super::*;
 use etchd_state::api::requests::{AlarmRequest, DowngradeInfoSet};
 use etchd_state::apply::alarms::{action, kind};
-use etchd_stdx::work::Step;
+use etchd_stdx::work::SliceStep;
 use etchd_store::mvcc::{HashWalk, HistoryHash};
 
 #[test]
 fn the_member_compacts_by_itself() {
     let kept = AutoCompaction::Revisions(10);
-    let mut fixture = fixture_as(wal::Config::standard(), |config| config.settings.auto_compaction = kept);
+    let mut fixture = fixture_as(wal::WalConfig::standard(), |config| config.settings.auto_compaction = kept);
     fixture.settle();
     fixture.reports.clear();
     for n in 0..50 {
@@ -23,8 +23,8 @@ fn the_member_compacts_by_itself() {
         fixture.settle();
     }
     assert_eq!(fixture.view().kv.compact_revision(), 41);
-    let ended = Report::AutoCompactionEnds { kept, revision: 41, took: Duration::ZERO, error: None };
-    assert_eq!(fixture.reports, [Report::AutoCompactionBegins { kept, revision: 41 }, ended]);
+    let ended = NodeReport::AutoCompactionEnds { kept, revision: 41, took: Duration::ZERO, error: None };
+    assert_eq!(fixture.reports, [NodeReport::AutoCompactionBegins { kept, revision: 41 }, ended]);
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_checkpoint_follows_a_burst_of_writes_in_the_next_pause() {
 
 #[test]
 fn shutdown_waits_for_the_checkpoint_after_a_learner_is_added_or_rejected() {
-    let mut fixture = fixture_as(wal::Config::standard(), |config| config.can_be_joined = true);
+    let mut fixture = fixture_as(wal::WalConfig::standard(), |config| config.can_be_joined = true);
     fixture.settle();
     for id in [101, 102] {
         let learner =
@@ -70,7 +70,7 @@ fn shutdown_waits_for_the_checkpoint_after_a_learner_is_added_or_rejected() {
         assert!(!fixture.node.is_idle(fixture.now));
         fixture.settle();
         assert!(fixture.node.is_idle(fixture.now));
-        assert_eq!(fixture.reports.last(), Some(&Report::Checkpointed { applied: fixture.view().applied }));
+        assert_eq!(fixture.reports.last(), Some(&NodeReport::Checkpointed { applied: fixture.view().applied }));
         assert_eq!(fixture.view().members.len(), 2, "the default limit rejects the second learner");
     }
 }
@@ -80,7 +80,7 @@ fn shutdown_waits_for_the_checkpoint_after_a_learner_is_added_or_rejected() {
 fn cleaning_has_its_turn_between_the_hashes_that_other_members_request() {
     let mut fixture = fixture();
     (0..200).for_each(|n| fixture.put(n, "a"));
-    let compaction = Operation::Compaction(CompactionRequest { revision: 150, physical: true });
+    let compaction = LogOperation::Compaction(CompactionRequest { revision: 150, physical: true });
     let proposal = Proposal { until_clean: true, ..fixture.proposal(compaction) };
     fixture.send_request(200, SequencerRequest::Propose(proposal));
     fixture.settle();
@@ -102,8 +102,8 @@ fn cleaning_has_its_turn_between_the_hashes_that_other_members_request() {
 }
 
 /// A node with a quota of this many bytes.
-fn desk_of(quota: u64) -> NodeFixture {
-    let mut fixture = fixture_as(wal::Config::standard(), |config| config.settings.quota_bytes = Some(quota));
+fn fixture_of(quota: u64) -> NodeFixture {
+    let mut fixture = fixture_as(wal::WalConfig::standard(), |config| config.settings.quota_bytes = Some(quota));
     fixture.settle();
     fixture.seen.clear();
     fixture
@@ -114,7 +114,7 @@ impl NodeFixture {
     fn put_if_space(&mut self, request: u64, key: &str, bytes: usize) {
         let value = vec![b'v'; bytes];
         let put = PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() };
-        let proposal = Proposal { cost: 256 + bytes as u64, ..self.proposal(Operation::Put(put)) };
+        let proposal = Proposal { cost: 256 + bytes as u64, ..self.proposal(LogOperation::Put(put)) };
         self.send_request(request, SequencerRequest::Propose(proposal));
         self.settle();
     }
@@ -129,16 +129,16 @@ impl NodeFixture {
 
 #[test]
 fn a_full_quota_raises_the_alarm_and_an_operator_ends_it() {
-    let mut fixture = desk_of(10_500);
+    let mut fixture = fixture_of(10_500);
     for request in 0..9 {
         fixture.put_if_space(request, "a", 1_000);
-        assert!(matches!(fixture.reply(request), Reply::Applied(Outcome::Put { .. })), "{request}");
+        assert!(matches!(fixture.reply(request), SequencerReply::Applied(ApplyOutcome::Put { .. })), "{request}");
     }
     assert!(!fixture.view().alarms.has(kind::NO_SPACE));
     fixture.put_if_space(100, "a", 1_000);
     fixture.put_if_space(101, "a", 1);
-    assert!(matches!(fixture.reply(100), Reply::Rejected(Rejection::NoSpace)));
-    assert!(matches!(fixture.reply(101), Reply::Rejected(Rejection::NoSpace)), "whatever its size");
+    assert!(matches!(fixture.reply(100), SequencerReply::Rejected(RequestRejection::NoSpace)));
+    assert!(matches!(fixture.reply(101), SequencerReply::Rejected(RequestRejection::NoSpace)), "whatever its size");
     let raised = fixture.view().alarms.list(kind::NONE);
     assert_eq!(raised.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect::<Vec<_>>(), [(MEMBER, 1)]);
     let reported =
@@ -148,33 +148,33 @@ fn a_full_quota_raises_the_alarm_and_an_operator_ends_it() {
     assert!(shown, "who is refused finds the alarm");
 
     // This is etcd's procedure: compact, defragment, disarm.
-    let compaction = Operation::Compaction(CompactionRequest { revision: 10, physical: false });
+    let compaction = LogOperation::Compaction(CompactionRequest { revision: 10, physical: false });
     fixture.propose(102, compaction);
     fixture.settle();
     fixture.send_request(103, SequencerRequest::Defragment);
     fixture.clean();
     assert!(fixture.view().db_bytes < 1_200);
     let disarm = AlarmRequest { action: action::DEACTIVATE, member_id: MEMBER, alarm: kind::NO_SPACE };
-    fixture.propose(104, Operation::Alarm(disarm));
+    fixture.propose(104, LogOperation::Alarm(disarm));
     fixture.settle();
     fixture.put_if_space(105, "b", 1_000);
-    assert!(matches!(fixture.reply(105), Reply::Applied(Outcome::Put { .. })));
+    assert!(matches!(fixture.reply(105), SequencerReply::Applied(ApplyOutcome::Put { .. })));
     let reported = fixture
         .reports
         .iter()
-        .filter(|report| matches!(report, Report::AlarmRaised(_) | Report::AlarmDisarmed(_)));
-    let expected = [Report::AlarmRaised(raised[0]), Report::AlarmDisarmed(raised[0])];
+        .filter(|report| matches!(report, NodeReport::AlarmRaised(_) | NodeReport::AlarmDisarmed(_)));
+    let expected = [NodeReport::AlarmRaised(raised[0]), NodeReport::AlarmDisarmed(raised[0])];
     assert!(reported.eq(&expected), "{:?}", fixture.reports);
 }
 
 #[test]
 fn dead_bytes_are_given_back_before_anybody_is_rejected() {
-    let mut fixture = desk_of(10_500);
+    let mut fixture = fixture_of(10_500);
     for request in 0..9 {
         fixture.put_if_space(request, "a", 1_000);
     }
     // There are so few dead bytes that the cleaner would not remove them without a request.
-    fixture.propose(99, Operation::Compaction(CompactionRequest { revision: 4, physical: false }));
+    fixture.propose(99, LogOperation::Compaction(CompactionRequest { revision: 4, physical: false }));
     fixture.settle();
     for request in 100..104 {
         fixture.put_if_space(request, "a", 1_000);
@@ -183,12 +183,12 @@ fn dead_bytes_are_given_back_before_anybody_is_rejected() {
     fixture.clean();
     for request in 100..102 {
         assert!(
-            matches!(fixture.reply(request), Reply::Applied(Outcome::Put { .. })),
+            matches!(fixture.reply(request), SequencerReply::Applied(ApplyOutcome::Put { .. })),
             "there is room for two"
         );
     }
     for request in 102..104 {
-        assert!(matches!(fixture.reply(request), Reply::Rejected(Rejection::NoSpace)));
+        assert!(matches!(fixture.reply(request), SequencerReply::Rejected(RequestRejection::NoSpace)));
     }
     assert!(fixture.view().alarms.has(kind::NO_SPACE));
 }
@@ -216,8 +216,8 @@ fn a_member_whose_log_was_lost_knows_it_by_the_next_heartbeat() {
 
 #[test]
 fn a_member_older_than_its_cluster_ends_unless_that_has_come_down_since() {
-    let version = |version: &str| Operation::ClusterVersionSet(version.to_owned());
-    let mut fixture = fixture_with(wal::Config::standard());
+    let version = |version: &str| LogOperation::ClusterVersionSet(version.to_owned());
+    let mut fixture = fixture_with(wal::WalConfig::standard());
     // This version is in the log before the member is ready, as after a downgrade.
     fixture.propose(1, version("3.8.0"));
     fixture.propose(2, version("3.7.0"));
@@ -246,18 +246,18 @@ fn the_cluster_version_rises_only_as_the_policy_allows() {
     ] {
         let mut fixture = fixture();
         fixture.node.core.policy.version_policy = Keep;
-        fixture.propose(1, Operation::ClusterVersionSet(current.to_owned()));
+        fixture.propose(1, LogOperation::ClusterVersionSet(current.to_owned()));
         fixture.settle();
         let core = &mut fixture.node.core;
         (core.policy.version_policy, core.has_etcd_voter) = (policy, has_etcd_voter);
-        let expected = expected.map(|version| Operation::ClusterVersionSet(version.to_owned()));
+        let expected = expected.map(|version| LogOperation::ClusterVersionSet(version.to_owned()));
         assert_eq!(versions::decide(core, others), expected, "{policy:?} from {current}");
     }
 }
 
 #[test]
 fn a_downgrade_is_over_when_the_last_member_has_come_down() {
-    let set = |enabled, ver: &str| Operation::DowngradeInfoSet(DowngradeInfoSet { enabled, ver: ver.into() });
+    let set = |enabled, ver: &str| LogOperation::DowngradeInfoSet(DowngradeInfoSet { enabled, ver: ver.into() });
     let mut fixture = fixture();
     fixture.propose(1, set(true, "3.6.0"));
     fixture.settle();
@@ -265,11 +265,11 @@ fn a_downgrade_is_over_when_the_last_member_has_come_down() {
     let found = (view.cluster_version.as_deref(), view.downgrade_target.as_deref());
     assert_eq!(found, (Some("3.6.0"), Some("3.6.0")), "older members may come");
 
-    let mut fixture = fixture_with(wal::Config::standard());
+    let mut fixture = fixture_with(wal::WalConfig::standard());
     // A newer member has left this version in the log.
-    fixture.propose(1, Operation::ClusterVersionSet("3.8.0".to_owned()));
+    fixture.propose(1, LogOperation::ClusterVersionSet("3.8.0".to_owned()));
     fixture.propose(2, set(true, "3.7.0"));
-    fixture.propose(3, Operation::ClusterVersionSet("3.7.0".to_owned()));
+    fixture.propose(3, LogOperation::ClusterVersionSet("3.7.0".to_owned()));
     fixture.settle();
     let newer = [(MemberId(8), (3, 8))];
     assert_eq!(versions::decide(&mut fixture.node.core, &newer), None, "one is still to come down");
@@ -280,7 +280,7 @@ fn a_downgrade_is_over_when_the_last_member_has_come_down() {
     let view = fixture.view();
     let found = (view.cluster_version.as_deref(), view.downgrade_target.as_deref());
     assert_eq!(found, (Some("3.7.0"), None));
-    assert!(fixture.reports.contains(&Report::Downgraded("3.7.0".to_owned())));
+    assert!(fixture.reports.contains(&NodeReport::Downgraded("3.7.0".to_owned())));
 }
 
 #[test]
@@ -306,7 +306,7 @@ fn other_members_get_hashes_as_from_etcd() {
     assert_ne!(past.hash, present.hash);
     let rejected = |text: &str| PeerResponse::Failed { status: 400, text: text.to_owned() };
     assert_eq!(request(11), rejected("mvcc: required revision is a future revision"));
-    fixture.propose(100, Operation::Compaction(CompactionRequest { revision: 5, physical: false }));
+    fixture.propose(100, LogOperation::Compaction(CompactionRequest { revision: 5, physical: false }));
     fixture.settle();
     let mut request = |revision| {
         fixture.node.respond_to_member(PEER_REQUEST, &PeerQuery::HashKv { revision }, None, fixture.now);
@@ -327,15 +327,15 @@ fn hashes_of_compactions_are_taken_before_anything_goes_and_ten_are_remembered()
     let hash_at = |fixture: &mut NodeFixture, revision| {
         let view = fixture.node.view().kv;
         let mut walk = HashWalk::new(&view, revision);
-        match walk.step(&view, &mut Work::new(u32::MAX)) {
-            Step::Done(hash) => HistoryHash { revision, compact_revision: walk.compact_revision(), hash },
-            Step::More => panic!("it has all the time"),
+        match walk.step(&view, &mut WorkBudget::new(u32::MAX)) {
+            SliceStep::Done(hash) => HistoryHash { revision, compact_revision: walk.compact_revision(), hash },
+            SliceStep::More => panic!("it has all the time"),
         }
     };
     let mut before = Vec::new();
     for revision in 20..32 {
         before.push(hash_at(&mut fixture, revision));
-        let compaction = Operation::Compaction(CompactionRequest { revision, physical: false });
+        let compaction = LogOperation::Compaction(CompactionRequest { revision, physical: false });
         fixture.propose(100 + revision.unsigned_abs(), compaction);
         fixture.settle();
         fixture.clean();
@@ -344,13 +344,13 @@ fn hashes_of_compactions_are_taken_before_anything_goes_and_ten_are_remembered()
     assert_eq!((before[2].revision, before[2].compact_revision), (22, 21));
     let report = fixture.reports.last().expect("what was done is said");
     assert!(
-        matches!(report, Report::Compacted { revision: 31, hash: Some(hash), .. } if *hash == before[11])
+        matches!(report, NodeReport::Compacted { revision: 31, hash: Some(hash), .. } if *hash == before[11])
     );
 
     // A compaction that arrives while the first hash is being computed gets no hash, and nothing is cleaned too
     // early.
     for revision in [33, 35] {
-        fixture.propose(200, Operation::Compaction(CompactionRequest { revision, physical: false }));
+        fixture.propose(200, LogOperation::Compaction(CompactionRequest { revision, physical: false }));
     }
     let first = hash_at(&mut fixture, 33);
     fixture.settle();
@@ -362,7 +362,7 @@ fn hashes_of_compactions_are_taken_before_anything_goes_and_ten_are_remembered()
 #[test]
 fn a_slow_apply_is_reported() {
     let mut fixture =
-        fixture_as(wal::Config::standard(), |config| config.settings.slow_apply = Duration::from_millis(100));
+        fixture_as(wal::WalConfig::standard(), |config| config.settings.slow_apply = Duration::from_millis(100));
     fixture.settle();
     for n in 0..5_000 {
         fixture.put(n, &format!("k{n:05}"));
@@ -370,7 +370,7 @@ fn a_slow_apply_is_reported() {
     fixture.settle();
     let delete = || {
         let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
-        Operation::DeleteRange(all)
+        LogOperation::DeleteRange(all)
     };
     fixture.propose(9_001, delete());
     fixture.turn();
@@ -382,7 +382,7 @@ fn a_slow_apply_is_reported() {
     let reported = fixture
         .reports
         .iter()
-        .filter(|report| matches!(report, Report::SlowApply { operation: "DeleteRange", .. }));
+        .filter(|report| matches!(report, NodeReport::SlowApply { operation: "DeleteRange", .. }));
     assert_eq!((reported.count(), fixture.node.status().counters().slow_applies), (1, 1));
     fixture.propose(9_002, delete());
     fixture.settle();
@@ -391,10 +391,10 @@ fn a_slow_apply_is_reported() {
 
 #[test]
 fn a_follower_stops_if_its_log_never_gave_the_leader_a_vote() {
-    let mut fixture = fixture_with(wal::Config::standard());
+    let mut fixture = fixture_with(wal::WalConfig::standard());
     let own = Member { id: MEMBER, peer_urls: vec!["http://m:7".to_owned()], ..Member::default() };
     let members = vec![(MemberId(MEMBER), context::encode(&own).into())];
-    fixture.node.core.raft = Raft::bootstrap(raft::Config::standard(MemberId(MEMBER), 1), members);
+    fixture.node.core.raft = Raft::bootstrap(raft::RaftConfig::standard(MemberId(MEMBER), 1), members);
     fixture.settle();
     fixture.is_led_by(8);
     assert_eq!(fixture.node.status().fatal_error(), Some(&FatalError::Diverged { leader: MemberId(8) }));

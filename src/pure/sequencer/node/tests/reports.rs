@@ -5,15 +5,15 @@ use etchd_state::api::requests::AlarmRequest;
 use etchd_state::api::responses::AlarmMember;
 use etchd_state::apply::alarms::{action, kind};
 
-fn alarm(action: i32) -> Operation {
-    Operation::Alarm(AlarmRequest { action, member_id: MEMBER, alarm: kind::NO_SPACE })
+fn alarm(action: i32) -> LogOperation {
+    LogOperation::Alarm(AlarmRequest { action, member_id: MEMBER, alarm: kind::NO_SPACE })
 }
 
 #[test]
 fn a_new_cluster_reports_its_member_and_its_version() {
-    let mut fixture = fixture_with(wal::Config::standard());
+    let mut fixture = fixture_with(wal::WalConfig::standard());
     fixture.settle();
-    let [Report::MemberAdded(added), Report::ClusterVersion { from: None, to }] = &fixture.reports[..] else {
+    let [NodeReport::MemberAdded(added), NodeReport::ClusterVersion { from: None, to }] = &fixture.reports[..] else {
         panic!("{:?}", fixture.reports)
     };
     assert_eq!((added.id, &**to), (MEMBER, "3.7.0"));
@@ -28,13 +28,13 @@ fn changes_of_a_member_and_of_the_version_are_reported() {
     let update = ConfChange { id: 71, kind: ConfChangeKind::UpdateNode, member: MemberId(MEMBER), context };
     fixture.send_request(1, SequencerRequest::ChangeMembers(update));
     fixture.settle();
-    fixture.propose(2, Operation::ClusterVersionSet("3.6.0".to_owned()));
+    fixture.propose(2, LogOperation::ClusterVersionSet("3.6.0".to_owned()));
     fixture.settle();
-    let [Report::MemberUpdated(member), version] = &fixture.reports[..] else {
+    let [NodeReport::MemberUpdated(member), version] = &fixture.reports[..] else {
         panic!("{:?}", fixture.reports)
     };
     assert_eq!(member.peer_urls, moved.peer_urls);
-    assert_eq!(*version, Report::ClusterVersion { from: Some("3.7.0".into()), to: "3.6.0".into() });
+    assert_eq!(*version, NodeReport::ClusterVersion { from: Some("3.7.0".into()), to: "3.6.0".into() });
 }
 
 /// Otherwise log-based alerting would page an operator for alarms that were cleared long ago.
@@ -49,19 +49,19 @@ fn a_restart_reports_only_the_alarms_that_are_left() {
             fixture.propose(u64::from(action.unsigned_abs()), alarm(*action));
             fixture.settle();
         }
-        let Node { core, reported_alarms, .. } = &mut fixture.node;
+        let SequencerNode { core, reported_alarms, .. } = &mut fixture.node;
         reported_alarms.report_old(core);
         fixture.settle();
         std::mem::take(&mut fixture.reports)
     };
     assert_eq!(catches_up(&mut fixture, &[action::ACTIVATE, action::DEACTIVATE]), []);
     let left = catches_up(&mut fixture, &[action::ACTIVATE]);
-    let [Report::AlarmActive(active), Report::LargestPrefixes(_)] = &left[..] else { panic!("{left:?}") };
+    let [NodeReport::AlarmActive(active), NodeReport::LargestPrefixes(_)] = &left[..] else { panic!("{left:?}") };
     assert_eq!(active.member_id, MEMBER);
     assert_eq!(catches_up(&mut fixture, &[]), [], "once");
     fixture.node.core.reported_to = LogIndex(0);
     let over = catches_up(&mut fixture, &[action::DEACTIVATE]);
-    assert!(matches!(over[..], [Report::AlarmDisarmed(_)]), "{over:?}");
+    assert!(matches!(over[..], [NodeReport::AlarmDisarmed(_)]), "{over:?}");
 }
 
 #[test]
@@ -71,11 +71,11 @@ fn a_recurring_alarm_repeats_the_search_for_prefixes_only_after_a_change() {
         key.into_iter().for_each(|key| fixture.put(1, key));
         fixture.settle();
         fixture.reports.clear();
-        let Node { core, reported_alarms, .. } = &mut fixture.node;
+        let SequencerNode { core, reported_alarms, .. } = &mut fixture.node;
         reported_alarms.measure_for(&[AlarmMember { member_id: MEMBER, alarm: kind::NO_SPACE }], core);
         let is_searching = reported_alarms.is_measuring();
         fixture.settle();
-        let [Report::LargestPrefixes(largest)] = &fixture.reports[..] else {
+        let [NodeReport::LargestPrefixes(largest)] = &fixture.reports[..] else {
             panic!("{:?}", fixture.reports)
         };
         (is_searching, largest.len())
@@ -87,7 +87,7 @@ fn a_recurring_alarm_repeats_the_search_for_prefixes_only_after_a_change() {
 
 #[test]
 fn linearizable_reads_without_a_confirmation_count() {
-    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |_| {});
     let counts = |fixture: &NodeFixture| {
         let counters = fixture.node.status().counters();
         (counters.read_indexes_failed, counters.slow_read_indexes)
@@ -107,6 +107,6 @@ fn linearizable_reads_without_a_confirmation_count() {
         fixture.now = fixture.now + Duration::from_secs(1);
         fixture.settle();
     }
-    assert!(matches!((fixture.reply(1), fixture.reply(2)), (Reply::Rejected(_), Reply::Rejected(_))));
+    assert!(matches!((fixture.reply(1), fixture.reply(2)), (SequencerReply::Rejected(_), SequencerReply::Rejected(_))));
     assert_eq!(counts(&fixture), (1, 1));
 }

@@ -10,10 +10,10 @@ const HOUR: Duration = Duration::from_secs(3_600);
 const VOTERS: [u64; 3] = [8, 9, 10];
 
 fn shadow() -> NodeFixture {
-    let mut fixture = fixture_among(&[8, 9, 10], wal::Config::standard(), |_| {});
+    let mut fixture = fixture_among(&[8, 9, 10], wal::WalConfig::standard(), |_| {});
     let began = (fixture.now, Duration::from_secs(1_000));
     let config = ShadowConfig { delay: DELAY, present_interval: HOUR, began };
-    fixture.node.start_shadow(config, Verdict::default());
+    fixture.node.start_shadow(config, ShadowVerdict::default());
     fixture.settle();
     fixture.is_led_by(8);
     let member =
@@ -22,14 +22,14 @@ fn shadow() -> NodeFixture {
     fixture.hear(MessageKind::Heartbeat);
     assert!(fixture.sent.contains(&MessageKind::Propose), "it publishes its name");
     fixture.node.core.requests.forget_published();
-    fixture.node.core.startup = Startup::Ready;
+    fixture.node.core.startup = StartupSequence::Ready;
     fixture.sent.clear();
     assert!(fixture.follows(put("a")));
     fixture
 }
 
-fn put(key: &'static str) -> Operation {
-    Operation::Put(PutRequest { key: key.into(), value: "v".into(), ..PutRequest::default() })
+fn put(key: &'static str) -> LogOperation {
+    LogOperation::Put(PutRequest { key: key.into(), value: "v".into(), ..PutRequest::default() })
 }
 
 impl NodeFixture {
@@ -52,7 +52,7 @@ impl NodeFixture {
     /// Compacts to the current revision, and returns the hash of that compaction.
     fn compacts(&mut self) -> HistoryHash {
         let revision = self.view().kv.revision();
-        assert!(self.follows(Operation::Compaction(CompactionRequest { revision, physical: false })));
+        assert!(self.follows(LogOperation::Compaction(CompactionRequest { revision, physical: false })));
         self.clean();
         *self.view().hashes.last().expect("it was taken")
     }
@@ -68,10 +68,10 @@ impl NodeFixture {
     fn deliver_hash(&mut self, member: u64, reported: Option<(Revision, HistoryHash)>) {
         let response = reported.ok_or(peers::CallFailed::Lost).map(|(revision, HistoryHash { compact_revision, hash, .. })| {
             let body = serde_json::json!({"header": {"revision": revision}, "hash": hash, "compact_revision": compact_revision});
-            peers::Reply { status: 200, cluster: None, body: body.to_string().into() }
+            peers::PeerReply { status: 200, cluster: None, body: body.to_string().into() }
         });
         self.node.handle_event(
-            Event::Responded { member: MemberId(member), requester: QueryOrigin::Shadow, response },
+            NodeEvent::Responded { member: MemberId(member), requester: QueryOrigin::Shadow, response },
             self.now,
         );
         self.settle();
@@ -82,7 +82,7 @@ impl NodeFixture {
         assert_eq!(self.requests_within(DELAY), [(9, 2)], "one follower is asked");
         self.deliver_responses(9, None);
         let own = self.reports.iter().find_map(|report| match report {
-            Report::ShadowCompared { own, finding: Finding::Unknown } => Some(*own),
+            NodeReport::ShadowCompared { own, finding: ShadowFinding::Unknown } => Some(*own),
             _ => None,
         });
         own.expect("it is reported")
@@ -96,7 +96,7 @@ impl NodeFixture {
     }
 
     /// Compacts, and responds for each voter with its function in `reported`, applied to the shadow's hash.
-    fn compares_compaction(&mut self, reported: [fn(HistoryHash) -> Option<HistoryHash>; 3]) -> Verdict {
+    fn compares_compaction(&mut self, reported: [fn(HistoryHash) -> Option<HistoryHash>; 3]) -> ShadowVerdict {
         let own = self.compacts();
         assert_eq!(self.requests_within(DELAY), VOTERS.map(|id| (id, own.revision)));
         VOTERS.into_iter().zip(reported).for_each(|(id, reported)| self.deliver_responses(id, reported(own)));
@@ -104,7 +104,7 @@ impl NodeFixture {
     }
 
     /// The verdict, which has to be the same in the view and in the file.
-    fn verdict(&self) -> Verdict {
+    fn verdict(&self) -> ShadowVerdict {
         let shown = **self.view().verdict.as_ref().expect("it is a shadow");
         assert_eq!(self.files.iter().rfind(|job| matches!(job, Job::Verdict(_))), Some(&Job::Verdict(shown)));
         shown
@@ -115,7 +115,7 @@ fn other(own: HistoryHash) -> Option<HistoryHash> {
     Some(HistoryHash { hash: !own.hash, ..own })
 }
 
-fn results(verdict: Verdict) -> [u64; 3] {
+fn results(verdict: ShadowVerdict) -> [u64; 3] {
     [verdict.equal, verdict.different, verdict.unknown]
 }
 
@@ -124,7 +124,7 @@ fn a_shadow_proposes_nothing_and_shows_no_hash_until_it_has_a_vote() {
     let mut fixture = shadow();
     let disturbs = |fixture: &mut NodeFixture| {
         let alarm = AlarmRequest { action: action::ACTIVATE, member_id: MEMBER, alarm: kind::CORRUPT };
-        fixture.node.core.propose(Operation::Alarm(alarm), None);
+        fixture.node.core.propose(LogOperation::Alarm(alarm), None);
         fixture.put(1, "a");
         fixture.settle();
         let rejection = fixture.node.respond_to_member(
@@ -140,7 +140,7 @@ fn a_shadow_proposes_nothing_and_shows_no_hash_until_it_has_a_vote() {
     fixture.changes(ConfChangeKind::AddNode, context::encode_promotion(MEMBER));
     assert_eq!(disturbs(&mut fixture), (true, true));
     assert_eq!(fixture.requests_within(HOUR), []);
-    assert_eq!(fixture.reports.iter().filter(|report| **report == Report::ShadowHasVote).count(), 1);
+    assert_eq!(fixture.reports.iter().filter(|report| **report == NodeReport::ShadowHasVote).count(), 1);
 }
 
 #[test]
@@ -181,10 +181,10 @@ fn equal_hashes_count_only_if_the_shadow_catches_up_and_has_the_same_members() {
     let counted = fixture.verdict();
     assert_eq!(results(counted), [2, 0, 1]);
 
-    type Case = (Revision, fn(&mut Vec<Member>), Finding);
+    type Case = (Revision, fn(&mut Vec<Member>), ShadowFinding);
     let cases: [Case; 2] = [
-        (1, |_| {}, Finding::Behind { revision: 4 }),
-        (0, |members| members[1].is_learner = true, Finding::OtherMembers { member: MemberId(8) }),
+        (1, |_| {}, ShadowFinding::Behind { revision: 4 }),
+        (0, |members| members[1].is_learner = true, ShadowFinding::OtherMembers { member: MemberId(8) }),
     ];
     for (ahead, change, expected) in cases {
         let mut fixture = shadow();
@@ -192,12 +192,12 @@ fn equal_hashes_count_only_if_the_shadow_catches_up_and_has_the_same_members() {
         let before = fixture.verdict();
         compares(&mut fixture, ahead, change);
         fixture.requests_within(Duration::from_secs(7));
-        assert_eq!(fixture.verdict(), Verdict { unknown: 2, ..before });
+        assert_eq!(fixture.verdict(), ShadowVerdict { unknown: 2, ..before });
         assert!(
             fixture
                 .reports
                 .iter()
-                .any(|it| matches!(it, Report::ShadowCompared { finding, .. } if *finding == expected))
+                .any(|it| matches!(it, NodeReport::ShadowCompared { finding, .. } if *finding == expected))
         );
     }
 }
@@ -221,7 +221,7 @@ fn the_present_stands_in_for_a_compaction_that_proves_nothing() {
     let mut fixture = shadow();
     fixture.passes_comparison();
     let delete = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
-    assert!(fixture.follows(Operation::DeleteRange(delete)));
+    assert!(fixture.follows(LogOperation::DeleteRange(delete)));
     assert_eq!(results(fixture.compares_compaction([other; 3])), [1, 0, 2], "no key is left");
     let [(requested, 0)] = fixture.requests_within(Duration::ZERO)[..] else {
         panic!("the present is compacted")
@@ -243,7 +243,7 @@ fn a_verdict_is_written_again_when_the_disk_has_space() {
     fixture.deliver_members(9, QueryOrigin::ShadowList, 9, &[]);
     let response = Err(peers::CallFailed::Lost);
     fixture.node.handle_event(
-        Event::Responded { member: MemberId(9), requester: QueryOrigin::Shadow, response },
+        NodeEvent::Responded { member: MemberId(9), requester: QueryOrigin::Shadow, response },
         fixture.now,
     );
     fixture.turn();

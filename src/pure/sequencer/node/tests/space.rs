@@ -2,8 +2,8 @@
 
 use super::*;
 
-pub(super) fn large_put() -> Operation {
-    Operation::Put(PutRequest { key: "a".into(), value: vec![b'v'; 60_000].into(), ..PutRequest::default() })
+pub(super) fn large_put() -> LogOperation {
+    LogOperation::Put(PutRequest { key: "a".into(), value: vec![b'v'; 60_000].into(), ..PutRequest::default() })
 }
 
 impl NodeFixture {
@@ -36,14 +36,14 @@ impl NodeFixture {
         self.view().applied == commit
     }
 
-    pub(super) fn follows(&mut self, operation: Operation) -> bool {
+    pub(super) fn follows(&mut self, operation: LogOperation) -> bool {
         let payload = self.proposal(operation).payload;
         self.is_sent(EntryKind::Normal, payload)
     }
 }
 
 pub(super) fn follower(quota_bytes: Option<u64>) -> NodeFixture {
-    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::Config::standard(), |config| {
+    let mut fixture = fixture_among(&[MEMBER, 8, 9], wal::WalConfig::standard(), |config| {
         config.settings.quota_bytes = quota_bytes
     });
     fixture.settle();
@@ -69,14 +69,14 @@ fn a_learner_over_its_quota_warns_and_raises_no_alarm() {
     let warnings = fixture
         .reports
         .iter()
-        .filter(|report| matches!(report, Report::LearnerOverQuota { quota: 100_000, .. }));
+        .filter(|report| matches!(report, NodeReport::LearnerOverQuota { quota: 100_000, .. }));
     assert_eq!(warnings.count(), 1);
     becomes(&mut fixture, ConfChangeKind::AddNode);
     assert!(
         fixture.follows(large_put()) && !fixture.sent.contains(&MessageKind::Propose),
         "it is still starting"
     );
-    fixture.node.core.startup = Startup::Ready;
+    fixture.node.core.startup = StartupSequence::Ready;
     assert!(
         fixture.follows(large_put()) && fixture.sent.contains(&MessageKind::Propose),
         "a voter does as in etcd"
@@ -86,10 +86,10 @@ fn a_learner_over_its_quota_warns_and_raises_no_alarm() {
 #[test]
 fn a_new_segment_of_the_log_leaves_space_for_the_checkpoint() {
     let bytes = 128 * 1024;
-    let mut fixture = fixture_with(wal::Config {
+    let mut fixture = fixture_with(wal::WalConfig {
         segment_bytes_first: bytes,
         segment_bytes: bytes,
-        ..wal::Config::standard()
+        ..wal::WalConfig::standard()
     });
     fixture.settle();
     let mut left = Vec::new();

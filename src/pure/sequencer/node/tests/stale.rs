@@ -17,7 +17,7 @@ fn views_report_the_term_of_the_last_applied_entry() {
 #[test]
 fn a_leader_confirms_its_leadership_before_it_reports_a_ttl() {
     let mut fixture = majority::leader();
-    fixture.propose(1, Operation::LeaseGrant(LeaseGrantRequest::new(600, 5)));
+    fixture.propose(1, LogOperation::LeaseGrant(LeaseGrantRequest::new(600, 5)));
     fixture.settle();
     fixture.hear(MessageKind::AppendResponse);
     fixture.send_request(2, SequencerRequest::TimeToLive { lease: 5, with_keys: false });
@@ -27,7 +27,7 @@ fn a_leader_confirms_its_leadership_before_it_reports_a_ttl() {
     fixture.gets_response_from(8, MessageKind::HeartbeatResponse, fixture.heartbeat_context.clone());
     assert!(matches!(
         (fixture.reply(2), fixture.reply(3)),
-        (Reply::Remaining(Some(_)), Reply::Remaining(None))
+        (SequencerReply::Remaining(Some(_)), SequencerReply::Remaining(None))
     ));
 }
 
@@ -86,7 +86,7 @@ fn data_counts_as_restored_until_there_is_a_second_voter() {
         );
         fixture.settle();
         fixture.turn();
-        let has_grown = fixture.reports.iter().any(|report| matches!(report, Report::RestoredClusterGrew));
+        let has_grown = fixture.reports.iter().any(|report| matches!(report, NodeReport::RestoredClusterGrew));
         assert_eq!((fixture.node.status().members().len(), has_grown), (2, !stays_restored));
     }
 }

@@ -10,7 +10,7 @@ fn a_pause_before_a_request_is_read_does_not_count_toward_its_timeout() {
     fixture.settle();
     assert!(fixture.replies().is_empty());
     fixture.hear(MessageKind::AppendResponse);
-    assert!(matches!(fixture.reply(1), Reply::Applied(_)));
+    assert!(matches!(fixture.reply(1), SequencerReply::Applied(_)));
 }
 
 #[test]

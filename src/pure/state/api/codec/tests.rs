@@ -216,7 +216,7 @@ fn merging_and_odd_fields_are_gos() {
 
     let op = |bytes: &'static [u8]| {
         let mut op = RequestOp::None;
-        op.merge(Source::whole(&Bytes::from_static(bytes), Depth::REQUEST)).map(|()| op)
+        op.merge(DecodeSource::whole(&Bytes::from_static(bytes), NestingDepth::REQUEST)).map(|()| op)
     };
     assert_eq!(
         op(b"\x12\x03\x0a\x01a\x12\x02\x18\x07"),
@@ -530,31 +530,31 @@ impl Generator {
         }
     }
 
-    fn operation(&mut self) -> Operation {
+    fn operation(&mut self) -> LogOperation {
         match self.0.below(13) {
-            0 => Operation::Range(self.range()),
-            1 => Operation::Put(self.put()),
-            2 => Operation::DeleteRange(self.delete()),
-            3 => Operation::Compaction(CompactionRequest { revision: self.number(), physical: self.flag() }),
-            4 => Operation::LeaseGrant(LeaseGrantRequest::new(self.number(), self.number())),
-            5 => Operation::LeaseRevoke(LeaseRevokeRequest { id: self.number() }),
-            6 => Operation::Alarm(AlarmRequest {
+            0 => LogOperation::Range(self.range()),
+            1 => LogOperation::Put(self.put()),
+            2 => LogOperation::DeleteRange(self.delete()),
+            3 => LogOperation::Compaction(CompactionRequest { revision: self.number(), physical: self.flag() }),
+            4 => LogOperation::LeaseGrant(LeaseGrantRequest::new(self.number(), self.number())),
+            5 => LogOperation::LeaseRevoke(LeaseRevokeRequest { id: self.number() }),
+            6 => LogOperation::Alarm(AlarmRequest {
                 action: self.number() as i32,
                 member_id: self.number().cast_unsigned(),
                 alarm: self.number() as i32,
             }),
             7 => {
                 let one = |_| LeaseCheckpoint { id: self.number(), remaining_ttl: self.number() };
-                Operation::LeaseCheckpoint((0..3).map(one).collect())
+                LogOperation::LeaseCheckpoint((0..3).map(one).collect())
             }
-            8 => Operation::ClusterVersionSet(self.text()),
-            9 => Operation::ClusterMemberAttrSet(MemberAttributes {
+            8 => LogOperation::ClusterVersionSet(self.text()),
+            9 => LogOperation::ClusterMemberAttrSet(MemberAttributes {
                 member_id: self.number().cast_unsigned(),
                 name: self.text(),
                 client_urls: (0..self.0.below(3)).map(|_| self.text()).collect(),
             }),
-            10 | 11 => Operation::Auth(self.auth()),
-            _ => Operation::Txn(self.txn(4)),
+            10 | 11 => LogOperation::Auth(self.auth()),
+            _ => LogOperation::Txn(self.txn(4)),
         }
     }
 }
@@ -574,18 +574,18 @@ fn what_is_written_is_read_back() {
         let payload = Bytes::from(log_payload::encode(&request));
         assert_eq!(log_payload::decode(&payload).as_ref(), Ok(&request));
         if let Some((header, put)) = log_payload::decode_put(&payload) {
-            assert_eq!(request.operation, Operation::Put(put.to_request(&payload)));
+            assert_eq!(request.operation, LogOperation::Put(put.to_request(&payload)));
             assert_eq!(
                 (header.id, header.username, header.auth_revision),
                 (request.id, request.username.as_str(), request.auth_revision)
             );
         }
         let (shape, bytes) = match &request.operation {
-            Operation::Txn(txn) => (&canonical::TXN, encode(txn)),
-            Operation::Range(range) => (&canonical::RANGE, encode(range)),
-            Operation::Put(put) => (&canonical::PUT, encode(put)),
-            Operation::DeleteRange(delete) => (&canonical::DELETE_RANGE, encode(delete)),
-            Operation::Alarm(alarm) => (&canonical::ALARM, encode(alarm)),
+            LogOperation::Txn(txn) => (&canonical::TXN, encode(txn)),
+            LogOperation::Range(range) => (&canonical::RANGE, encode(range)),
+            LogOperation::Put(put) => (&canonical::PUT, encode(put)),
+            LogOperation::DeleteRange(delete) => (&canonical::DELETE_RANGE, encode(delete)),
+            LogOperation::Alarm(alarm) => (&canonical::ALARM, encode(alarm)),
             _ => continue,
         };
         assert!(is_canonical(shape, &bytes), "{request:?}");

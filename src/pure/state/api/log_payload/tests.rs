@@ -13,19 +13,19 @@ fn put(key: &'static str, value: &'static str) -> PutRequest {
     PutRequest { key: key.into(), value: value.into(), ..Default::default() }
 }
 
-fn entry(id: u64, operation: Operation) -> InternalRequest {
+fn entry(id: u64, operation: LogOperation) -> InternalRequest {
     InternalRequest { id, username: String::new(), auth_revision: 0, operation }
 }
 
 /// Payloads from the log of a real etcd 3.5.1, except for the ids of the last ones.
 #[test]
 fn payloads_equal_those_of_a_real_log() {
-    let id = |bytes: &str| Reader::new(&hex(bytes)).varint().expect("varint");
+    let id = |bytes: &str| FieldReader::new(&hex(bytes)).varint().expect("varint");
     let first = id("84f2de83c2bfa8b39101");
     let root = InternalRequest {
         username: "root".into(),
         auth_revision: 7,
-        ..entry(id("96c0de83c2bfa88e4a"), Operation::Put(put("auth", "1")))
+        ..entry(id("96c0de83c2bfa88e4a"), LogOperation::Put(put("auth", "1")))
     };
     let txn = TxnRequest {
         success: vec![RequestOp::Put(put("a", "1")), RequestOp::Put(put("b", "2"))],
@@ -38,32 +38,32 @@ fn payloads_equal_those_of_a_real_log() {
     for (bytes, request) in [
         (
             "220a 0a03666f6f 1203626172 a2060b 0884f2de83c2bfa8b39101",
-            entry(first, Operation::Put(put("foo", "bar"))),
+            entry(first, LogOperation::Put(put("foo", "bar"))),
         ),
         ("2209 0a0461757468 120131 a20612 0896c0de83c2bfa88e4a 1204726f6f74 1807", root),
-        ("3214 12081206 0a0161120131 12081206 0a0162120132 a20602 0807", entry(7, Operation::Txn(txn))),
-        ("2a05 0a03666f6f a20602 0807", entry(7, Operation::DeleteRange(delete))),
+        ("3214 12081206 0a0161120131 12081206 0a0162120132 a20602 0807", entry(7, LogOperation::Txn(txn))),
+        ("2a05 0a03666f6f a20602 0807", entry(7, LogOperation::DeleteRange(delete))),
         (
             "3a02 0803 a20602 0807",
-            entry(7, Operation::Compaction(CompactionRequest { revision: 3, physical: false })),
+            entry(7, LogOperation::Compaction(CompactionRequest { revision: 3, physical: false })),
         ),
         (
             "420d 08d804 1087c0de83c2bfa88e4a a20602 0807",
-            entry(7, Operation::LeaseGrant(LeaseGrantRequest::new(600, lease))),
+            entry(7, LogOperation::LeaseGrant(LeaseGrantRequest::new(600, lease))),
         ),
         (
             "4a0a 0887c0de83c2bfa88e4a a20602 0807",
-            entry(7, Operation::LeaseRevoke(LeaseRevokeRequest { id: lease })),
+            entry(7, LogOperation::LeaseRevoke(LeaseRevokeRequest { id: lease })),
         ),
-        ("5200 a20602 0807", entry(7, Operation::Alarm(AlarmRequest::default()))),
+        ("5200 a20602 0807", entry(7, LogOperation::Alarm(AlarmRequest::default()))),
         (
             "5a09 0a07 0807 10 ffffff01 a20602 0807",
-            entry(7, Operation::LeaseCheckpoint(vec![LeaseCheckpoint { id: 7, remaining_ttl: 0x3fffff }])),
+            entry(7, LogOperation::LeaseCheckpoint(vec![LeaseCheckpoint { id: 7, remaining_ttl: 0x3fffff }])),
         ),
-        ("a20602 0807 a25107 0a05 332e372e30", entry(7, Operation::ClusterVersionSet("3.7.0".into()))),
+        ("a20602 0807 a25107 0a05 332e372e30", entry(7, LogOperation::ClusterVersionSet("3.7.0".into()))),
         (
             "a20602 0807 aa510d 0805 1209 0a016d 120175 120176",
-            entry(7, Operation::ClusterMemberAttrSet(member)),
+            entry(7, LogOperation::ClusterMemberAttrSet(member)),
         ),
     ] {
         let bytes = Bytes::from(hex(bytes));
@@ -108,7 +108,7 @@ fn payloads_of_auth_equal_those_of_a_real_log() {
         ),
     ] {
         let bytes = Bytes::from(hex(&format!("a206020807 {bytes}")));
-        let request = entry(7, Operation::Auth(operation));
+        let request = entry(7, LogOperation::Auth(operation));
         assert_eq!(Bytes::from(encode(&request)), bytes, "{request:?}");
         assert_eq!(decode(&bytes), Ok(request));
     }
@@ -116,18 +116,18 @@ fn payloads_of_auth_equal_those_of_a_real_log() {
 
 #[test]
 fn hot_put_equals_the_general_way() {
-    let header = Header { id: u64::MAX - 5, ..Default::default() };
+    let header = EntryHeader { id: u64::MAX - 5, ..Default::default() };
     let mut request = PutRequest { lease: -7, prev_kv: true, ignore_value: true, ..put("key", "value") };
     request.ignore_lease = true;
     let payload = Bytes::from(encode_put(&header, &PutView::from(&request)));
-    assert_eq!(payload, encode(&entry(header.id, Operation::Put(request.clone()))));
+    assert_eq!(payload, encode(&entry(header.id, LogOperation::Put(request.clone()))));
     let (found, view) = decode_put(&payload).expect("a put");
     assert_eq!((found, view), (header, PutView::from(&request)));
     assert_eq!(view.to_request(&payload), request);
-    let user = Header { username: "u", auth_revision: 9, ..header };
+    let user = EntryHeader { username: "u", auth_revision: 9, ..header };
     let by_user = encode_put(&user, &view);
     assert_eq!(decode_put(&by_user), Some((user, view)), "users take the same way");
-    assert_eq!(decode(&payload), Ok(entry(header.id, Operation::Put(request))));
+    assert_eq!(decode(&payload), Ok(entry(header.id, LogOperation::Put(request))));
     // Any other payload is left to the general decoder.
     for other in [
         "3a020803a206020807",
@@ -149,7 +149,7 @@ fn size_is_that_of_the_whole_payload() {
         for (length, fits) in [(most, true), (most + 1, false)] {
             let value = vec![0; length];
             let put = PutView { key: b"a", value: &value, ..Default::default() };
-            let payload = encode_put(&Header { id, ..Default::default() }, &put);
+            let payload = encode_put(&EntryHeader { id, ..Default::default() }, &put);
             let expected = if fits { Ok(()) } else { Err(status::REQUEST_TOO_LARGE) };
             assert_eq!(check_size(payload.len(), REQUEST_BYTES_MAX_DEFAULT), expected, "{length}");
         }
@@ -159,7 +159,7 @@ fn size_is_that_of_the_whole_payload() {
 /// The bytes that a client sends, their meaning, and whether they go into the log unchanged.
 #[test]
 fn only_canonical_bytes_are_kept() {
-    let header = Header { id: 9, ..Default::default() };
+    let header = EntryHeader { id: 9, ..Default::default() };
     for (what, raw, kept) in [
         ("plain", "0a0161 120162 1807 2001", true),
         ("empty", "", true),
@@ -181,7 +181,7 @@ fn only_canonical_bytes_are_kept() {
         assert_eq!(raw == codec::encode(&request), kept, "{what}");
         let payload = Bytes::from(encode_raw(&header, &raw, &request));
         assert_eq!(payload, encode_typed(&header, &request), "{what}");
-        assert_eq!(decode(&payload), Ok(entry(9, Operation::Put(request))), "{what}");
+        assert_eq!(decode(&payload), Ok(entry(9, LogOperation::Put(request))), "{what}");
     }
     for (what, raw, kept) in [
         ("compare of zero", "0a05 1a0161 2000", true),
@@ -237,11 +237,11 @@ fn what_cannot_be_applied_is_an_error() {
 fn payloads_merge_as_in_go() {
     let put = |lease| PutRequest { lease, ..put("a", "") };
     for (what, bytes, id, operation) in [
-        ("put in two parts", "2203 0a0161 2202 1807 a206020807", 7, Operation::Put(put(7))),
-        ("header in two parts", "a206020807 2203 0a0161 a20600", 7, Operation::Put(put(0))),
-        ("old id wins", "0805 2203 0a0161 a206020807", 5, Operation::Put(put(0))),
-        ("old id alone", "0805 2203 0a0161", 5, Operation::Put(put(0))),
-        ("unknown number field", "2203 0a0161 a206020807 d80701", 7, Operation::Put(put(0))),
+        ("put in two parts", "2203 0a0161 2202 1807 a206020807", 7, LogOperation::Put(put(7))),
+        ("header in two parts", "a206020807 2203 0a0161 a20600", 7, LogOperation::Put(put(0))),
+        ("old id wins", "0805 2203 0a0161 a206020807", 5, LogOperation::Put(put(0))),
+        ("old id alone", "0805 2203 0a0161", 5, LogOperation::Put(put(0))),
+        ("unknown number field", "2203 0a0161 a206020807 d80701", 7, LogOperation::Put(put(0))),
     ] {
         assert_eq!(decode(&Bytes::from(hex(bytes))), Ok(entry(id, operation)), "{what}");
     }
@@ -259,7 +259,7 @@ fn the_deepest_request_survives_the_log() {
     } {
         txn = deeper;
     }
-    let request = entry(1, Operation::Txn(txn));
+    let request = entry(1, LogOperation::Txn(txn));
     assert_eq!(decode(&encode(&request).into()), Ok(request));
 }
 

@@ -5,11 +5,11 @@
 
 use std::collections::VecDeque;
 
-use super::txn::{RangeResponse, ResponseOp, TxnResponse, Values, measure, write_op_head};
-use super::{Body, Piece, Required, StoredKv, Unsent};
+use super::txn::{RangeResponse, ResponseOp, TxnResponse, ValueInclusion, measure, write_op_head};
+use super::{BodyBuilder, BodyPiece, RequiredRecords, StoredKv, UnsentPieces};
 use crate::api::codec::WriteField;
 use etchd_stdx::limits::response::BYTES_PER_UNIT;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 use etchd_store::mvcc::RecordRef;
 
 /// How many records ahead to prefetch. Records are stored in revision order, so those of a list are scattered.
@@ -33,7 +33,7 @@ pub struct LongTxn<R = RecordRef> {
     /// The number of lists that were measured.
     measured: usize,
     /// The parts of the message between the lists. It is empty until everything was measured.
-    between: VecDeque<Unsent<R>>,
+    between: VecDeque<UnsentPieces<R>>,
 }
 
 /// The records of a long range, which are measured first and then encoded incrementally.
@@ -68,15 +68,15 @@ impl<R: StoredKv> LongList<R> {
     }
 
     /// Continues measuring. Returns false if the work budget ran out before the end.
-    pub fn measure(&mut self, work: &mut Work) -> bool {
+    pub fn measure(&mut self, work: &mut WorkBudget) -> bool {
         // A record reference stores the record's length, but not its value's.
-        let per_unit = if self.range.values == Values::Included { MEASURED_PER_UNIT } else { 1 };
+        let per_unit = if self.range.values == ValueInclusion::Included { MEASURED_PER_UNIT } else { 1 };
         for records in self.records.as_slice()[self.measured..].chunks(per_unit) {
             if work.is_spent() {
                 return false;
             }
             work.charge(1);
-            if self.range.values == Values::Omitted {
+            if self.range.values == ValueInclusion::Omitted {
                 prefetch(self.records.as_slice(), self.measured, PREFETCH_BYTES_KEYS_ONLY);
             }
             self.bytes += records.iter().map(|record| self.range.record_field_len(record)).sum::<usize>();
@@ -88,14 +88,14 @@ impl<R: StoredKv> LongList<R> {
     /// Appends records until the message has about `bytes_max` bytes. Returns true if no record is left.
     pub fn fill(
         &mut self,
-        body: &mut Body<R>,
+        body: &mut BodyBuilder<R>,
         bytes_max: usize,
-        required: &mut Required,
-        work: &mut Work,
+        required: &mut RequiredRecords,
+        work: &mut WorkBudget,
     ) -> bool {
         let (records, mut done) = (self.records.as_slice(), 0);
         let prefetch_bytes =
-            if self.range.values == Values::Included { PREFETCH_BYTES_MAX } else { PREFETCH_BYTES_KEYS_ONLY };
+            if self.range.values == ValueInclusion::Included { PREFETCH_BYTES_MAX } else { PREFETCH_BYTES_KEYS_ONLY };
         let mut before = body.message_len();
         let is_over = loop {
             if before >= bytes_max || work.is_spent() {
@@ -137,12 +137,12 @@ impl<R: StoredKv> LongTxn<R> {
     }
 
     /// The lists that are left, and the parts between them. After [`LongTxn::measure`] they hold all records.
-    pub fn parts_mut(&mut self) -> (&mut [LongList<R>], &mut [Unsent<R>]) {
+    pub fn parts_mut(&mut self) -> (&mut [LongList<R>], &mut [UnsentPieces<R>]) {
         (self.lists.make_contiguous(), self.between.make_contiguous())
     }
 
     /// Continues measuring. Returns the length of the message once everything is measured.
-    pub fn measure(&mut self, work: &mut Work) -> Option<usize> {
+    pub fn measure(&mut self, work: &mut WorkBudget) -> Option<usize> {
         while let Some(list) = self.lists.get_mut(self.measured) {
             if !list.measure(work) {
                 return None;
@@ -154,7 +154,7 @@ impl<R: StoredKv> LongTxn<R> {
         let length =
             measure(&self.response, &mut lengths, &mut || lists.next().expect("each range has its list"));
         self.between =
-            write_between(&self.response, &mut lengths.into_iter()).into_iter().map(Unsent::new).collect();
+            write_between(&self.response, &mut lengths.into_iter()).into_iter().map(UnsentPieces::new).collect();
         self.response.responses.clear();
         Some(length)
     }
@@ -162,10 +162,10 @@ impl<R: StoredKv> LongTxn<R> {
     /// Appends about `bytes_max` bytes of the message. Returns true if they are the last ones.
     pub fn fill(
         &mut self,
-        body: &mut Body<R>,
+        body: &mut BodyBuilder<R>,
         bytes_max: usize,
-        required: &mut Required,
-        work: &mut Work,
+        required: &mut RequiredRecords,
+        work: &mut WorkBudget,
     ) -> bool {
         loop {
             if self.between.front_mut().is_some_and(|between| !between.fill(body, bytes_max, required, work))
@@ -197,8 +197,8 @@ fn take_lists<R: StoredKv>(txn: &mut TxnResponse<R>, lists: &mut VecDeque<LongLi
 fn write_between<R: StoredKv>(
     txn: &TxnResponse<R>,
     lengths: &mut dyn Iterator<Item = usize>,
-) -> VecDeque<Body<R>> {
-    let (mut done, mut body) = (VecDeque::new(), Body::new(0));
+) -> VecDeque<BodyBuilder<R>> {
+    let (mut done, mut body) = (VecDeque::new(), BodyBuilder::new(0));
     txn.header.write(1, body.out());
     txn.succeeded.write(2, body.out());
     for op in &txn.responses {
@@ -206,7 +206,7 @@ fn write_between<R: StoredKv>(
         match op {
             ResponseOp::Range(range) => {
                 range.encode_head(&mut body);
-                done.push_back(std::mem::replace(&mut body, Body::new(0)));
+                done.push_back(std::mem::replace(&mut body, BodyBuilder::new(0)));
                 range.encode_tail(&mut body);
             }
             ResponseOp::Put(put) => put.encode(&mut body),
@@ -225,20 +225,20 @@ fn write_between<R: StoredKv>(
     done
 }
 
-fn append<R: StoredKv>(body: &mut Body<R>, more: Body<R>) {
+fn append<R: StoredKv>(body: &mut BodyBuilder<R>, more: BodyBuilder<R>) {
     for piece in more.finish().0 {
         match piece {
-            Piece::Bytes(bytes) => body.out().extend_from_slice(&bytes),
-            Piece::Record(record) => body.push_record(&record),
+            BodyPiece::Bytes(bytes) => body.out().extend_from_slice(&bytes),
+            BodyPiece::Record(record) => body.push_record(&record),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{DeleteRangeResponse, PutResponse, ResponseHeader, Values};
+    use super::super::{DeleteRangeResponse, PutResponse, ResponseHeader, ValueInclusion};
     use super::*;
-    use etchd_stdx::work::Step;
+    use etchd_stdx::work::SliceStep;
     use etchd_store::mvcc::{KeyRange, RangeQuery, RangeWalk, Store};
 
     fn records(count: usize) -> Vec<RecordRef> {
@@ -249,13 +249,13 @@ mod tests {
         }
         let revision = store.end_txn();
         let mut walk = RangeWalk::new(RangeQuery::plain(KeyRange::From("k".into()), revision));
-        let Step::Done(found) = walk.step(&store.view(), &mut Work::new(u32::MAX)) else {
+        let SliceStep::Done(found) = walk.step(&store.view(), &mut WorkBudget::new(u32::MAX)) else {
             panic!("there is work for all")
         };
         found.records
     }
 
-    fn bytes(body: Body) -> Vec<u8> {
+    fn bytes(body: BodyBuilder) -> Vec<u8> {
         body.finish().0.iter().flat_map(|piece| piece.as_bytes().to_vec()).collect()
     }
 
@@ -280,33 +280,33 @@ mod tests {
         let nested = TxnResponse {
             header: ResponseHeader::default(),
             succeeded: true,
-            responses: vec![range(0, Values::Included), range(400, Values::Omitted)],
+            responses: vec![range(0, ValueInclusion::Included), range(400, ValueInclusion::Omitted)],
         };
         for responses in [
             vec![],
-            vec![range(500, Values::Included)],
+            vec![range(500, ValueInclusion::Included)],
             vec![
-                range(20, Values::Included),
+                range(20, ValueInclusion::Included),
                 ResponseOp::Put(put),
                 ResponseOp::Txn(nested),
                 ResponseOp::DeleteRange(delete),
             ],
         ] {
             let response = TxnResponse { header, succeeded: true, responses };
-            let mut whole = Body::new(0);
+            let mut whole = BodyBuilder::new(0);
             response.encode(&mut whole);
             let expected = bytes(whole);
             for (units, part) in [(1, 1), (7, 1_000), (u32::MAX, usize::MAX)] {
                 let mut long = LongTxn::new(response.clone());
                 let length = loop {
-                    if let Some(length) = long.measure(&mut Work::new(units)) {
+                    if let Some(length) = long.measure(&mut WorkBudget::new(units)) {
                         break length;
                     }
                 };
                 let mut written = Vec::new();
                 loop {
-                    let mut body = Body::new(0);
-                    let is_over = long.fill(&mut body, part, &mut Required::default(), &mut Work::new(units));
+                    let mut body = BodyBuilder::new(0);
+                    let is_over = long.fill(&mut body, part, &mut RequiredRecords::default(), &mut WorkBudget::new(units));
                     assert!(
                         part > 1_000 || body.message_len() < part + 20_000,
                         "{} at once",

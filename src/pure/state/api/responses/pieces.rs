@@ -6,7 +6,7 @@ use etchd_store::mvcc::RecordRef;
 
 /// A run of a message's bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Piece<R = RecordRef> {
+pub enum BodyPiece<R = RecordRef> {
     /// Bytes that the piece owns.
     Bytes(Vec<u8>),
     /// The `kv_bytes` of a record, which are sent from where they are stored. The piece keeps the record
@@ -16,8 +16,8 @@ pub enum Piece<R = RecordRef> {
 
 /// A message that is being written.
 #[derive(Clone, Debug)]
-pub struct Body<R = RecordRef> {
-    pieces: Vec<Piece<R>>,
+pub struct BodyBuilder<R = RecordRef> {
+    pieces: Vec<BodyPiece<R>>,
     /// Bytes after the last record that is referenced.
     tail: Vec<u8>,
     /// Number of bytes in `pieces`.
@@ -25,18 +25,18 @@ pub struct Body<R = RecordRef> {
     head: usize,
 }
 
-impl<R: StoredKv> Body<R> {
+impl<R: StoredKv> BodyBuilder<R> {
     /// An empty message, preceded by `head` zero bytes. The caller writes the frame header there once it knows the
     /// length.
-    pub fn new(head: usize) -> Body<R> {
-        Body { pieces: Vec::new(), tail: vec![0; head], closed: 0, head }
+    pub fn new(head: usize) -> BodyBuilder<R> {
+        BodyBuilder { pieces: Vec::new(), tail: vec![0; head], closed: 0, head }
     }
 
-    /// Like [`Body::new`], with capacity for `capacity` message bytes.
-    pub fn with_capacity(head: usize, capacity: usize) -> Body<R> {
+    /// Like [`BodyBuilder::new`], with capacity for `capacity` message bytes.
+    pub fn with_capacity(head: usize, capacity: usize) -> BodyBuilder<R> {
         let mut tail = Vec::with_capacity(head + capacity);
         tail.resize(head, 0);
-        Body { pieces: Vec::new(), tail, closed: 0, head }
+        BodyBuilder { pieces: Vec::new(), tail, closed: 0, head }
     }
 
     /// The length of the message so far, excluding the `head` bytes.
@@ -59,16 +59,16 @@ impl<R: StoredKv> Body<R> {
         }
         self.closed += self.tail.len() + record.kv_len();
         if !self.tail.is_empty() {
-            self.pieces.push(Piece::Bytes(std::mem::take(&mut self.tail)));
+            self.pieces.push(BodyPiece::Bytes(std::mem::take(&mut self.tail)));
         }
-        self.pieces.push(Piece::Record(record.clone()));
+        self.pieces.push(BodyPiece::Record(record.clone()));
     }
 
     /// True if a record still has to be read from its file. Such a message is sent as an
-    /// [`Unsent`](super::Unsent).
+    /// [`UnsentPieces`](super::Unsent).
     #[inline]
     pub fn has_unread(&self) -> bool {
-        self.pieces.iter().filter_map(Piece::record).any(RecordRef::is_unread)
+        self.pieces.iter().filter_map(BodyPiece::record).any(RecordRef::is_unread)
     }
 
     /// All bytes, if no record is referenced.
@@ -77,20 +77,20 @@ impl<R: StoredKv> Body<R> {
     }
 
     /// Returns the pieces in order, and the length of the message excluding the `head` bytes.
-    pub fn finish(mut self) -> (Vec<Piece<R>>, usize) {
+    pub fn finish(mut self) -> (Vec<BodyPiece<R>>, usize) {
         let length = self.message_len();
         if !self.tail.is_empty() {
-            self.pieces.push(Piece::Bytes(self.tail));
+            self.pieces.push(BodyPiece::Bytes(self.tail));
         }
         (self.pieces, length)
     }
 }
 
-impl<R: StoredKv> Piece<R> {
+impl<R: StoredKv> BodyPiece<R> {
     pub(super) fn record(&self) -> Option<&RecordRef> {
         match self {
-            Piece::Bytes(_) => None,
-            Piece::Record(record) => record.record(),
+            BodyPiece::Bytes(_) => None,
+            BodyPiece::Record(record) => record.record(),
         }
     }
 
@@ -98,8 +98,8 @@ impl<R: StoredKv> Piece<R> {
     #[cfg(any(test, feature = "internals"))]
     pub fn as_bytes(&self) -> &[u8] {
         match self {
-            Piece::Bytes(bytes) => bytes,
-            Piece::Record(record) => record.kv_bytes(),
+            BodyPiece::Bytes(bytes) => bytes,
+            BodyPiece::Record(record) => record.kv_bytes(),
         }
     }
 }

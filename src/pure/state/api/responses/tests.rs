@@ -47,7 +47,7 @@ const HEADER: ResponseHeader = ResponseHeader { cluster_id: 1, member_id: 2, rev
 const SHOWN: &str = "header{cluster_id:1 member_id:2 revision:9 raft_term:4}";
 
 /// The bytes of a body, after a check of its length.
-fn bytes(body: Body<Fake>) -> Vec<u8> {
+fn bytes(body: BodyBuilder<Fake>) -> Vec<u8> {
     let promised = body.message_len();
     let (pieces, length) = body.finish();
     let all = pieces.iter().flat_map(|piece| piece.as_bytes().to_vec()).collect::<Vec<_>>();
@@ -62,8 +62,8 @@ fn check<M: Encode>(message: &str, response: &M, expected: &str) {
     assert_eq!(Schema::load().show(message, &bytes), expected);
 }
 
-fn check_body(message: &str, length: usize, write: impl FnOnce(&mut Body<Fake>), expected: &str) {
-    let mut body = Body::new(0);
+fn check_body(message: &str, length: usize, write: impl FnOnce(&mut BodyBuilder<Fake>), expected: &str) {
+    let mut body = BodyBuilder::new(0);
     write(&mut body);
     let bytes = bytes(body);
     assert_eq!(bytes.len(), length, "{message}");
@@ -75,7 +75,7 @@ fn ranges() {
     let mut range = RangeResponse {
         header: Some(HEADER),
         records: vec![record("a", 6, "x"), record("b", 7, "")],
-        values: Values::Included,
+        values: ValueInclusion::Included,
         more: true,
         count: 5,
     };
@@ -86,9 +86,9 @@ fn ranges() {
         check_body("etcdserverpb.RangeResponse", range.encoded_len(), |body| range.encode(body), expected);
     };
     show(&range, &shown(&format!("{a} value:\"x\" lease:77")));
-    range.values = Values::of(true);
+    range.values = ValueInclusion::of(true);
     show(&range, &shown(&format!("{a} lease:77")));
-    assert_eq!(Values::of(false), Values::Included);
+    assert_eq!(ValueInclusion::of(false), ValueInclusion::Included);
     // A chunk in the middle of a stream, and an empty response.
     range = RangeResponse { header: None, more: false, count: 0, ..range };
     range.records.pop();
@@ -127,7 +127,7 @@ fn transactions() {
     let range = || RangeResponse {
         header: Some(header),
         records: vec![record("a", 7, "x")],
-        values: Values::Included,
+        values: ValueInclusion::Included,
         more: false,
         count: 1,
     };
@@ -199,7 +199,7 @@ fn leases_and_members_and_maintenance() {
     let expected = format!("{SHOWN} hash:4294967295 compact_revision:-1 hash_revision:9");
     check("etcdserverpb.HashKVResponse", &hash, &expected);
     check("etcdserverpb.HashResponse", &HashResponse { header, hash: 3 }, &format!("{SHOWN} hash:3"));
-    check("etcdserverpb.DefragmentResponse", &Empty, "");
+    check("etcdserverpb.DefragmentResponse", &EmptyResponse, "");
     let health = HealthCheckResponse { status: ServingStatus::Serving };
     check("grpc.health.v1.HealthCheckResponse", &health, "status:1");
     let list = HealthListResponse { server: ServingStatus::Serving };
@@ -274,19 +274,19 @@ fn large_records_stay_where_they_are() {
         header: Some(HEADER),
         count: records.len() as i64,
         records,
-        values: Values::Included,
+        values: ValueInclusion::Included,
         more: false,
     };
     for (records, pieces) in [
         (vec![small.clone(), small.clone()], "B"),
         (vec![large.clone(), large.clone(), small.clone(), large.clone()], "BRBRBRB"),
     ] {
-        let mut body = Body::with_capacity(5, 100);
+        let mut body = BodyBuilder::with_capacity(5, 100);
         let range = range(records);
         range.encode(&mut body);
         let (list, length) = body.finish();
         assert_eq!(length, range.encoded_len());
-        let kinds = list.iter().map(|piece| if matches!(piece, Piece::Bytes(_)) { 'B' } else { 'R' });
+        let kinds = list.iter().map(|piece| if matches!(piece, BodyPiece::Bytes(_)) { 'B' } else { 'R' });
         assert_eq!(kinds.collect::<String>(), pieces);
         let all: Vec<u8> = list.iter().flat_map(|piece| piece.as_bytes().to_vec()).collect();
         assert_eq!((all.len(), &all[..5]), (length + 5, &[0; 5][..]));
@@ -296,6 +296,6 @@ fn large_records_stay_where_they_are() {
                 .ends_with(&format!("count:{}", range.count))
         );
     }
-    let (pieces, length) = Body::<Fake>::new(5).finish();
-    assert_eq!((pieces, length), (vec![Piece::Bytes(vec![0; 5])], 0));
+    let (pieces, length) = BodyBuilder::<Fake>::new(5).finish();
+    assert_eq!((pieces, length), (vec![BodyPiece::Bytes(vec![0; 5])], 0));
 }

@@ -1,13 +1,13 @@
 //! Responses of the KV service, standalone and nested in a transaction response.
 
-use super::{Body, ResponseHeader, StoredKv};
+use super::{BodyBuilder, ResponseHeader, StoredKv};
 use crate::api::codec::WriteField;
 use etchd_protocol::wire::protobuf as pb;
 use etchd_store::mvcc::RecordRef;
 
 /// Whether the records of a range are sent with their values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Values {
+pub enum ValueInclusion {
     /// The records are sent with all fields.
     Included,
     /// The request has `keys_only`, so all fields but the value are sent. etcd 3.7 also leaves out the lease.
@@ -15,10 +15,10 @@ pub enum Values {
     Omitted,
 }
 
-impl Values {
+impl ValueInclusion {
     /// The fields that are sent for a request with this value of `keys_only`.
-    pub fn of(keys_only: bool) -> Values {
-        if keys_only { Values::Omitted } else { Values::Included }
+    pub fn of(keys_only: bool) -> ValueInclusion {
+        if keys_only { ValueInclusion::Omitted } else { ValueInclusion::Included }
     }
 }
 
@@ -30,7 +30,7 @@ pub struct RangeResponse<R = RecordRef> {
     pub header: Option<ResponseHeader>,
     /// The field `kvs`.
     pub records: Vec<R>,
-    pub values: Values,
+    pub values: ValueInclusion,
     pub more: bool,
     pub count: i64,
 }
@@ -81,13 +81,13 @@ impl<R: StoredKv> RangeResponse<R> {
     }
 
     /// Appends the encoded message.
-    pub fn encode(&self, body: &mut Body<R>) {
+    pub fn encode(&self, body: &mut BodyBuilder<R>) {
         self.encode_with(&self.records, body);
     }
 
     /// Appends the encoded message as if these were its records.
     #[inline]
-    pub fn encode_with(&self, records: &[R], body: &mut Body<R>) {
+    pub fn encode_with(&self, records: &[R], body: &mut BodyBuilder<R>) {
         self.encode_head(body);
         for record in records {
             self.encode_record(record, body);
@@ -96,7 +96,7 @@ impl<R: StoredKv> RangeResponse<R> {
     }
 
     /// Appends the fields that precede the records.
-    pub fn encode_head(&self, body: &mut Body<R>) {
+    pub fn encode_head(&self, body: &mut BodyBuilder<R>) {
         if let Some(header) = self.header {
             header.write(1, body.out());
         }
@@ -104,13 +104,13 @@ impl<R: StoredKv> RangeResponse<R> {
 
     /// Appends one record as if it were among `records`.
     #[inline]
-    pub fn encode_record(&self, record: &R, body: &mut Body<R>) {
+    pub fn encode_record(&self, record: &R, body: &mut BodyBuilder<R>) {
         match self.values {
-            Values::Included => {
+            ValueInclusion::Included => {
                 pb::put_message_head(body.out(), 2, record.kv_len());
                 body.push_record(record);
             }
-            Values::Omitted => {
+            ValueInclusion::Omitted => {
                 let ([head, tail], out) = (record.without_value(), body.out());
                 pb::put_message_head(out, 2, head.len() + tail.len());
                 out.extend_from_slice(head);
@@ -120,7 +120,7 @@ impl<R: StoredKv> RangeResponse<R> {
     }
 
     /// Appends the fields that follow the records.
-    pub fn encode_tail(&self, body: &mut Body<R>) {
+    pub fn encode_tail(&self, body: &mut BodyBuilder<R>) {
         self.more.write(3, body.out());
         self.count.write(4, body.out());
     }
@@ -134,14 +134,14 @@ impl<R: StoredKv> RangeResponse<R> {
     #[inline]
     fn record_len(&self, record: &R) -> usize {
         match self.values {
-            Values::Included => record.kv_len(),
-            Values::Omitted => record.without_value().iter().map(|part| part.len()).sum(),
+            ValueInclusion::Included => record.kv_len(),
+            ValueInclusion::Omitted => record.without_value().iter().map(|part| part.len()).sum(),
         }
     }
 }
 
 /// Appends a RangeStreamResponse that contains the response to a range.
-pub fn range_stream_chunk<R: StoredKv>(chunk: &RangeResponse<R>, body: &mut Body<R>) {
+pub fn range_stream_chunk<R: StoredKv>(chunk: &RangeResponse<R>, body: &mut BodyBuilder<R>) {
     pb::put_message_head(body.out(), 1, chunk.encoded_len());
     chunk.encode(body);
 }
@@ -154,7 +154,7 @@ impl<R: StoredKv> PutResponse<R> {
     }
 
     /// Appends the encoded message.
-    pub fn encode(&self, body: &mut Body<R>) {
+    pub fn encode(&self, body: &mut BodyBuilder<R>) {
         self.header.write(1, body.out());
         if let Some(record) = &self.prev_kv {
             pb::put_message_head(body.out(), 2, record.kv_len());
@@ -171,7 +171,7 @@ impl<R: StoredKv> DeleteRangeResponse<R> {
     }
 
     /// Appends the encoded message.
-    pub fn encode(&self, body: &mut Body<R>) {
+    pub fn encode(&self, body: &mut BodyBuilder<R>) {
         self.header.write(1, body.out());
         self.deleted.write(2, body.out());
         for record in &self.prev_kvs {
@@ -189,7 +189,7 @@ impl<R: StoredKv> TxnResponse<R> {
     }
 
     /// Appends the encoded message.
-    pub fn encode(&self, body: &mut Body<R>) {
+    pub fn encode(&self, body: &mut BodyBuilder<R>) {
         let mut lengths = Vec::new();
         measure(self, &mut lengths, &mut || 0);
         write(self, &mut lengths.into_iter(), body);
@@ -222,7 +222,7 @@ pub(super) fn measure<R: StoredKv>(
     total
 }
 
-fn write<R: StoredKv>(txn: &TxnResponse<R>, lengths: &mut impl Iterator<Item = usize>, body: &mut Body<R>) {
+fn write<R: StoredKv>(txn: &TxnResponse<R>, lengths: &mut impl Iterator<Item = usize>, body: &mut BodyBuilder<R>) {
     txn.header.write(1, body.out());
     txn.succeeded.write(2, body.out());
     for op in &txn.responses {
@@ -237,7 +237,7 @@ fn write<R: StoredKv>(txn: &TxnResponse<R>, lengths: &mut impl Iterator<Item = u
 }
 
 /// Appends the keys and lengths that precede an operation's response, whose length is `length`.
-pub(super) fn write_op_head<R: StoredKv>(op: &ResponseOp<R>, length: usize, body: &mut Body<R>) {
+pub(super) fn write_op_head<R: StoredKv>(op: &ResponseOp<R>, length: usize, body: &mut BodyBuilder<R>) {
     let number = match op {
         ResponseOp::Range(_) => 1,
         ResponseOp::Put(_) => 2,

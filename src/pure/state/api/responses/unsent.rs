@@ -1,15 +1,15 @@
 //! The rest of a message whose records may have to be fetched from their files before they are sent.
 
-use super::{Body, Piece, StoredKv};
+use super::{BodyBuilder, BodyPiece, StoredKv};
 use etchd_stdx::limits::response::BYTES_PER_UNIT;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 use etchd_store::mvcc::{RecordRef, require_some};
 
 /// How many of a message's upcoming records have already been passed to `require_some`.
 #[derive(Debug, Default)]
-pub struct Required(usize);
+pub struct RequiredRecords(usize);
 
-impl Required {
+impl RequiredRecords {
     /// Reads `next` from its file, if it is stored in one. Returns false if it must be fetched first, in a batch
     /// with some of the following records. `all` starts at `next`.
     #[inline]
@@ -17,7 +17,7 @@ impl Required {
         &mut self,
         next: &RecordRef,
         all: impl Iterator<Item = &'a RecordRef>,
-        work: &mut Work,
+        work: &mut WorkBudget,
     ) -> bool {
         if next.is_unread() {
             if self.0 == 0 {
@@ -34,39 +34,39 @@ impl Required {
 }
 
 /// The pieces of a message that were not passed on yet.
-pub struct Unsent<R = RecordRef>(std::vec::IntoIter<Piece<R>>);
+pub struct UnsentPieces<R = RecordRef>(std::vec::IntoIter<BodyPiece<R>>);
 
-impl<R: StoredKv> Unsent<R> {
+impl<R: StoredKv> UnsentPieces<R> {
     /// Takes all pieces of a message.
-    pub fn new(body: Body<R>) -> Unsent<R> {
-        Unsent(body.finish().0.into_iter())
+    pub fn new(body: BodyBuilder<R>) -> UnsentPieces<R> {
+        UnsentPieces(body.finish().0.into_iter())
     }
 
     /// The approximate memory held by the pieces.
     pub fn kept_bytes(&self) -> usize {
-        let owned = |piece: &Piece<R>| if let Piece::Bytes(bytes) = piece { bytes.capacity() } else { 0 };
-        self.0.as_slice().iter().map(|piece| size_of::<Piece<R>>() + owned(piece)).sum()
+        let owned = |piece: &BodyPiece<R>| if let BodyPiece::Bytes(bytes) = piece { bytes.capacity() } else { 0 };
+        self.0.as_slice().iter().map(|piece| size_of::<BodyPiece<R>>() + owned(piece)).sum()
     }
 
     /// The pieces that are left. A record may be replaced by a copy of itself.
-    pub fn pieces_mut(&mut self) -> &mut [Piece<R>] {
+    pub fn pieces_mut(&mut self) -> &mut [BodyPiece<R>] {
         self.0.as_mut_slice()
     }
 
     /// Appends pieces until `body` has about `bytes_max` bytes. Returns true if none is left.
     pub fn fill(
         &mut self,
-        body: &mut Body<R>,
+        body: &mut BodyBuilder<R>,
         bytes_max: usize,
-        required: &mut Required,
-        work: &mut Work,
+        required: &mut RequiredRecords,
+        work: &mut WorkBudget,
     ) -> bool {
         while let all @ [next, ..] = self.0.as_slice() {
             match next {
-                Piece::Bytes(bytes) => body.out().extend_from_slice(bytes),
-                Piece::Record(_) if body.message_len() >= bytes_max || work.is_spent() => return false,
-                Piece::Record(record) => {
-                    let records = all.iter().filter_map(Piece::record);
+                BodyPiece::Bytes(bytes) => body.out().extend_from_slice(bytes),
+                BodyPiece::Record(_) if body.message_len() >= bytes_max || work.is_spent() => return false,
+                BodyPiece::Record(record) => {
+                    let records = all.iter().filter_map(BodyPiece::record);
                     if record.record().is_some_and(|next| !required.read(next, records, work)) {
                         return false;
                     }

@@ -3,10 +3,10 @@
 
 use std::fmt::Write;
 
-use super::super::canonical::{self, Label, Type};
-use super::super::rpcs::{Kind, Rpc};
+use super::super::canonical::{self, FieldLabel, FieldType};
+use super::super::rpcs::{StreamingKind, Rpc};
 use super::{API_FILES, Schema};
-use etchd_protocol::wire::protobuf::{self as pb, Reader, Value};
+use etchd_protocol::wire::protobuf::{self as pb, FieldReader, FieldValue};
 
 const OTHERS: [&str; 6] = [
     include_str!("../../../../../schema/etchd/usage.proto"),
@@ -31,7 +31,7 @@ impl Schema {
     pub(in super::super) fn show(&self, message: &str, bytes: &[u8]) -> String {
         let mut out = String::new();
         let fields = self.messages.get(message).unwrap_or_else(|| panic!("no message {message}"));
-        let mut reader = Reader::new(bytes);
+        let mut reader = FieldReader::new(bytes);
         while let Some(field) = reader.next().expect("a message") {
             let shape =
                 fields.get(&field.number).unwrap_or_else(|| panic!("{message}: no field {}", field.number));
@@ -41,21 +41,21 @@ impl Schema {
             let kind = shape.kind.rsplit('.').next().expect("a name");
             let is_enum = self.enums.keys().any(|name| name.rsplit('.').next() == Some(kind));
             let written = match (shape.kind.as_str(), field.value) {
-                ("bytes" | "string", Value::Bytes(text)) => {
+                ("bytes" | "string", FieldValue::Bytes(text)) => {
                     write!(out, "{}:{:?}", shape.name, String::from_utf8_lossy(text))
                 }
-                ("int64", Value::Varint(number)) => write!(out, "{}:{}", shape.name, number.cast_signed()),
-                ("uint64" | "uint32", Value::Varint(number)) => write!(out, "{}:{number}", shape.name),
-                ("bool", Value::Varint(1)) => write!(out, "{}", shape.name),
-                (_, Value::Varint(number)) if is_enum => {
+                ("int64", FieldValue::Varint(number)) => write!(out, "{}:{}", shape.name, number.cast_signed()),
+                ("uint64" | "uint32", FieldValue::Varint(number)) => write!(out, "{}:{number}", shape.name),
+                ("bool", FieldValue::Varint(1)) => write!(out, "{}", shape.name),
+                (_, FieldValue::Varint(number)) if is_enum => {
                     write!(out, "{}:{}", shape.name, number.cast_signed())
                 }
-                (_, Value::Bytes(packed)) if is_enum && shape.repeated => {
+                (_, FieldValue::Bytes(packed)) if is_enum && shape.repeated => {
                     let mut all = Vec::new();
                     pb::packed_varints(packed, |number| all.push(number)).expect("packed");
                     write!(out, "{}:{all:?}", shape.name)
                 }
-                (kind, Value::Bytes(inner)) if self.messages.contains_key(kind) => {
+                (kind, FieldValue::Bytes(inner)) if self.messages.contains_key(kind) => {
                     write!(out, "{}{{{}}}", shape.name, self.show(kind, inner))
                 }
                 (kind, value) => panic!("{message}.{}: {kind} as {value:?}", shape.name),
@@ -75,16 +75,16 @@ fn shapes_agree_with_the_schema() {
         for (field, (number, expected)) in shape.fields.iter().zip(fields) {
             let name = format!("{}.{}", shape.name, field.name);
             assert_eq!((field.number, field.name), (*number, expected.name.as_str()));
-            let (repeated, union) = (field.label == Label::Repeated, field.label == Label::Union);
+            let (repeated, union) = (field.label == FieldLabel::Repeated, field.label == FieldLabel::Union);
             assert_eq!((repeated, union), (expected.repeated, expected.union.is_some()), "{name}");
             let fits = match field.kind {
-                Type::Int64 => expected.kind == "int64",
-                Type::Uint64 => expected.kind == "uint64",
-                Type::Bool => expected.kind == "bool",
-                Type::Bytes => expected.kind == "bytes",
-                Type::Text => expected.kind == "string",
-                Type::Message(inner) => expected.kind == inner.name,
-                Type::Enum => !expected.kind.starts_with(char::is_lowercase) || expected.kind.contains('.'),
+                FieldType::Int64 => expected.kind == "int64",
+                FieldType::Uint64 => expected.kind == "uint64",
+                FieldType::Bool => expected.kind == "bool",
+                FieldType::Bytes => expected.kind == "bytes",
+                FieldType::Text => expected.kind == "string",
+                FieldType::Message(inner) => expected.kind == inner.name,
+                FieldType::Enum => !expected.kind.starts_with(char::is_lowercase) || expected.kind.contains('.'),
             };
             assert!(fits, "{name} is {}", expected.kind);
         }
@@ -113,10 +113,10 @@ fn the_rpc_table_agrees_with_the_schema() {
         let streams =
             schema.rpcs.iter().find(|rpc| rpc.path == row.path).map(|rpc| (rpc.request.1, rpc.response.1));
         let kind = match streams {
-            Some((false, false)) => Kind::Unary,
-            Some((false, true)) => Kind::ServerStream,
-            Some((true, false)) => Kind::ClientStream,
-            Some((true, true)) => Kind::Bidi,
+            Some((false, false)) => StreamingKind::Unary,
+            Some((false, true)) => StreamingKind::ServerStream,
+            Some((true, false)) => StreamingKind::ClientStream,
+            Some((true, true)) => StreamingKind::Bidi,
             None => panic!("not in the schema: {}", row.path),
         };
         assert_eq!(row.kind, kind, "{}", row.path);

@@ -51,7 +51,7 @@ fn clash_in_pairs(ops: &[RequestOp]) -> bool {
 /// Checks many operations without nested transactions. Keys often share a long prefix, so they are sorted by hash.
 /// If a client makes the hashes collide, the keys break the tie, which costs no more than a set of keys.
 fn clash_in_flat(ops: &[RequestOp]) -> bool {
-    let mut deletes = Touched::default();
+    let mut deletes = TouchedKeys::default();
     deletes.add_deletes(ops);
     let hasher = FixedState::default();
     let mut puts = Vec::with_capacity(ops.len());
@@ -66,8 +66,8 @@ fn clash_in_flat(ops: &[RequestOp]) -> bool {
 
 /// Collects what a branch touches; `None` if the branch conflicts with itself. The recursion is as deep as
 /// that of `check_structure`. Everything else is in separate functions, which keeps the stack frames small.
-fn touched(ops: &[RequestOp]) -> Option<Touched<'_>> {
-    let mut all = Touched::default();
+fn touched(ops: &[RequestOp]) -> Option<TouchedKeys<'_>> {
+    let mut all = TouchedKeys::default();
     all.add_deletes(ops);
     for op in ops {
         if let RequestOp::Txn(txn) = op {
@@ -81,12 +81,12 @@ fn touched(ops: &[RequestOp]) -> Option<Touched<'_>> {
 }
 
 #[derive(Default)]
-struct Touched<'a> {
+struct TouchedKeys<'a> {
     puts: BTreeSet<&'a [u8]>,
-    deletes: Intervals<'a>,
+    deletes: DisjointIntervals<'a>,
 }
 
-impl<'a> Touched<'a> {
+impl<'a> TouchedKeys<'a> {
     fn add_deletes(&mut self, ops: &'a [RequestOp]) {
         for op in ops {
             if let RequestOp::DeleteRange(delete) = op {
@@ -98,7 +98,7 @@ impl<'a> Touched<'a> {
 
     /// Adds what the branches of a nested transaction touch; `None` if a put of theirs conflicts with what
     /// was collected before. The two branches never conflict with each other, because only one of them runs.
-    fn add_nested(&mut self, success: Touched<'a>, failure: Touched<'a>) -> Option<()> {
+    fn add_nested(&mut self, success: TouchedKeys<'a>, failure: TouchedKeys<'a>) -> Option<()> {
         for branch in [&success, &failure] {
             if !disjoint(&self.puts, &branch.puts) || self.deletes.cover_any(&branch.puts) {
                 return None;
@@ -126,9 +126,9 @@ impl<'a> Touched<'a> {
 
 /// The exclusive end of an interval: a key, or with `true` the first string after that key. `(k, false)`
 /// sorts before `(k, true)`, and no other key lies between them.
-type End<'a> = (&'a [u8], bool);
+type IntervalEnd<'a> = (&'a [u8], bool);
 
-fn interval(delete: &DeleteRangeRequest) -> (&[u8], End<'_>) {
+fn interval(delete: &DeleteRangeRequest) -> (&[u8], IntervalEnd<'_>) {
     let end =
         if delete.range_end.is_empty() { (&delete.key[..], true) } else { (&delete.range_end[..], false) };
     (&delete.key, end)
@@ -136,10 +136,10 @@ fn interval(delete: &DeleteRangeRequest) -> (&[u8], End<'_>) {
 
 /// Disjoint intervals that are not empty, each from its start to its end.
 #[derive(Default)]
-struct Intervals<'a>(BTreeMap<&'a [u8], End<'a>>);
+struct DisjointIntervals<'a>(BTreeMap<&'a [u8], IntervalEnd<'a>>);
 
-impl<'a> Intervals<'a> {
-    fn insert(&mut self, mut start: &'a [u8], mut end: End<'a>) {
+impl<'a> DisjointIntervals<'a> {
+    fn insert(&mut self, mut start: &'a [u8], mut end: IntervalEnd<'a>) {
         if end <= (start, false) {
             return;
         }
@@ -172,7 +172,7 @@ impl<'a> Intervals<'a> {
         }
     }
 
-    fn union(self, other: Intervals<'a>) -> Intervals<'a> {
+    fn union(self, other: DisjointIntervals<'a>) -> DisjointIntervals<'a> {
         let (mut large, small) = if self.0.len() < other.0.len() { (other, self) } else { (self, other) };
         for (start, end) in small.0 {
             large.insert(start, end);

@@ -122,20 +122,20 @@ fn response_of(applier: &mut Applier, caller: Caller<'_>, line: &str) -> String 
             let allowed = rules::check_range(&applier.auth, caller, &range.key, &range.range_end);
             return allowed.map_or_else(|error| error.status().message.into_owned(), |()| "ok".to_owned());
         }
-        "put" => Operation::Put(put(&mut words)),
-        "delete" => Operation::DeleteRange(delete(&mut words)),
-        "txn" => Operation::Txn(transaction(&mut words)),
+        "put" => LogOperation::Put(put(&mut words)),
+        "delete" => LogOperation::DeleteRange(delete(&mut words)),
+        "txn" => LogOperation::Txn(transaction(&mut words)),
         "lease-grant" | "lease-revoke" => {
             if let Err(error) = rules::check_user(&applier.auth, caller) {
                 return error.status().message.into_owned();
             }
             let id = word(&mut words).parse().expect("a lease");
             match what {
-                "lease-grant" => Operation::LeaseGrant(LeaseGrantRequest::new(100_000, id)),
-                _ => Operation::LeaseRevoke(LeaseRevokeRequest { id }),
+                "lease-grant" => LogOperation::LeaseGrant(LeaseGrantRequest::new(100_000, id)),
+                _ => LogOperation::LeaseRevoke(LeaseRevokeRequest { id }),
             }
         }
-        what => Operation::Auth(auth(what, &mut words)),
+        what => LogOperation::Auth(auth(what, &mut words)),
     };
     assert_eq!(words.next(), None, "all of it was read: {line}");
     let text = |bytes: &[u8]| match bytes {
@@ -144,11 +144,11 @@ fn response_of(applier: &mut Applier, caller: Caller<'_>, line: &str) -> String 
         text => String::from_utf8_lossy(text).into_owned(),
     };
     let more: Vec<String> = match apply_as(applier, caller, operation, u32::MAX).0 {
-        Outcome::Failed(error) => return crate::apply::status_of(error).message.into_owned(),
-        Outcome::Auth { response: AuthOutcome::Users(names) | AuthOutcome::Roles(names), .. } => {
+        ApplyOutcome::Failed(error) => return crate::apply::status_of(error).message.into_owned(),
+        ApplyOutcome::Auth { response: AuthOutcome::Users(names) | AuthOutcome::Roles(names), .. } => {
             names.iter().map(|name| name.to_string()).collect()
         }
-        Outcome::Auth { response: AuthOutcome::Permissions(all), .. } => all
+        ApplyOutcome::Auth { response: AuthOutcome::Permissions(all), .. } => all
             .iter()
             .map(|one| {
                 let kind = KINDS[one.perm_type as usize];
@@ -171,7 +171,7 @@ fn without_chance(response: &str) -> String {
 
 #[test]
 fn permissions_are_those_of_etcd() {
-    let mut applier = Applier::new(Store::new(1), Replicated::default(), 2);
+    let mut applier = Applier::new(Store::new(1), ReplicatedState::default(), 2);
     let table = include_str!("../cases/permissions.txt");
     for (number, line) in table.lines().enumerate() {
         let [name, request, expected, revision] = line.split(" | ").collect::<Vec<_>>()[..] else {

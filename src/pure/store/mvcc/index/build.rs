@@ -1,10 +1,10 @@
 //! Bulk-loads an index from sorted keys.
 
-use super::change::Fences;
-use super::inner::{CHILDREN_MAX, Child, Totals};
-use super::leaf::{Item, KEYS_MAX, Leaf, half_start};
-use super::{Index, Root};
-use crate::mvcc::Version;
+use super::change::FenceKeys;
+use super::inner::{CHILDREN_MAX, ChildSubtree, SubtreeTotals};
+use super::leaf::{LeafItem, KEYS_MAX, LeafNode, half_start};
+use super::{KeyIndex, IndexRoot};
+use crate::mvcc::KeyVersion;
 use crate::mvcc::versions::EntryRef;
 use etchd_stdx::workers::Workers;
 
@@ -17,10 +17,10 @@ const LEAVES_PER_PART: usize = if cfg!(test) { 3 } else { 512 };
 
 /// Fills the `nth` leaf with its keys, and returns their totals. Calls `each` with every entry and its newest
 /// version.
-fn fill(leaf: &Leaf, sorted: &[EntryRef], nth: usize, mut each: impl FnMut(EntryRef, &Version)) -> Totals {
+fn fill(leaf: &LeafNode, sorted: &[EntryRef], nth: usize, mut each: impl FnMut(EntryRef, &KeyVersion)) -> SubtreeTotals {
     let rest = &sorted[nth * KEYS..];
-    let fences = Fences { low: (nth > 0).then_some(rest[0]), high: rest.get(KEYS).copied() };
-    let (skipped, mut totals) = (fences.shared().unwrap_or(0), Totals::default());
+    let fences = FenceKeys { low: (nth > 0).then_some(rest[0]), high: rest.get(KEYS).copied() };
+    let (skipped, mut totals) = (fences.shared().unwrap_or(0), SubtreeTotals::default());
     let items = rest.iter().take(KEYS).enumerate().map(|(at, entry)| {
         // The next leaf needs these, up to its upper fence.
         if let Some(later) = rest.get(at + KEYS + 1) {
@@ -30,33 +30,33 @@ fn fill(leaf: &Leaf, sorted: &[EntryRef], nth: usize, mut each: impl FnMut(Entry
         each(*entry, &newest);
         let is_live = newest.is_live();
         let changed = if is_live { newest.create } else { newest.main };
-        totals = totals.and(Totals { live: u32::from(is_live), changed });
-        Item { start: half_start(entry.entry().key(), skipped), entry: *entry, is_live }
+        totals = totals.and(SubtreeTotals { live: u32::from(is_live), changed });
+        LeafItem { start: half_start(entry.entry().key(), skipped), entry: *entry, is_live }
     });
     leaf.fill(skipped, items);
     totals
 }
 
-impl Index {
+impl KeyIndex {
     /// Builds an index from entries in ascending key order. Reading all entries is slow, so `visit` shares the
     /// pass: it gets each entry, its newest version, and an accumulator for that part of the keys. The
     /// accumulators are returned in key order.
     pub(crate) fn from_sorted<T: Default + Send>(
         sorted: &[EntryRef],
         workers: Workers,
-        visit: impl Fn(&mut T, EntryRef, &Version) + Sync,
-    ) -> (Index, Vec<T>) {
-        let mut index = Index { keys: sorted.len(), ..Index::default() };
+        visit: impl Fn(&mut T, EntryRef, &KeyVersion) + Sync,
+    ) -> (KeyIndex, Vec<T>) {
+        let mut index = KeyIndex { keys: sorted.len(), ..KeyIndex::default() };
         let leaves = sorted.iter().step_by(KEYS).enumerate().map(|(nth, first)| {
             // The first leaf is there already.
             let node = if nth == 0 { index.root.node } else { index.leaves.make() };
-            Child { first: (nth > 0).then_some(*first), node, totals: Totals::default() }
+            ChildSubtree { first: (nth > 0).then_some(*first), node, totals: SubtreeTotals::default() }
         });
-        let mut level: Vec<Child> = leaves.collect();
+        let mut level: Vec<ChildSubtree> = leaves.collect();
         let notes = workers.map(level.chunks_mut(LEAVES_PER_PART).enumerate(), |(part, children)| {
             let mut noted = T::default();
             for (child, nth) in children.iter_mut().zip(part * LEAVES_PER_PART..) {
-                let each = |entry, newest: &Version| visit(&mut noted, entry, newest);
+                let each = |entry, newest: &KeyVersion| visit(&mut noted, entry, newest);
                 child.totals = fill(index.leaves.get(child.node), sorted, nth, each);
             }
             noted
@@ -66,13 +66,13 @@ impl Index {
             index.root.height += 1;
         }
         if let Some(root) = level.pop() {
-            index.root = Root { node: root.node, totals: root.totals, ..index.root };
+            index.root = IndexRoot { node: root.node, totals: root.totals, ..index.root };
         }
         (index, notes)
     }
 
     /// Builds the parent level. Each node gets about the same number of subtrees.
-    fn above(&mut self, level: &[Child]) -> Vec<Child> {
+    fn above(&mut self, level: &[ChildSubtree]) -> Vec<ChildSubtree> {
         let nodes = level.len().div_ceil(CHILDREN);
         let place = |nth: usize| level.len() * nth / nodes;
         let above = (0..nodes).map(|nth| {
@@ -80,8 +80,8 @@ impl Index {
             let (low, high) = (children[0].first, level.get(place(nth + 1)).and_then(|next| next.first));
             let node = self.inners.make();
             let inner = self.inners.get(node);
-            inner.fill(Fences { low, high }, children);
-            Child { first: low, node, totals: inner.sum() }
+            inner.fill(FenceKeys { low, high }, children);
+            ChildSubtree { first: low, node, totals: inner.sum() }
         });
         above.collect()
     }

@@ -1,10 +1,10 @@
 //! Adds, marks and removes keys.
 
-use super::inner::{CHILDREN_MAX, Child, Inner, Totals};
-use super::leaf::{KEYS_MAX, Leaf};
+use super::inner::{CHILDREN_MAX, ChildSubtree, InnerNode, SubtreeTotals};
+use super::leaf::{KEYS_MAX, LeafNode};
 use super::numbers::shared_length;
-use super::slab::Id;
-use super::{HEIGHT_MAX, Index, Root};
+use super::slab::NodeId;
+use super::{HEIGHT_MAX, KeyIndex, IndexRoot};
 use crate::mvcc::versions::EntryRef;
 use etchd_stdx::types::Revision;
 
@@ -17,16 +17,16 @@ const CHILDREN_MIN: usize = CHILDREN_MAX / 4;
 
 /// The keys that separate a subtree from its neighbours. `None` means that there is no neighbour.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Fences {
+pub(super) struct FenceKeys {
     pub low: Option<EntryRef>,
     pub high: Option<EntryRef>,
 }
 
-impl Fences {
+impl FenceKeys {
     /// The fences of a subtree, where `self` are those of its node.
-    pub(crate) fn of(self, inner: &Inner, at: usize) -> Fences {
+    pub(crate) fn of(self, inner: &InnerNode, at: usize) -> FenceKeys {
         let high = if at + 1 < inner.len() { inner.first(at + 1) } else { self.high };
-        Fences { low: inner.first(at).or(self.low), high }
+        FenceKeys { low: inner.first(at).or(self.low), high }
     }
 
     /// The length of the prefix that all keys between the fences share. `None` if a fence is missing, because any
@@ -37,31 +37,31 @@ impl Fences {
 }
 
 /// The path to a leaf: its id, and the inner node and child index at each level.
-struct Path {
-    leaf: Id,
-    inners: [(Id, u32); HEIGHT_MAX],
+struct LeafPath {
+    leaf: NodeId,
+    inners: [(NodeId, u32); HEIGHT_MAX],
 }
 
-impl Index {
+impl KeyIndex {
     #[inline]
-    fn leaf(&self, id: Id) -> &Leaf {
+    fn leaf(&self, id: NodeId) -> &LeafNode {
         self.leaves.get(id)
     }
 
     #[inline]
-    fn inner(&self, id: Id) -> &Inner {
+    fn inner(&self, id: NodeId) -> &InnerNode {
         self.inners.get(id)
     }
 
     /// Makes a node writable, copying it if a view can reach it. Returns its id.
     #[inline]
-    fn own(&mut self, node: Id, height: usize) -> Id {
+    fn own(&mut self, node: NodeId, height: usize) -> NodeId {
         if height == 0 { self.leaves.own(node) } else { self.inners.own(node) }
     }
 
     /// Makes a child writable, and points its parent at any copy. Returns its id.
     #[inline]
-    fn own_child(&mut self, parent: Id, at: usize, height: usize) -> Id {
+    fn own_child(&mut self, parent: NodeId, at: usize, height: usize) -> NodeId {
         let node = self.inner(parent).node(at);
         let own = self.own(node, height);
         if own != node {
@@ -70,13 +70,13 @@ impl Index {
         own
     }
 
-    fn own_root(&mut self) -> Id {
+    fn own_root(&mut self) -> NodeId {
         self.root.node = self.own(self.root.node, self.root.height);
         self.root.node
     }
 
     #[inline]
-    fn is_full(&self, node: Id, height: usize) -> bool {
+    fn is_full(&self, node: NodeId, height: usize) -> bool {
         if height == 0 { self.leaf(node).is_full() } else { self.inner(node).is_full() }
     }
 
@@ -85,11 +85,11 @@ impl Index {
         let key = entry.entry().key();
         let mut node = self.own_root();
         if self.is_full(node, self.root.height) {
-            let Root { height, totals, .. } = self.root;
+            let IndexRoot { height, totals, .. } = self.root;
             let top = self.inners.make();
-            self.inner(top).fill(Fences::default(), &[Child { first: None, node, totals }]);
-            self.split(top, 0, height, Fences::default(), key);
-            self.root = Root { node: top, height: height + 1, totals };
+            self.inner(top).fill(FenceKeys::default(), &[ChildSubtree { first: None, node, totals }]);
+            self.split(top, 0, height, FenceKeys::default(), key);
+            self.root = IndexRoot { node: top, height: height + 1, totals };
             assert!(self.root.height <= HEIGHT_MAX, "each level has three times as many nodes");
             node = top;
         }
@@ -114,8 +114,8 @@ impl Index {
 
     /// The fences of the subtree of this height that contains a key. They are computed on demand, because only a
     /// split needs them, and they are in parts of the nodes that a search does not read.
-    fn fences(&self, key: &[u8], height: usize) -> Fences {
-        let (mut node, mut fences) = (self.root.node, Fences::default());
+    fn fences(&self, key: &[u8], height: usize) -> FenceKeys {
+        let (mut node, mut fences) = (self.root.node, FenceKeys::default());
         for _ in height..self.root.height {
             let inner = self.inner(node);
             let at = inner.search(key);
@@ -127,7 +127,7 @@ impl Index {
 
     /// Splits a full child to make space for `key`. The child and the parent must be writable, and the parent must
     /// not be full.
-    fn split(&mut self, parent: Id, at: usize, height: usize, fences: Fences, key: &[u8]) {
+    fn split(&mut self, parent: NodeId, at: usize, height: usize, fences: FenceKeys, key: &[u8]) {
         let left = self.inner(parent).node(at);
         let changed = self.inner(parent).totals(at).changed;
         let right = if height == 0 { self.leaves.make() } else { self.inners.make() };
@@ -137,9 +137,9 @@ impl Index {
             let middle = if is_last { KEYS_MAX - KEYS_MAX / SLACK_DIVISOR } else { KEYS_MAX / 2 };
             left.split(middle, right);
             let first = right.item(0).entry;
-            left.narrow(Fences { high: Some(first), ..fences });
-            right.narrow(Fences { low: Some(first), ..fences });
-            (first, [left, right].map(|leaf| Totals { live: leaf.live().count_ones(), changed }))
+            left.narrow(FenceKeys { high: Some(first), ..fences });
+            right.narrow(FenceKeys { low: Some(first), ..fences });
+            (first, [left, right].map(|leaf| SubtreeTotals { live: leaf.live().count_ones(), changed }))
         } else {
             let (left, right) = (self.inner(left), self.inner(right));
             let is_last = left.search(key) == CHILDREN_MAX - 1;
@@ -151,12 +151,12 @@ impl Index {
         };
         let parent = self.inner(parent);
         parent.set_totals(at, totals[0]);
-        parent.insert(at + 1, Child { first: Some(first), node: right, totals: totals[1] });
+        parent.insert(at + 1, ChildSubtree { first: Some(first), node: right, totals: totals[1] });
     }
 
     /// Makes all nodes on the path to a key writable.
-    fn own_path(&mut self, key: &[u8]) -> Path {
-        let mut path = Path { leaf: self.own_root(), inners: [(0, 0); HEIGHT_MAX] };
+    fn own_path(&mut self, key: &[u8]) -> LeafPath {
+        let mut path = LeafPath { leaf: self.own_root(), inners: [(0, 0); HEIGHT_MAX] };
         for height in (0..self.root.height).rev() {
             let at = self.inner(path.leaf).search(key);
             path.inners[height] = (path.leaf, at as u32);
@@ -186,7 +186,7 @@ impl Index {
     pub(crate) fn remove(&mut self, entry: EntryRef, mut unused: impl FnMut(EntryRef)) {
         let key = entry.entry().key();
         let mut node = self.own_root();
-        let (mut fences, mut height, mut is_separating) = (Fences::default(), self.root.height, false);
+        let (mut fences, mut height, mut is_separating) = (FenceKeys::default(), self.root.height, false);
         // The parent of the leaf, and the leaf's index there.
         let mut parent = None;
         while height > 0 {
@@ -234,7 +234,7 @@ impl Index {
     }
 
     /// Replaces a root that has only one child with that child. Returns the new root.
-    fn drop_root(&mut self) -> Id {
+    fn drop_root(&mut self) -> NodeId {
         let former = self.root.node;
         self.root.node = self.inner(former).node(0);
         self.root.height -= 1;
@@ -244,7 +244,7 @@ impl Index {
 
     /// Merges a leaf with its right sibling, if both fit into one. Returns the key that separated them. `fences`
     /// are those of the parent.
-    fn join_leaves(&mut self, parent: Id, at: usize, fences: Fences) -> Option<EntryRef> {
+    fn join_leaves(&mut self, parent: NodeId, at: usize, fences: FenceKeys) -> Option<EntryRef> {
         let inner = self.inner(parent);
         if at + 1 >= inner.len() {
             return None;
@@ -255,7 +255,7 @@ impl Index {
         }
         let left = self.own_child(parent, at, 0);
         let (inner, next) = (self.inner(parent), self.inner(parent).node(at + 1));
-        let fences = Fences { high: fences.of(inner, at + 1).high, ..fences.of(inner, at) };
+        let fences = FenceKeys { high: fences.of(inner, at + 1).high, ..fences.of(inner, at) };
         let joined = self.leaf(left);
         joined.fill(fences.shared().unwrap_or(0), joined.items().chain(self.leaf(next).items()));
         joined.restart();
@@ -267,14 +267,14 @@ impl Index {
     }
 
     /// Merges an underfull inner node with a sibling, or rebalances the two. `fences` are those of the parent.
-    fn refill(&mut self, parent: Id, at: usize, fences: Fences) {
+    fn refill(&mut self, parent: NodeId, at: usize, fences: FenceKeys) {
         let at = at.min(self.inner(parent).len() - 2);
         let [left, right] = [at, at + 1].map(|at| self.own_child(parent, at, 1));
         let inner = self.inner(parent);
         let [a, b] = [left, right].map(|id| self.inner(id));
-        let mut children: Vec<Child> = a.children().chain(b.children()).collect();
+        let mut children: Vec<ChildSubtree> = a.children().chain(b.children()).collect();
         children[a.len()].first = inner.first(at + 1);
-        let fences = Fences { high: fences.of(inner, at + 1).high, ..fences.of(inner, at) };
+        let fences = FenceKeys { high: fences.of(inner, at + 1).high, ..fences.of(inner, at) };
         if children.len() > CHILDREN_MAX {
             let first = share(a, b, &children, children.len() / 2, fences);
             inner.separate(at + 1, first);
@@ -291,9 +291,9 @@ impl Index {
 
 /// Fills two neighbouring nodes with subtrees. `middle` of them go to the first node. Returns the key that
 /// separates the nodes.
-fn share(left: &Inner, right: &Inner, children: &[Child], middle: usize, fences: Fences) -> EntryRef {
+fn share(left: &InnerNode, right: &InnerNode, children: &[ChildSubtree], middle: usize, fences: FenceKeys) -> EntryRef {
     let first = children[middle].first;
-    left.fill(Fences { high: first, ..fences }, &children[..middle]);
-    right.fill(Fences { low: first, ..fences }, &children[middle..]);
+    left.fill(FenceKeys { high: first, ..fences }, &children[..middle]);
+    right.fill(FenceKeys { low: first, ..fences }, &children[middle..]);
     first.expect("only the first subtree has no key before it")
 }

@@ -9,9 +9,9 @@
 
 use std::mem::offset_of;
 
-use super::change::Fences;
-use super::numbers::{Half, Word, copy_all, move_down, move_up, search, shared_length, start_at};
-use super::slab::{Id, Node};
+use super::change::FenceKeys;
+use super::numbers::{Field32, Field64, copy_all, move_down, move_up, search, shared_length, start_at};
+use super::slab::{NodeId, SlabNode};
 use crate::mvcc::versions::{EntryCell, EntryRef};
 use etchd_stdx::prefetch;
 use etchd_stdx::types::Revision;
@@ -21,65 +21,65 @@ pub(super) const CHILDREN_MAX: usize = 31;
 
 /// A summary of the keys of a subtree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Totals {
+pub(super) struct SubtreeTotals {
     /// The number of live keys.
     pub live: u32,
     /// No key was created or deleted after this revision.
     pub changed: Revision,
 }
 
-impl Totals {
-    pub(crate) fn and(self, other: Totals) -> Totals {
-        Totals { live: self.live + other.live, changed: self.changed.max(other.changed) }
+impl SubtreeTotals {
+    pub(crate) fn and(self, other: SubtreeTotals) -> SubtreeTotals {
+        SubtreeTotals { live: self.live + other.live, changed: self.changed.max(other.changed) }
     }
 
     /// Counts keys that were created (positive) or deleted (negative) at a revision.
-    pub(crate) fn count(self, keys: i32, revision: Revision) -> Totals {
+    pub(crate) fn count(self, keys: i32, revision: Revision) -> SubtreeTotals {
         let live = self.live.checked_add_signed(keys).expect("fewer than 2^32 keys, and no fewer than none");
-        Totals { live, changed: self.changed.max(revision) }
+        SubtreeTotals { live, changed: self.changed.max(revision) }
     }
 }
 
 /// A subtree.
 #[derive(Clone, Copy)]
-pub(super) struct Child {
+pub(super) struct ChildSubtree {
     /// The key that separates this subtree from the one before it: it is greater than all keys there, and
     /// not greater than any key here. `None` for the first subtree of a node.
     pub first: Option<EntryRef>,
-    pub node: Id,
-    pub totals: Totals,
+    pub node: NodeId,
+    pub totals: SubtreeTotals,
 }
 
 /// An inner node.
 #[derive(Default)]
 #[repr(C, align(64))]
-pub(super) struct Inner {
-    born: Word,
-    len: Half,
+pub(super) struct InnerNode {
+    born: Field64,
+    len: Field32,
     /// The length of the prefix that all separating keys share.
-    skipped: Half,
+    skipped: Field32,
     /// 1 if keys without that prefix can reach this node.
-    is_open: Half,
-    starts: [Word; CHILDREN_MAX],
+    is_open: Field32,
+    starts: [Field64; CHILDREN_MAX],
     /// The eight bytes after those in `starts`.
-    rests: [Word; CHILDREN_MAX],
+    rests: [Field64; CHILDREN_MAX],
     firsts: [EntryCell; CHILDREN_MAX],
-    nodes: [Half; CHILDREN_MAX],
-    live: [Half; CHILDREN_MAX],
-    changed: [Word; CHILDREN_MAX],
+    nodes: [Field32; CHILDREN_MAX],
+    live: [Field32; CHILDREN_MAX],
+    changed: [Field64; CHILDREN_MAX],
 }
 
 // Loom's atomics are larger.
 #[cfg(not(etchd_loom))]
-const _: () = assert!(size_of::<Inner>() == 20 * 64);
+const _: () = assert!(size_of::<InnerNode>() == 20 * 64);
 
-impl Node for Inner {
+impl SlabNode for InnerNode {
     #[inline]
     fn born(&self) -> u64 {
         self.born.get()
     }
 
-    fn copy(&self, from: &Inner, born: u64) {
+    fn copy(&self, from: &InnerNode, born: u64) {
         let len = from.len();
         self.born.set(born);
         self.len.set(len as u32);
@@ -95,11 +95,11 @@ impl Node for Inner {
 
     fn clear(&self, born: u64) {
         self.born.set(born);
-        self.fill(Fences::default(), &[]);
+        self.fill(FenceKeys::default(), &[]);
     }
 }
 
-impl Inner {
+impl InnerNode {
     #[inline]
     pub(crate) fn len(&self) -> usize {
         self.len.get() as usize
@@ -127,10 +127,10 @@ impl Inner {
         found.map_or_else(|at| at, |at| at + 1)
     }
 
-    /// Prefetches the fields that [`Inner::search`] and [`Inner::node`] usually read.
+    /// Prefetches the fields that [`InnerNode::search`] and [`InnerNode::node`] usually read.
     #[inline]
     pub(crate) fn prefetch_for_search(&self) {
-        prefetch::lines(self, offset_of!(Inner, firsts));
+        prefetch::lines(self, offset_of!(InnerNode, firsts));
         prefetch::lines(&self.nodes, size_of_val(&self.nodes) + 8);
     }
 
@@ -139,11 +139,11 @@ impl Inner {
     }
 
     #[inline]
-    pub(crate) fn node(&self, at: usize) -> Id {
+    pub(crate) fn node(&self, at: usize) -> NodeId {
         self.nodes[at].get()
     }
 
-    pub(crate) fn set_node(&self, at: usize, node: Id) {
+    pub(crate) fn set_node(&self, at: usize, node: NodeId) {
         self.nodes[at].set(node);
     }
 
@@ -167,28 +167,28 @@ impl Inner {
     }
 
     #[inline]
-    pub(crate) fn totals(&self, at: usize) -> Totals {
-        Totals { live: self.live[at].get(), changed: self.changed[at].get().cast_signed() }
+    pub(crate) fn totals(&self, at: usize) -> SubtreeTotals {
+        SubtreeTotals { live: self.live[at].get(), changed: self.changed[at].get().cast_signed() }
     }
 
-    pub(crate) fn set_totals(&self, at: usize, totals: Totals) {
+    pub(crate) fn set_totals(&self, at: usize, totals: SubtreeTotals) {
         self.live[at].set(totals.live);
         self.changed[at].set(totals.changed.cast_unsigned());
     }
 
     /// The totals of all subtrees together.
-    pub(crate) fn sum(&self) -> Totals {
-        (0..self.len()).fold(Totals::default(), |sum, at| sum.and(self.totals(at)))
+    pub(crate) fn sum(&self) -> SubtreeTotals {
+        (0..self.len()).fold(SubtreeTotals::default(), |sum, at| sum.and(self.totals(at)))
     }
 
-    fn set(&self, at: usize, child: Child) {
+    fn set(&self, at: usize, child: ChildSubtree) {
         self.set_first(at, child.first);
         self.set_node(at, child.node);
         self.set_totals(at, child.totals);
     }
 
-    pub(crate) fn children(&self) -> impl Iterator<Item = Child> {
-        (0..self.len()).map(|at| Child {
+    pub(crate) fn children(&self) -> impl Iterator<Item = ChildSubtree> {
+        (0..self.len()).map(|at| ChildSubtree {
             first: self.first(at),
             node: self.node(at),
             totals: self.totals(at),
@@ -196,18 +196,18 @@ impl Inner {
     }
 
     /// Replaces all subtrees.
-    pub(crate) fn fill(&self, fences: Fences, children: &[Child]) {
+    pub(crate) fn fill(&self, fences: FenceKeys, children: &[ChildSubtree]) {
         self.skipped.set(fences.shared().unwrap_or(0) as u32);
         self.is_open.set(u32::from(fences.shared().is_none()));
         self.len.set(children.len() as u32);
         for (at, child) in children.iter().enumerate() {
-            self.set(at, Child { first: if at > 0 { child.first } else { None }, ..*child });
+            self.set(at, ChildSubtree { first: if at > 0 { child.first } else { None }, ..*child });
         }
         self.skip_if_open();
     }
 
     /// Inserts a subtree at `at`, which must not be 0. The node must not be full.
-    pub(crate) fn insert(&self, at: usize, child: Child) {
+    pub(crate) fn insert(&self, at: usize, child: ChildSubtree) {
         let len = self.len();
         move_up(&self.starts[at..=len]);
         move_up(&self.rests[at..=len]);

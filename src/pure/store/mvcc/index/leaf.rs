@@ -7,10 +7,10 @@
 use std::cmp::Ordering;
 use std::iter;
 
-use super::change::Fences;
-use super::numbers::{Half, Word, copy_all, move_down, move_up, search, start_at};
-use super::slab::Node;
-use crate::mvcc::versions::{Entry, EntryCell, EntryRef};
+use super::change::FenceKeys;
+use super::numbers::{Field32, Field64, copy_all, move_down, move_up, search, start_at};
+use super::slab::SlabNode;
+use crate::mvcc::versions::{KeyEntry, EntryCell, EntryRef};
 use etchd_stdx::types::Revision;
 
 /// The most keys in a leaf. The leaf has exactly six cache lines.
@@ -19,24 +19,24 @@ pub(super) const KEYS_MAX: usize = 30;
 /// A leaf.
 #[derive(Default)]
 #[repr(C, align(64))]
-pub(super) struct Leaf {
-    born: Word,
+pub(super) struct LeafNode {
+    born: Field64,
     /// One bit for each key in order, beginning with the lowest: set if the key is live.
-    live: Half,
-    len: Half,
+    live: Field32,
+    len: Field32,
     /// The length of the prefix that all keys share.
-    skipped: Half,
-    starts: [Half; KEYS_MAX],
+    skipped: Field32,
+    starts: [Field32; KEYS_MAX],
     entries: [EntryCell; KEYS_MAX],
 }
 
 // Loom's atomics are larger.
 #[cfg(not(etchd_loom))]
-const _: () = assert!(size_of::<Leaf>() == 6 * 64);
+const _: () = assert!(size_of::<LeafNode>() == 6 * 64);
 
 /// A leaf's data about one key.
 #[derive(Clone, Copy)]
-pub(super) struct Item {
+pub(super) struct LeafItem {
     pub start: u32,
     pub entry: EntryRef,
     pub is_live: bool,
@@ -53,13 +53,13 @@ pub(super) fn half_start(key: &[u8], skipped: usize) -> u32 {
     (start_at(key, skipped) >> 32) as u32
 }
 
-impl Node for Leaf {
+impl SlabNode for LeafNode {
     #[inline]
     fn born(&self) -> u64 {
         self.born.get()
     }
 
-    fn copy(&self, from: &Leaf, born: u64) {
+    fn copy(&self, from: &LeafNode, born: u64) {
         let len = from.len();
         self.born.set(born);
         self.live.set(from.live.get());
@@ -75,7 +75,7 @@ impl Node for Leaf {
     }
 }
 
-impl Leaf {
+impl LeafNode {
     #[inline]
     pub(crate) fn len(&self) -> usize {
         self.len.get() as usize
@@ -95,9 +95,9 @@ impl Leaf {
         self.live.get()
     }
 
-    /// The entry at an index below [`Leaf::len`].
+    /// The entry at an index below [`LeafNode::len`].
     #[inline]
-    pub(crate) fn entry(&self, at: usize) -> Entry<'_> {
+    pub(crate) fn entry(&self, at: usize) -> KeyEntry<'_> {
         self.entries[at].entry().expect("each key has an entry")
     }
 
@@ -109,27 +109,27 @@ impl Leaf {
     }
 
     /// The entry that probably has this key, without reading any entry.
-    pub(crate) fn guess(&self, key: &[u8]) -> Option<Entry<'_>> {
+    pub(crate) fn guess(&self, key: &[u8]) -> Option<KeyEntry<'_>> {
         let start = u64::from(half_start(key, self.skipped()));
         search(&self.starts[..self.len()], start, |_| Ordering::Equal).ok().map(|at| self.entry(at))
     }
 
-    pub(crate) fn item(&self, at: usize) -> Item {
+    pub(crate) fn item(&self, at: usize) -> LeafItem {
         let entry = self.entries[at].get().expect("each key has an entry");
-        Item { start: self.starts[at].get(), entry, is_live: self.live() >> at & 1 == 1 }
+        LeafItem { start: self.starts[at].get(), entry, is_live: self.live() >> at & 1 == 1 }
     }
 
-    pub(crate) fn items(&self) -> impl Iterator<Item = Item> {
+    pub(crate) fn items(&self) -> impl Iterator<Item = LeafItem> {
         (0..self.len()).map(|at| self.item(at))
     }
 
-    fn set(&self, at: usize, item: Item) {
+    fn set(&self, at: usize, item: LeafItem) {
         self.starts[at].set(item.start);
         self.entries[at].set(Some(item.entry));
     }
 
     /// Replaces all keys. They may come from this leaf itself.
-    pub(crate) fn fill(&self, skipped: usize, items: impl Iterator<Item = Item>) {
+    pub(crate) fn fill(&self, skipped: usize, items: impl Iterator<Item = LeafItem>) {
         let (mut live, mut len) = (0, 0);
         for item in items {
             self.set(len, item);
@@ -142,14 +142,14 @@ impl Leaf {
     }
 
     /// Moves the keys from index `middle` on to an empty leaf.
-    pub(crate) fn split(&self, middle: usize, right: &Leaf) {
+    pub(crate) fn split(&self, middle: usize, right: &LeafNode) {
         right.fill(self.skipped(), (middle..self.len()).map(|at| self.item(at)));
         self.live.set(self.live() & low_bits(middle));
         self.len.set(middle as u32);
     }
 
     /// Skips a longer prefix, if the fences allow it and it is worth rereading all keys.
-    pub(crate) fn narrow(&self, fences: Fences) {
+    pub(crate) fn narrow(&self, fences: FenceKeys) {
         let (first, last) = (self.starts[0].get(), self.starts[self.len() - 1].get());
         if (first ^ last).leading_zeros() < u32::BITS / 2 {
             return;
@@ -167,12 +167,12 @@ impl Leaf {
         (0..self.len()).for_each(|at| self.starts[at].set(half_start(self.entry(at).key(), skipped)));
     }
 
-    /// Adds a live key at the index that [`Leaf::search`] returned. The leaf must not be full.
+    /// Adds a live key at the index that [`LeafNode::search`] returned. The leaf must not be full.
     pub(crate) fn insert(&self, at: usize, entry: EntryRef, key: &[u8]) {
         let len = self.len();
         move_up(&self.starts[at..=len]);
         move_up(&self.entries[at..=len]);
-        self.set(at, Item { start: half_start(key, self.skipped()), entry, is_live: true });
+        self.set(at, LeafItem { start: half_start(key, self.skipped()), entry, is_live: true });
         let (live, below) = (self.live(), low_bits(at));
         self.live.set(live & below | (live & !below) << 1 | 1 << at);
         self.len.set(len as u32 + 1);

@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
-use super::inner::{Inner, Totals};
-use super::leaf::{KEYS_MAX, Leaf, low_bits};
-use super::slab::{Id, node_at};
-use super::{HEIGHT_MAX, Root};
+use super::inner::{InnerNode, SubtreeTotals};
+use super::leaf::{KEYS_MAX, LeafNode, low_bits};
+use super::slab::{NodeId, node_at};
+use super::{HEIGHT_MAX, IndexRoot};
 use crate::mvcc::LOOK_AHEAD;
-use crate::mvcc::versions::Entry;
+use crate::mvcc::versions::KeyEntry;
 use etchd_stdx::prefetch;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 
 /// A borrowed, read-only state of the index.
 #[derive(Clone, Copy)]
 pub(in super::super) struct IndexRef<'a> {
-    leaves: &'a [Arc<[Leaf]>],
-    inners: &'a [Arc<[Inner]>],
-    root: Root,
+    leaves: &'a [Arc<[LeafNode]>],
+    inners: &'a [Arc<[InnerNode]>],
+    root: IndexRoot,
 }
 
 /// The lower bound of an interval: exclusive if `is_after`, otherwise inclusive.
@@ -28,7 +28,7 @@ pub(in super::super) struct From<'a> {
 }
 
 impl From<'_> {
-    fn place(self, leaf: &Leaf) -> usize {
+    fn place(self, leaf: &LeafNode) -> usize {
         match leaf.search(self.key) {
             Ok(at) => at + usize::from(self.is_after),
             Err(at) => at,
@@ -37,22 +37,22 @@ impl From<'_> {
 }
 
 /// A count in progress.
-struct Count<'w> {
+struct KeyCount<'w> {
     revision: Revision,
     keys: u64,
-    work: &'w mut Work,
+    work: &'w mut WorkBudget,
 }
 
 impl<'a> IndexRef<'a> {
-    pub(super) fn new(leaves: &'a [Arc<[Leaf]>], inners: &'a [Arc<[Inner]>], root: Root) -> IndexRef<'a> {
+    pub(super) fn new(leaves: &'a [Arc<[LeafNode]>], inners: &'a [Arc<[InnerNode]>], root: IndexRoot) -> IndexRef<'a> {
         IndexRef { leaves, inners, root }
     }
 
-    fn leaf(self, id: Id) -> &'a Leaf {
+    fn leaf(self, id: NodeId) -> &'a LeafNode {
         node_at(self.leaves, id)
     }
 
-    fn inner(self, id: Id) -> &'a Inner {
+    fn inner(self, id: NodeId) -> &'a InnerNode {
         node_at(self.inners, id)
     }
 
@@ -61,7 +61,7 @@ impl<'a> IndexRef<'a> {
         u64::from(self.root.totals.live)
     }
 
-    pub(crate) fn find(self, key: &[u8]) -> Option<Entry<'a>> {
+    pub(crate) fn find(self, key: &[u8]) -> Option<KeyEntry<'a>> {
         let mut node = self.root.node;
         for _ in 0..self.root.height {
             let inner = self.inner(node);
@@ -78,7 +78,7 @@ impl<'a> IndexRef<'a> {
         self,
         keys: &[&[u8]],
         is_for_change: bool,
-    ) -> impl Iterator<Item = Option<Entry<'a>>> {
+    ) -> impl Iterator<Item = Option<KeyEntry<'a>>> {
         let mut nodes = [self.root.node; LOOK_AHEAD];
         for height in (0..self.root.height).rev() {
             for (node, key) in nodes.iter_mut().zip(keys) {
@@ -107,11 +107,11 @@ impl<'a> IndexRef<'a> {
         from: From<'_>,
         end: Option<&[u8]>,
         revision: Revision,
-        work: &mut Work,
+        work: &mut WorkBudget,
     ) -> (u64, Option<&'a [u8]>) {
         work.charge(1);
-        let mut count = Count { revision, keys: 0, work };
-        let Root { node, height, totals } = self.root;
+        let mut count = KeyCount { revision, keys: 0, work };
+        let IndexRoot { node, height, totals } = self.root;
         let is_over = self.count_below(node, height, totals, Some(from), end, &mut count);
         (count.keys, is_over.err())
     }
@@ -120,12 +120,12 @@ impl<'a> IndexRef<'a> {
     /// spent, returns the last counted key as an error.
     fn count_below(
         self,
-        node: Id,
+        node: NodeId,
         height: usize,
-        totals: Totals,
+        totals: SubtreeTotals,
         from: Option<From<'_>>,
         end: Option<&[u8]>,
-        count: &mut Count<'_>,
+        count: &mut KeyCount<'_>,
     ) -> Result<(), &'a [u8]> {
         let is_unchanged = totals.changed <= count.revision;
         if is_unchanged && from.is_none() && end.is_none() {
@@ -161,7 +161,7 @@ impl<'a> IndexRef<'a> {
     /// The keys from a bound on that may have been live at a revision, in order. Keys that certainly were not are
     /// skipped, mostly without reading them. At the newest revision, exactly the live keys are returned.
     pub(crate) fn live_from(self, from: From<'_>, revision: Revision) -> Live<'a> {
-        let Root { mut node, height, mut totals } = self.root;
+        let IndexRoot { mut node, height, mut totals } = self.root;
         let mut path = [(0, 0); HEIGHT_MAX];
         for place in path[..height].iter_mut().rev() {
             let inner = self.inner(node);
@@ -182,14 +182,14 @@ pub(in super::super) struct Live<'a> {
     look: IndexRef<'a>,
     revision: Revision,
     /// For each level above the leaves, lowest first: a node, and the index of its next subtree.
-    path: [(Id, u32); HEIGHT_MAX],
-    leaf: &'a Leaf,
+    path: [(NodeId, u32); HEIGHT_MAX],
+    leaf: &'a LeafNode,
     /// One bit for each key of the leaf that is still to be returned.
     left: u32,
 }
 
 impl Live<'_> {
-    fn enter(&mut self, leaf: Id, totals: Totals) {
+    fn enter(&mut self, leaf: NodeId, totals: SubtreeTotals) {
         self.leaf = self.look.leaf(leaf);
         let all = low_bits(self.leaf.len());
         self.left = if totals.changed <= self.revision { self.leaf.live() } else { all };
@@ -225,9 +225,9 @@ impl Live<'_> {
 }
 
 impl<'a> Iterator for Live<'a> {
-    type Item = Entry<'a>;
+    type Item = KeyEntry<'a>;
 
-    fn next(&mut self) -> Option<Entry<'a>> {
+    fn next(&mut self) -> Option<KeyEntry<'a>> {
         while self.left == 0 {
             if !self.next_leaf() {
                 return None;

@@ -1,6 +1,6 @@
 //! The ordered key index, which can count the live keys in an interval at any revision.
 //!
-//! Owns: [`Index`], a copy-on-write B+tree of entries, and [`IndexView`], an immutable snapshot of it. A node is
+//! Owns: [`KeyIndex`], a copy-on-write B+tree of entries, and [`IndexView`], an immutable snapshot of it. A node is
 //! copied before a change only if a view can reach it.
 //! Always true: each key is between the keys that separate its leaf from the neighbours (the fences). A node
 //! records the generation in which it was created, and only nodes of the current one are changed. A subtree
@@ -28,19 +28,19 @@ mod tests;
 pub(super) use look::{From, IndexRef};
 pub(super) use numbers::{shared_length, start_at};
 
-use inner::{Inner, Totals};
-use leaf::Leaf;
-use slab::{Blocks, Id, Slab};
+use inner::{InnerNode, SubtreeTotals};
+use leaf::LeafNode;
+use slab::{SlabBlocks, NodeId, NodeSlab};
 
 /// The most levels of inner nodes. Each of these nodes has at least three subtrees, except for the root, and
 /// there are fewer than 2^32 leaves.
 const HEIGHT_MAX: usize = 21;
 
 /// All keys of the store, as its writer sees them.
-pub(super) struct Index {
-    leaves: Slab<Leaf>,
-    inners: Slab<Inner>,
-    root: Root,
+pub(super) struct KeyIndex {
+    leaves: NodeSlab<LeafNode>,
+    inners: NodeSlab<InnerNode>,
+    root: IndexRoot,
     /// The number of keys, including dead ones.
     keys: usize,
     /// Entries that were removed, but whose keys still separate two subtrees.
@@ -48,26 +48,26 @@ pub(super) struct Index {
 }
 
 #[derive(Clone, Copy)]
-struct Root {
-    node: Id,
+struct IndexRoot {
+    node: NodeId,
     /// The number of levels above the leaves.
     height: usize,
-    totals: Totals,
+    totals: SubtreeTotals,
 }
 
 /// An immutable snapshot of the index.
 #[derive(Clone)]
 pub(super) struct IndexView {
-    leaves: Blocks<Leaf>,
-    inners: Blocks<Inner>,
-    root: Root,
+    leaves: SlabBlocks<LeafNode>,
+    inners: SlabBlocks<InnerNode>,
+    root: IndexRoot,
 }
 
 /// Nodes that are no longer a part of the index, but may be reached by views.
 #[derive(Default)]
 pub(super) struct OldNodes {
-    leaves: Vec<Id>,
-    inners: Vec<Id>,
+    leaves: Vec<NodeId>,
+    inners: Vec<NodeId>,
 }
 
 impl OldNodes {
@@ -82,21 +82,21 @@ impl OldNodes {
     }
 }
 
-impl Default for Index {
-    fn default() -> Index {
-        let (mut leaves, inners) = (Slab::default(), Slab::default());
-        let root = Root { node: leaves.make(), height: 0, totals: Totals::default() };
-        Index { leaves, inners, root, keys: 0, separating: HashSet::default() }
+impl Default for KeyIndex {
+    fn default() -> KeyIndex {
+        let (mut leaves, inners) = (NodeSlab::default(), NodeSlab::default());
+        let root = IndexRoot { node: leaves.make(), height: 0, totals: SubtreeTotals::default() };
+        KeyIndex { leaves, inners, root, keys: 0, separating: HashSet::default() }
     }
 }
 
-impl Index {
+impl KeyIndex {
     /// The number of keys, including dead ones.
     pub(crate) fn len(&self) -> usize {
         self.keys
     }
 
-    /// A view of the current state. The caller must first collect the replaced nodes ([`Index::take_old`]).
+    /// A view of the current state. The caller must first collect the replaced nodes ([`KeyIndex::take_old`]).
     pub(crate) fn view(&mut self) -> IndexView {
         self.leaves.begin_generation();
         self.inners.begin_generation();

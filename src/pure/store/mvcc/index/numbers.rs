@@ -12,9 +12,9 @@ use etchd_stdx::sync::{self, AtomicU32, AtomicU64};
 
 /// A 32-bit field of a node.
 #[derive(Default)]
-pub(super) struct Half(AtomicU32);
+pub(super) struct Field32(AtomicU32);
 
-impl Half {
+impl Field32 {
     #[inline]
     pub(crate) fn get(&self) -> u32 {
         self.0.load(sync::Ordering::Relaxed)
@@ -28,9 +28,9 @@ impl Half {
 
 /// A 64-bit field of a node.
 #[derive(Default)]
-pub(super) struct Word(AtomicU64);
+pub(super) struct Field64(AtomicU64);
 
-impl Word {
+impl Field64 {
     #[inline]
     pub(crate) fn get(&self) -> u64 {
         self.0.load(sync::Ordering::Relaxed)
@@ -43,25 +43,25 @@ impl Word {
 }
 
 /// A slot in a node whose value can be copied from another slot.
-pub(super) trait Place {
+pub(super) trait CopyableSlot {
     fn copy(&self, from: &Self);
 }
 
-impl Place for Half {
+impl CopyableSlot for Field32 {
     #[inline]
-    fn copy(&self, from: &Half) {
+    fn copy(&self, from: &Field32) {
         self.set(from.get());
     }
 }
 
-impl Place for Word {
+impl CopyableSlot for Field64 {
     #[inline]
-    fn copy(&self, from: &Word) {
+    fn copy(&self, from: &Field64) {
         self.set(from.get());
     }
 }
 
-impl Place for EntryCell {
+impl CopyableSlot for EntryCell {
     #[inline]
     fn copy(&self, from: &EntryCell) {
         self.set(from.get());
@@ -70,7 +70,7 @@ impl Place for EntryCell {
 
 /// Copies all slots, unrolled by four, because the compiler does not do that for atomics.
 #[inline]
-pub(super) fn copy_all<P: Place>(to: &[P], from: &[P]) {
+pub(super) fn copy_all<P: CopyableSlot>(to: &[P], from: &[P]) {
     let ((to, to_rest), (from, from_rest)) = (to.as_chunks::<4>(), from.as_chunks::<4>());
     for (to, from) in iter::zip(to, from) {
         (0..4).for_each(|at| to[at].copy(&from[at]));
@@ -80,13 +80,13 @@ pub(super) fn copy_all<P: Place>(to: &[P], from: &[P]) {
 
 /// Shifts all values up by one slot, which frees the first.
 #[inline]
-pub(super) fn move_up<P: Place>(places: &[P]) {
+pub(super) fn move_up<P: CopyableSlot>(places: &[P]) {
     places.windows(2).rev().for_each(|pair| pair[1].copy(&pair[0]));
 }
 
 /// Shifts all values down by one slot, overwriting the first.
 #[inline]
-pub(super) fn move_down<P: Place>(places: &[P]) {
+pub(super) fn move_down<P: CopyableSlot>(places: &[P]) {
     places.windows(2).for_each(|pair| pair[0].copy(&pair[1]));
 }
 
@@ -114,18 +114,18 @@ pub(in super::super) fn start_at(key: &[u8], skipped: usize) -> u64 {
 }
 
 /// An integer that holds some bytes of a key.
-pub(super) trait Start {
+pub(super) trait KeyPrefixInt {
     fn value(&self) -> u64;
 }
 
-impl Start for Half {
+impl KeyPrefixInt for Field32 {
     #[inline]
     fn value(&self) -> u64 {
         u64::from(self.get())
     }
 }
 
-impl Start for Word {
+impl KeyPrefixInt for Field64 {
     #[inline]
     fn value(&self) -> u64 {
         self.get()
@@ -135,7 +135,7 @@ impl Start for Word {
 /// Binary-searches sorted keys, returning the key's index or its insertion point. `compare` compares the key at an
 /// index with the wanted one, and is called only if their starts are equal.
 #[inline]
-pub(super) fn search<S: Start>(
+pub(super) fn search<S: KeyPrefixInt>(
     starts: &[S],
     start: u64,
     compare: impl Fn(usize) -> Ordering,

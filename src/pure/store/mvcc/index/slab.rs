@@ -10,7 +10,7 @@ use std::sync::Arc;
 use etchd_stdx::prefetch;
 
 /// The id of a node: its block in the high bits, and its index there in the low bits.
-pub(super) type Id = u32;
+pub(super) type NodeId = u32;
 
 const PLACE_BITS: u32 = 10;
 /// The most nodes in a block.
@@ -21,10 +21,10 @@ const FIRST_NODES: usize = 16;
 const FREE_NODES_MIN: usize = 2 * BLOCK_NODES;
 
 /// All blocks. A released block leaves an empty slice.
-pub(super) type Blocks<N> = Arc<[Arc<[N]>]>;
+pub(super) type SlabBlocks<N> = Arc<[Arc<[N]>]>;
 
 /// A node that can be copied into another one.
-pub(super) trait Node: Default {
+pub(super) trait SlabNode: Default {
     /// The generation in which the node was created.
     fn born(&self) -> u64;
     /// Makes this node a copy of `from` that belongs to the generation `born`.
@@ -34,20 +34,20 @@ pub(super) trait Node: Default {
 }
 
 /// A slab of nodes of one kind.
-pub(super) struct Slab<N> {
-    blocks: Blocks<N>,
-    free: Vec<Id>,
+pub(super) struct NodeSlab<N> {
+    blocks: SlabBlocks<N>,
+    free: Vec<NodeId>,
     /// The number of nodes in use, for each block.
     used: Vec<u32>,
     /// The generation to which new nodes belong.
     generation: u64,
     /// Nodes of earlier generations that are no longer a part of the index.
-    pub replaced: Vec<Id>,
+    pub replaced: Vec<NodeId>,
 }
 
-impl<N> Default for Slab<N> {
-    fn default() -> Slab<N> {
-        Slab {
+impl<N> Default for NodeSlab<N> {
+    fn default() -> NodeSlab<N> {
+        NodeSlab {
             blocks: Arc::from([]),
             free: Vec::new(),
             used: Vec::new(),
@@ -59,18 +59,18 @@ impl<N> Default for Slab<N> {
 
 /// The node with this id.
 #[inline]
-pub(super) fn node_at<N>(blocks: &[Arc<[N]>], id: Id) -> &N {
+pub(super) fn node_at<N>(blocks: &[Arc<[N]>], id: NodeId) -> &N {
     &blocks[(id >> PLACE_BITS) as usize][id as usize % BLOCK_NODES]
 }
 
-impl<N: Node> Slab<N> {
+impl<N: SlabNode> NodeSlab<N> {
     #[inline]
-    pub(crate) fn get(&self, id: Id) -> &N {
+    pub(crate) fn get(&self, id: NodeId) -> &N {
         node_at(&self.blocks, id)
     }
 
     #[inline]
-    pub(crate) fn blocks(&self) -> &Blocks<N> {
+    pub(crate) fn blocks(&self) -> &SlabBlocks<N> {
         &self.blocks
     }
 
@@ -79,7 +79,7 @@ impl<N: Node> Slab<N> {
         self.generation += 1;
     }
 
-    fn take(&mut self) -> Id {
+    fn take(&mut self) -> NodeId {
         let id = match self.free.pop() {
             Some(id) => id,
             None => self.begin_block(),
@@ -89,7 +89,7 @@ impl<N: Node> Slab<N> {
     }
 
     /// Allocates an empty node.
-    pub(crate) fn make(&mut self) -> Id {
+    pub(crate) fn make(&mut self) -> NodeId {
         let id = self.take();
         self.get(id).clear(self.generation);
         id
@@ -97,12 +97,12 @@ impl<N: Node> Slab<N> {
 
     /// Returns a writable node: the node itself, or a copy if a view may reach it.
     #[inline]
-    pub(crate) fn own(&mut self, id: Id) -> Id {
+    pub(crate) fn own(&mut self, id: NodeId) -> NodeId {
         if self.get(id).born() == self.generation { id } else { self.copy(id) }
     }
 
     #[inline(never)]
-    fn copy(&mut self, id: Id) -> Id {
+    fn copy(&mut self, id: NodeId) -> NodeId {
         let copy = self.take();
         if let Some(next) = self.free.last() {
             prefetch::whole(self.get(*next));
@@ -113,7 +113,7 @@ impl<N: Node> Slab<N> {
     }
 
     /// Takes a node out of the index.
-    pub(crate) fn remove(&mut self, id: Id) {
+    pub(crate) fn remove(&mut self, id: NodeId) {
         if self.get(id).born() == self.generation {
             self.give_back(id);
         } else {
@@ -122,7 +122,7 @@ impl<N: Node> Slab<N> {
     }
 
     /// Frees a node that no view can reach any more.
-    pub(crate) fn give_back(&mut self, id: Id) {
+    pub(crate) fn give_back(&mut self, id: NodeId) {
         self.free.push(id);
         let block = (id >> PLACE_BITS) as usize;
         self.used[block] -= 1;
@@ -133,12 +133,12 @@ impl<N: Node> Slab<N> {
     }
 
     #[cold]
-    fn begin_block(&mut self) -> Id {
+    fn begin_block(&mut self) -> NodeId {
         let number = self.blocks.iter().position(|block| block.is_empty()).unwrap_or(self.blocks.len());
         let nodes = (FIRST_NODES << number.min(PLACE_BITS as usize)).min(BLOCK_NODES);
         self.set_block(number, (0..nodes).map(|_| N::default()).collect());
-        let first = Id::try_from(number << PLACE_BITS).expect("fewer than 2^32 nodes");
-        self.free.extend((first..first + nodes as Id).rev());
+        let first = NodeId::try_from(number << PLACE_BITS).expect("fewer than 2^32 nodes");
+        self.free.extend((first..first + nodes as NodeId).rev());
         self.free.pop().expect("a block has nodes")
     }
 

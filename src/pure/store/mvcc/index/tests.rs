@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::change::Fences;
+use super::change::FenceKeys;
 use super::*;
-use crate::mvcc::holds::{GarbageGenerations, Hold};
-use crate::mvcc::versions::Garbage;
-use crate::mvcc::{Addr, Version};
+use crate::mvcc::holds::{GarbageGenerations, GenerationHold};
+use crate::mvcc::versions::UnlinkedMemory;
+use crate::mvcc::{RecordAddress, KeyVersion};
 use etchd_stdx::append::PageSource;
-use etchd_stdx::pool::Pool;
+use etchd_stdx::pool::MemoryPool;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::Revision;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::WorkBudget;
 use etchd_stdx::workers::Workers;
 
 /// For each key: its entry, and the revisions at which it was created and deleted in turn.
@@ -43,12 +43,12 @@ fn key(prng: &mut Prng) -> Vec<u8> {
     key
 }
 
-fn live(revision: Revision) -> Version {
-    Version { main: revision, create: revision, version: 1, lease: 0, addr: Addr(0) }
+fn live(revision: Revision) -> KeyVersion {
+    KeyVersion { main: revision, create: revision, version: 1, lease: 0, addr: RecordAddress(0) }
 }
 
-fn tombstone(revision: Revision) -> Version {
-    Version { create: 0, version: 0, ..live(revision) }
+fn tombstone(revision: Revision) -> KeyVersion {
+    KeyVersion { create: 0, version: 0, ..live(revision) }
 }
 
 /// A view with its expected contents from the revision `low` on.
@@ -57,36 +57,36 @@ struct Held {
     model: Model,
     low: Revision,
     high: Revision,
-    _hold: Arc<Hold>,
+    _hold: Arc<GenerationHold>,
 }
 
 struct World {
-    index: Index,
+    index: KeyIndex,
     holds: GarbageGenerations,
     model: Model,
     revision: Revision,
     /// No key is read at a lower revision.
     cleaned_to: Revision,
-    pool: Pool,
+    pool: MemoryPool,
     prng: Prng,
 }
 
 impl Drop for World {
     fn drop(&mut self) {
         let entries = self.model.values().map(|(entry, _)| *entry).chain(self.index.take_separating());
-        self.holds.leave(entries.map(|entry| Garbage::Entry { entry }).collect(), Vec::new());
+        self.holds.leave(entries.map(|entry| UnlinkedMemory::Entry { entry }).collect(), Vec::new());
     }
 }
 
 impl World {
     fn new(seed: u64) -> World {
         World {
-            index: Index::default(),
+            index: KeyIndex::default(),
             holds: GarbageGenerations::new(),
             model: Model::new(),
             revision: 1,
             cleaned_to: 0,
-            pool: Pool::new(PageSource::HEAP),
+            pool: MemoryPool::new(PageSource::HEAP),
             prng: Prng::new(seed),
         }
     }
@@ -135,11 +135,11 @@ impl World {
         let dead: Vec<Vec<u8>> = dead.filter(|_| prng.chance(9, 10)).map(|(key, _)| key.clone()).collect();
         for key in dead {
             let (entry, _) = self.model.remove(&key).expect("it was just found");
-            self.index.remove(entry, |entry| self.holds.discard(Garbage::Entry { entry }));
+            self.index.remove(entry, |entry| self.holds.discard(UnlinkedMemory::Entry { entry }));
         }
     }
 
-    fn view(&mut self) -> (IndexView, Arc<Hold>) {
+    fn view(&mut self) -> (IndexView, Arc<GenerationHold>) {
         self.index.take_old(self.holds.old_nodes());
         let hold = self.holds.hold();
         drop(self.holds.take_unreachable());
@@ -156,14 +156,14 @@ impl World {
     fn reload(&mut self) {
         let sorted: Vec<EntryRef> = self.model.values().map(|(entry, _)| *entry).collect();
         let (index, picked) =
-            Index::from_sorted(&sorted, Workers::spawned(2), |picked: &mut Vec<_>, entry, _| {
+            KeyIndex::from_sorted(&sorted, Workers::spawned(2), |picked: &mut Vec<_>, entry, _| {
                 picked.push(entry)
             });
         let picked = picked.concat();
         assert_eq!(picked, sorted);
         let mut former = std::mem::replace(&mut self.index, index);
         // Nodes of the old index are not known to the new one.
-        former.take_separating().for_each(|entry| self.holds.discard(Garbage::Entry { entry }));
+        former.take_separating().for_each(|entry| self.holds.discard(UnlinkedMemory::Entry { entry }));
         self.holds = GarbageGenerations::new();
     }
 }
@@ -196,7 +196,7 @@ impl Held {
             loop {
                 let from =
                     From { key: last.as_deref().unwrap_or(&from), is_after: is_after || last.is_some() };
-                let (keys, next) = look.count(from, to.as_deref(), revision, &mut Work::new(slice));
+                let (keys, next) = look.count(from, to.as_deref(), revision, &mut WorkBudget::new(slice));
                 counted += keys;
                 let Some(next) = next else { break };
                 last = Some(next.to_vec());
@@ -206,9 +206,9 @@ impl Held {
     }
 }
 
-impl Index {
+impl KeyIndex {
     /// Checks the invariants of a subtree. Returns the number of leaves.
-    fn check(&self, node: Id, height: usize, totals: Totals, fences: Fences) -> usize {
+    fn check(&self, node: NodeId, height: usize, totals: SubtreeTotals, fences: FenceKeys) -> usize {
         if height == 0 {
             let leaf = self.leaves.get(node);
             assert_eq!(leaf.live().count_ones(), totals.live);
@@ -232,8 +232,8 @@ impl Index {
     }
 
     fn check_all(&self) -> usize {
-        let Root { node, height, totals } = self.root;
-        self.check(node, height, totals, Fences::default())
+        let IndexRoot { node, height, totals } = self.root;
+        self.check(node, height, totals, FenceKeys::default())
     }
 }
 
@@ -294,7 +294,7 @@ fn leaves_are_filled_and_joined() {
     for (n, entry) in entries.iter().enumerate().filter(|(n, _)| n % 100 != 0) {
         let key = entry.entry().key();
         world.index.mark(&[*entry], false, world.revision);
-        world.index.remove(*entry, |entry| world.holds.discard(Garbage::Entry { entry }));
+        world.index.remove(*entry, |entry| world.holds.discard(UnlinkedMemory::Entry { entry }));
         assert!(world.model.remove(key).is_some(), "{n}");
     }
     let leaves = world.index.check_all();

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::mvcc::records::{self, Checked, RecordRef};
-use crate::mvcc::segments::Position;
+use crate::mvcc::records::{self, CheckedRecord, RecordRef};
+use crate::mvcc::segments::HistoryPosition;
 use crate::revfile::{self, HEADER_BYTES, HeaderError};
 use etchd_stdx::append::AppendBuf;
 use etchd_stdx::types::Revision;
@@ -39,7 +39,7 @@ impl CheckedImage {
     /// # Errors
     /// Returns the corruption that was found.
     pub fn new(file: u64, image: Arc<AppendBuf>) -> Result<CheckedImage, SegmentCorruption> {
-        Checker::new(file).finish(image, |_, _| ())
+        SegmentChecker::new(file).finish(image, |_, _| ())
     }
 
     /// The positions of the first and the last record: the main revision and the sub-revision.
@@ -64,19 +64,19 @@ impl CheckedImage {
 
 /// Checks the records of a segment one after the other, possibly while the rest of the file is still being
 /// read.
-pub(super) struct Checker {
+pub(super) struct SegmentChecker {
     file: u64,
     /// The offset of the next record.
     offset: usize,
     /// The offset of the last record that was checked.
     last: Option<usize>,
     /// The position of that record.
-    end: Position,
+    end: HistoryPosition,
 }
 
-impl Checker {
-    pub(crate) fn new(file: u64) -> Checker {
-        Checker { file, offset: HEADER_BYTES, last: None, end: Position::default() }
+impl SegmentChecker {
+    pub(crate) fn new(file: u64) -> SegmentChecker {
+        SegmentChecker { file, offset: HEADER_BYTES, last: None, end: HistoryPosition::default() }
     }
 
     /// Calls `each` with the offset and the content of every new record in `front`, the part of the file that has
@@ -85,7 +85,7 @@ impl Checker {
     pub(crate) fn advance(
         &mut self,
         front: &[u8],
-        mut each: impl FnMut(usize, &Checked<'_>),
+        mut each: impl FnMut(usize, &CheckedRecord<'_>),
     ) -> Option<SegmentCorruption> {
         while self.offset < front.len() {
             let offset = self.offset;
@@ -109,7 +109,7 @@ impl Checker {
     pub(crate) fn finish(
         mut self,
         image: Arc<AppendBuf>,
-        each: impl FnMut(usize, &Checked<'_>),
+        each: impl FnMut(usize, &CheckedRecord<'_>),
     ) -> Result<CheckedImage, SegmentCorruption> {
         revfile::check_header(image.bytes(), self.file).map_err(SegmentCorruption::Header)?;
         if let Some(corruption) = self.advance(image.bytes(), each) {

@@ -1,9 +1,9 @@
 //! Builds segments from records that etchd did not write.
 
 use super::CheckedImage;
-use crate::mvcc::records::Change;
-use crate::mvcc::segments::{Log, Position, SealedSegment};
-use crate::mvcc::{Addr, Version};
+use crate::mvcc::records::RecordParts;
+use crate::mvcc::segments::{SegmentLog, HistoryPosition, SealedSegment};
+use crate::mvcc::{RecordAddress, KeyVersion};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::limits;
 use etchd_stdx::types::{LeaseId, Revision};
@@ -30,9 +30,9 @@ pub struct ForeignRecord<'a> {
 }
 
 impl ForeignRecord<'_> {
-    fn change(&self) -> Change<'_> {
+    fn change(&self) -> RecordParts<'_> {
         let ForeignRecord { main, sub, create, version, lease, key, value, .. } = *self;
-        Change { sub, version: Version { main, create, version, lease, addr: Addr(0) }, key, value }
+        RecordParts { sub, version: KeyVersion { main, create, version, lease, addr: RecordAddress(0) }, key, value }
     }
 }
 
@@ -42,13 +42,13 @@ pub struct InvalidRecord;
 
 /// Puts records from another program into segments, in revision order.
 pub struct ForeignLog {
-    log: Log,
+    log: SegmentLog,
 }
 
 impl ForeignLog {
     /// Begins with the first segment.
     pub fn new(pages: PageSource) -> ForeignLog {
-        ForeignLog { log: Log::new(limits::mvcc::SEGMENT_BYTES, pages) }
+        ForeignLog { log: SegmentLog::new(limits::mvcc::SEGMENT_BYTES, pages) }
     }
 
     /// Continues after the segment `last`. `record_bytes` counts the records in it and in all segments before
@@ -68,7 +68,7 @@ impl ForeignLog {
     /// # Errors
     /// Returns [`InvalidRecord`] if the record is invalid. The log cannot be used after that.
     pub fn add(&mut self, record: &ForeignRecord<'_>) -> Result<(), InvalidRecord> {
-        let position = Position { main: record.main, sub: record.sub };
+        let position = HistoryPosition { main: record.main, sub: record.sub };
         if position <= self.log.end || i32::try_from(record.sub).is_err() {
             return Err(InvalidRecord);
         }

@@ -3,13 +3,13 @@
 //! All records of a key belong to the same hash table. The tables are therefore independent of each other,
 //! and the one that a thread works on fits into the CPU cache.
 
-use super::scan::{Note, NotesByTable};
-use crate::mvcc::keys::{KeyTable, Keys};
-use crate::mvcc::records::{self, Fields};
+use super::scan::{RecordNote, NotesByTable};
+use crate::mvcc::keys::{KeyTable, KeyMap};
+use crate::mvcc::records::{self, RecordFields};
 use crate::mvcc::store::add_version;
-use crate::mvcc::versions::{EntryRef, Garbage};
-use crate::mvcc::{Addr, Version};
-use etchd_stdx::pool::Batch;
+use crate::mvcc::versions::{EntryRef, UnlinkedMemory};
+use crate::mvcc::{RecordAddress, KeyVersion};
+use etchd_stdx::pool::SlotBatch;
 use etchd_stdx::prefetch;
 use etchd_stdx::workers::Workers;
 
@@ -20,7 +20,7 @@ const FRONT_BYTES: usize = 128;
 
 /// Adds the records of further segments to the map. They are in revision order, and `images` are the bytes of
 /// all segments, indexed by the number in their addresses.
-pub(super) fn gather(keys: &mut Keys, mut segments: Vec<NotesByTable>, images: &[&[u8]], workers: Workers) {
+pub(super) fn gather(keys: &mut KeyMap, mut segments: Vec<NotesByTable>, images: &[&[u8]], workers: Workers) {
     // The tables take ownership of the entries, so the notes must not free them, even after a panic.
     struct Disowned<'a>(&'a mut Vec<NotesByTable>);
     impl Drop for Disowned<'_> {
@@ -40,35 +40,35 @@ pub(super) fn gather(keys: &mut Keys, mut segments: Vec<NotesByTable>, images: &
     });
 }
 
-fn bytes_at<'a>(images: &[&'a [u8]], addr: Addr) -> &'a [u8] {
+fn bytes_at<'a>(images: &[&'a [u8]], addr: RecordAddress) -> &'a [u8] {
     &images[addr.number() as usize][addr.offset()..]
 }
 
 /// Prefetches both ends of the records that will be read, but not the value between them.
-fn prefetch_records(notes: &[Note], images: &[&[u8]]) {
+fn prefetch_records(notes: &[RecordNote], images: &[&[u8]]) {
     let records = notes.iter().filter_map(|note| match note {
-        Note::Made { .. } => None,
-        Note::Later { addr, .. } => Some(bytes_at(images, *addr)),
+        RecordNote::Made { .. } => None,
+        RecordNote::Later { addr, .. } => Some(bytes_at(images, *addr)),
     });
     records.clone().for_each(|bytes| prefetch::lines(bytes.as_ptr(), FRONT_BYTES));
     records.for_each(|bytes| prefetch::lines(&bytes[records::peek(bytes).1 - 1], 1));
 }
 
-fn add(table: &mut KeyTable<'_>, note: Note, images: &[&[u8]], batch: &Batch<'_>) {
-    let append = |to: EntryRef, version: Version| _ = add_version(to, to.entry().newest(), version, batch);
+fn add(table: &mut KeyTable<'_>, note: RecordNote, images: &[&[u8]], batch: &SlotBatch<'_>) {
+    let append = |to: EntryRef, version: KeyVersion| _ = add_version(to, to.entry().newest(), version, batch);
     match note {
         // The entry is not in the CPU cache, so it is read only if the table already has its hash.
-        Note::Made { hash, entry, .. } => match table.find(hash, |other| other == entry.entry().key()) {
+        RecordNote::Made { hash, entry, .. } => match table.find(hash, |other| other == entry.entry().key()) {
             None => table.insert(hash, entry),
             Some(older) => {
                 append(older, entry.entry().newest());
-                drop(Garbage::Entry { entry });
+                drop(UnlinkedMemory::Entry { entry });
             }
         },
-        Note::Later { hash, addr, .. } => {
+        RecordNote::Later { hash, addr, .. } => {
             let bytes = bytes_at(images, addr);
             let (position, length) = records::peek(bytes);
-            let fields = Fields::of_record(&bytes[..length]);
+            let fields = RecordFields::of_record(&bytes[..length]);
             let version = fields.version(position.main, addr);
             match table.find(hash, |other| other == fields.key) {
                 // Cleaning had removed this key, and kept only its tombstone for watchers. The key used no memory

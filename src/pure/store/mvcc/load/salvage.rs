@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use crate::mvcc::records;
-use crate::mvcc::segments::Position;
+use crate::mvcc::segments::HistoryPosition;
 use crate::revfile::{self, DeadRecords, HEADER_BYTES};
-use etchd_stdx::append::{Appender, PageSource};
+use etchd_stdx::append::{BufAppender, PageSource};
 use etchd_stdx::flipped;
 use etchd_stdx::types::Revision;
 
@@ -50,11 +50,11 @@ pub fn salvage_segment(
     pages: PageSource,
 ) -> SalvagedSegment {
     let content = &content[..content.len().min(expected)];
-    let mut salvage = Salvage {
+    let mut salvage = SegmentSalvage {
         content,
         newest,
-        image: Appender::new(HEADER_BYTES + content.len(), pages),
-        end: before.map_or_else(Position::default, |before| before.last_record().position()),
+        image: BufAppender::new(HEADER_BYTES + content.len(), pages),
+        end: before.map_or_else(HistoryPosition::default, |before| before.last_record().position()),
         dead: DeadRecords::default(),
     };
     salvage.image.append(&[&revfile::header(file)]);
@@ -93,25 +93,25 @@ pub fn salvage_segment(
         }
         offset = end;
     }
-    let Salvage { image, dead, .. } = salvage;
+    let SegmentSalvage { image, dead, .. } = salvage;
     // An image without records is not a valid segment.
     let segment = CheckedImage::new(file, Arc::clone(image.buffer())).ok().map(|image| (image, dead));
     SalvagedSegment { segment, lost, repaired }
 }
 
 /// A segment that is being read.
-struct Salvage<'a> {
+struct SegmentSalvage<'a> {
     content: &'a [u8],
     newest: Revision,
     /// A header, followed by the records that are kept.
-    image: Appender,
+    image: BufAppender,
     /// The position of the last one.
-    end: Position,
+    end: HistoryPosition,
     /// Marks the dead ones among them.
     dead: DeadRecords,
 }
 
-impl Salvage<'_> {
+impl SegmentSalvage<'_> {
     /// Returns the length of the record at an offset if it is intact and can follow the last one that was kept.
     fn fits(&self, offset: usize) -> Option<usize> {
         let bytes = self.content.get(offset..)?;
@@ -178,7 +178,7 @@ fn repair(bytes: &[u8]) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
     use crate::mvcc::Store;
-    use crate::mvcc::load::check::Checker;
+    use crate::mvcc::load::check::SegmentChecker;
     use etchd_stdx::append::AppendBuf;
 
     /// A segment with the keys `k1` to `k9` at the revisions 2 to 10, and where each record begins.
@@ -190,7 +190,7 @@ mod tests {
         }
         let image = Arc::clone(&store.cut().segments[0].image);
         let mut offsets = Vec::new();
-        assert_eq!(Checker::new(1).advance(image.bytes(), |offset, _| offsets.push(offset)), None);
+        assert_eq!(SegmentChecker::new(1).advance(image.bytes(), |offset, _| offsets.push(offset)), None);
         (image, offsets)
     }
 
@@ -202,7 +202,7 @@ mod tests {
         let Some((image, _)) = &salvaged.segment else { return Vec::new() };
         let mut kept = Vec::new();
         let corruption =
-            Checker::new(1).advance(image.image.bytes(), |_, record| kept.push(record.position.main));
+            SegmentChecker::new(1).advance(image.image.bytes(), |_, record| kept.push(record.position.main));
         assert_eq!(corruption, None);
         kept
     }

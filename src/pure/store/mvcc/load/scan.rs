@@ -2,43 +2,43 @@
 
 use std::sync::Arc;
 
-use super::check::{CheckedImage, Checker, SegmentCorruption};
-use crate::mvcc::Addr;
-use crate::mvcc::keys::{Keys, TABLES};
-use crate::mvcc::records::Checked;
-use crate::mvcc::versions::{EntryRef, Garbage};
+use super::check::{CheckedImage, SegmentChecker, SegmentCorruption};
+use crate::mvcc::RecordAddress;
+use crate::mvcc::keys::{KeyMap, TABLES};
+use crate::mvcc::records::CheckedRecord;
+use crate::mvcc::versions::{EntryRef, UnlinkedMemory};
 use crate::revfile::DeadRecords;
 use etchd_stdx::append::AppendBuf;
-use etchd_stdx::pool::Batch;
+use etchd_stdx::pool::SlotBatch;
 use etchd_stdx::types::Revision;
 
 /// A record that is not dead, with the hash table that its key belongs to and the hash within that table.
 #[derive(Clone, Copy)]
-pub(super) enum Note {
+pub(super) enum RecordNote {
     /// The record is probably the oldest of its key, so it already has an entry.
     Made { table: u8, hash: u32, entry: EntryRef },
     /// The record is probably a further version of a key.
-    Later { table: u8, hash: u32, addr: Addr },
+    Later { table: u8, hash: u32, addr: RecordAddress },
 }
 
 const _: () = assert!(TABLES <= 1 << u8::BITS);
 
-impl Note {
+impl RecordNote {
     fn table(self) -> usize {
-        let (Note::Made { table, .. } | Note::Later { table, .. }) = self;
+        let (RecordNote::Made { table, .. } | RecordNote::Later { table, .. }) = self;
         usize::from(table)
     }
 }
 
 /// Notes that own their entries.
 #[derive(Default)]
-struct Notes(Vec<Note>);
+struct RecordNotes(Vec<RecordNote>);
 
-impl Drop for Notes {
+impl Drop for RecordNotes {
     fn drop(&mut self) {
         for note in &self.0 {
-            if let Note::Made { entry, .. } = *note {
-                drop(Garbage::Entry { entry });
+            if let RecordNote::Made { entry, .. } = *note {
+                drop(UnlinkedMemory::Entry { entry });
             }
         }
     }
@@ -46,7 +46,7 @@ impl Drop for Notes {
 
 /// The notes of a segment, table by table, and for each table in revision order.
 pub(super) struct NotesByTable {
-    notes: Notes,
+    notes: RecordNotes,
     /// Where the notes of each table end.
     ends: Vec<u32>,
     /// The number of entries that were allocated for each table.
@@ -54,11 +54,11 @@ pub(super) struct NotesByTable {
 }
 
 impl NotesByTable {
-    fn new(mut notes: Notes) -> NotesByTable {
+    fn new(mut notes: RecordNotes) -> NotesByTable {
         let (mut ends, mut made) = (vec![0; TABLES], vec![0; TABLES]);
         for note in &notes.0 {
             ends[note.table()] += 1;
-            made[note.table()] += u32::from(matches!(note, Note::Made { .. }));
+            made[note.table()] += u32::from(matches!(note, RecordNote::Made { .. }));
         }
         // A counting sort: each element is the position of its table's next note, and finally the end of its
         // notes.
@@ -74,7 +74,7 @@ impl NotesByTable {
         NotesByTable { notes, ends, made }
     }
 
-    pub(crate) fn of(&self, table: usize) -> &[Note] {
+    pub(crate) fn of(&self, table: usize) -> &[RecordNote] {
         let begin = table.checked_sub(1).map_or(0, |before| self.ends[before]);
         &self.notes.0[begin as usize..self.ends[table] as usize]
     }
@@ -102,51 +102,51 @@ pub struct ScannedSegment {
 
 /// The scan of one segment. Several can run at the same time, each on its own thread.
 pub struct SegmentScan<'a> {
-    checker: Checker,
-    noter: Noter<'a>,
+    checker: SegmentChecker,
+    noter: NoteCollector<'a>,
 }
 
-struct Noter<'a> {
-    keys: &'a Keys,
-    batch: Batch<'a>,
+struct NoteCollector<'a> {
+    keys: &'a KeyMap,
+    batch: SlotBatch<'a>,
     number: u32,
     cleaned_revision: Revision,
     dead: Option<Arc<DeadRecords>>,
     dead_bytes: u64,
-    notes: Notes,
+    notes: RecordNotes,
 }
 
-impl Noter<'_> {
+impl NoteCollector<'_> {
     #[inline]
-    fn note(&mut self, offset: usize, record: &Checked<'_>) {
+    fn note(&mut self, offset: usize, record: &CheckedRecord<'_>) {
         if self.dead.as_ref().is_some_and(|dead| dead.is_marked(offset)) {
             self.dead_bytes += record.length as u64;
             return;
         }
-        let (key, addr) = (record.fields.key, Addr::new(self.number, offset, record.length));
+        let (key, addr) = (record.fields.key, RecordAddress::new(self.number, offset, record.length));
         let version = record.fields.version(record.position.main, addr);
         let hash = self.keys.hash(key);
         let (table, hash) = (hash.table() as u8, hash.kept());
         // Cleaning leaves one version of a key. A wrong guess only costs time.
         let is_oldest = version.version == 1 || version.is_live() && version.main <= self.cleaned_revision;
         self.notes.0.push(match is_oldest {
-            true => Note::Made { table, hash, entry: EntryRef::alloc(key, version, &self.batch) },
-            false => Note::Later { table, hash, addr },
+            true => RecordNote::Made { table, hash, entry: EntryRef::alloc(key, version, &self.batch) },
+            false => RecordNote::Later { table, hash, addr },
         });
     }
 }
 
 impl<'a> SegmentScan<'a> {
     pub(super) fn new(
-        keys: &'a Keys,
+        keys: &'a KeyMap,
         cleaned_revision: Revision,
         number: u32,
         file: u64,
         dead: Option<Arc<DeadRecords>>,
     ) -> SegmentScan<'a> {
-        let (batch, notes) = (keys.pool().batch(), Notes::default());
-        let noter = Noter { keys, batch, number, cleaned_revision, dead, dead_bytes: 0, notes };
-        SegmentScan { checker: Checker::new(file), noter }
+        let (batch, notes) = (keys.pool().batch(), RecordNotes::default());
+        let noter = NoteCollector { keys, batch, number, cleaned_revision, dead, dead_bytes: 0, notes };
+        SegmentScan { checker: SegmentChecker::new(file), noter }
     }
 
     /// Scans the part of the file that has been read so far. This is optional, and saves time if the new bytes are
@@ -162,7 +162,7 @@ impl<'a> SegmentScan<'a> {
     pub fn finish(self, image: Arc<AppendBuf>) -> Result<ScannedSegment, SegmentCorruption> {
         let SegmentScan { checker, mut noter } = self;
         let checked = checker.finish(image, |offset, record| noter.note(offset, record))?;
-        let Noter { number, dead, dead_bytes, notes, .. } = noter;
+        let NoteCollector { number, dead, dead_bytes, notes, .. } = noter;
         Ok(ScannedSegment { checked, number, dead, dead_bytes, notes: NotesByTable::new(notes) })
     }
 }

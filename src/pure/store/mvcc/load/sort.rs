@@ -13,7 +13,7 @@ use etchd_stdx::workers::Workers;
 
 /// An entry with its sort code for the current round.
 #[derive(Clone, Copy)]
-struct Coded {
+struct CodedEntry {
     code: u64,
     entry: EntryRef,
 }
@@ -42,13 +42,13 @@ pub(super) fn by_key(
     workers: Workers,
 ) -> Vec<EntryRef> {
     let mut coded = Vec::with_capacity(count);
-    entries.for_each(|entry| coded.push(Coded { code: 0, entry }));
-    sort(&mut coded, Round { skipped: 0, left: ROUNDS_MAX }, workers);
+    entries.for_each(|entry| coded.push(CodedEntry { code: 0, entry }));
+    sort(&mut coded, SortRound { skipped: 0, left: ROUNDS_MAX }, workers);
     coded.into_iter().map(|coded| coded.entry).collect()
 }
 
 #[derive(Clone, Copy)]
-struct Round {
+struct SortRound {
     /// The length of the prefix that all keys share, if short keys are padded with zeros.
     skipped: usize,
     /// The number of rounds left.
@@ -57,15 +57,15 @@ struct Round {
 
 /// The part of a key that the others are compared with in a round.
 #[derive(Clone, Copy)]
-struct Pivot<'a> {
+struct SortPivot<'a> {
     bytes: &'a [u8],
-    round: Round,
+    round: SortRound,
 }
 
-impl<'a> Pivot<'a> {
-    fn new(key: &'a [u8], round: Round) -> Pivot<'a> {
+impl<'a> SortPivot<'a> {
+    fn new(key: &'a [u8], round: SortRound) -> SortPivot<'a> {
         let rest = key.get(round.skipped..).unwrap_or_default();
-        Pivot { bytes: &rest[..rest.len().min(MIDDLE)], round }
+        SortPivot { bytes: &rest[..rest.len().min(MIDDLE)], round }
     }
 
     /// A key with a smaller code is smaller.
@@ -80,7 +80,7 @@ impl<'a> Pivot<'a> {
         (rank as u64) << (8 * CODE_BYTES) | start_at(key, self.round.skipped + shared) >> 8
     }
 
-    fn encode(self, all: &mut [Coded]) {
+    fn encode(self, all: &mut [CodedEntry]) {
         all.iter().take(AHEAD).for_each(|coded| coded.entry.prefetch_for_pass(false));
         for at in 0..all.len() {
             if let Some(later) = all.get(at + AHEAD) {
@@ -91,30 +91,30 @@ impl<'a> Pivot<'a> {
     }
 
     /// The round for the keys with this code.
-    fn next_round(self, code: u64) -> Round {
+    fn next_round(self, code: u64) -> SortRound {
         let rank = (code >> (8 * CODE_BYTES)) as usize;
         let shared = match rank.cmp(&MIDDLE) {
             Ordering::Less => rank,
             Ordering::Equal => self.bytes.len(),
             Ordering::Greater => 2 * MIDDLE - rank,
         };
-        Round { skipped: self.round.skipped + shared + CODE_BYTES, left: self.round.left - 1 }
+        SortRound { skipped: self.round.skipped + shared + CODE_BYTES, left: self.round.left - 1 }
     }
 
     /// Sorts each run of equal codes.
-    fn break_ties(self, sorted: &mut [Coded]) {
+    fn break_ties(self, sorted: &mut [CodedEntry]) {
         for tie in sorted.chunk_by_mut(|a, b| a.code == b.code).filter(|tie| tie.len() > 1) {
             sort(tie, self.next_round(tie[0].code), Workers::ALONE);
         }
     }
 }
 
-fn sort(all: &mut [Coded], round: Round, workers: Workers) {
+fn sort(all: &mut [CodedEntry], round: SortRound, workers: Workers) {
     if all.len() < CODED_MIN || round.left == 0 {
         return all.sort_unstable_by(|a, b| a.entry.entry().key().cmp(b.entry.entry().key()));
     }
     let middle = all[all.len() / 2].entry;
-    let pivot = Pivot::new(middle.entry().key(), round);
+    let pivot = SortPivot::new(middle.entry().key(), round);
     if workers.threads() == 1 || all.len() < SPREAD_MIN {
         pivot.encode(all);
         all.sort_unstable_by_key(|coded| coded.code);
@@ -125,7 +125,7 @@ fn sort(all: &mut [Coded], round: Round, workers: Workers) {
     sort_by_code(all, workers);
     // Parts end where the code changes. A tie that is larger than a part needs all threads itself.
     let (mut parts, mut rest) = (Vec::new(), all);
-    while let Some(&Coded { code, .. }) = rest.get(part - 1) {
+    while let Some(&CodedEntry { code, .. }) = rest.get(part - 1) {
         let (next, after) = rest.split_at_mut(rest.partition_point(|coded| coded.code <= code));
         let tie_at = next.partition_point(|coded| coded.code < code);
         if next.len() - tie_at > part {
@@ -142,7 +142,7 @@ fn sort(all: &mut [Coded], round: Round, workers: Workers) {
 }
 
 /// Halves the entries by their codes until each thread has a part, and sorts the parts.
-fn sort_by_code(all: &mut [Coded], workers: Workers) {
+fn sort_by_code(all: &mut [CodedEntry], workers: Workers) {
     let mut parts = vec![all];
     while parts.len() < workers.threads() {
         let halves = workers.map(parts, |part| {

@@ -1,16 +1,16 @@
-//! Tests that load a store's `Cut`, with any number of threads and with files that are read in arbitrary chunks.
+//! Tests that load a store's `StoreSnapshot`, with any number of threads and with files that are read in arbitrary chunks.
 
 use std::collections::BTreeSet;
 
 use super::*;
 use crate::mvcc::index::From;
-use crate::mvcc::keys::Keys;
-use crate::mvcc::versions::{EntryRef, Garbage};
-use crate::mvcc::{Addr, Version};
-use etchd_stdx::append::Appender;
+use crate::mvcc::keys::KeyMap;
+use crate::mvcc::versions::{EntryRef, UnlinkedMemory};
+use crate::mvcc::{RecordAddress, KeyVersion};
+use etchd_stdx::append::BufAppender;
 use etchd_stdx::pool::counted;
 use etchd_stdx::prng::Prng;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::{SliceStep, WorkBudget};
 
 /// A random key. Keys share long and short prefixes, contain 0x00 and 0xff, and are often prefixes of others.
 fn key(prng: &mut Prng) -> Vec<u8> {
@@ -31,8 +31,8 @@ fn key(prng: &mut Prng) -> Vec<u8> {
 }
 
 fn assert_sorts(keys: &BTreeSet<Vec<u8>>, prng: &mut Prng) {
-    let maker = Keys::new(1, PageSource::HEAP);
-    let version = Version { main: 2, create: 2, version: 1, lease: 0, addr: Addr(0) };
+    let maker = KeyMap::new(1, PageSource::HEAP);
+    let version = KeyVersion { main: 2, create: 2, version: 1, lease: 0, addr: RecordAddress(0) };
     let mut entries: Vec<EntryRef> = keys.iter().map(|key| maker.make(key, version)).collect();
     for workers in [Workers::ALONE, Workers::spawned(2), Workers::spawned(3)] {
         entries.sort_by_cached_key(|_| prng.next_u64());
@@ -40,7 +40,7 @@ fn assert_sorts(keys: &BTreeSet<Vec<u8>>, prng: &mut Prng) {
         let is_sorted = sorted.iter().map(|entry| entry.entry().key()).eq(keys);
         assert!(is_sorted, "{} keys, {} threads", keys.len(), workers.threads());
     }
-    entries.into_iter().for_each(|entry| drop(Garbage::Entry { entry }));
+    entries.into_iter().for_each(|entry| drop(UnlinkedMemory::Entry { entry }));
 }
 
 #[test]
@@ -57,8 +57,8 @@ fn keys_are_sorted_whatever_they_have_in_common() {
 
 /// Loads the segments in any order, each in parts of any size. Also returns the keys of leases as they were
 /// attached.
-fn load(cut: &Cut, pages: PageSource, workers: Workers, prng: &mut Prng) -> (Store, Vec<(LeaseId, Vec<u8>)>) {
-    let mut loader = Loader::new(prng.next_u64(), pages, cut.marks);
+fn load(cut: &StoreSnapshot, pages: PageSource, workers: Workers, prng: &mut Prng) -> (Store, Vec<(LeaseId, Vec<u8>)>) {
+    let mut loader = StoreLoader::new(prng.next_u64(), pages, cut.marks);
     let parts = cut.segments.iter().enumerate().map(|(nth, segment)| (nth, segment, 1 + prng.below(900)));
     let scanned = workers.map(parts, |(nth, segment, part)| {
         let (mut scan, bytes) = (loader.scan(nth, segment.file, segment.dead.clone()), segment.image.bytes());
@@ -72,12 +72,12 @@ fn load(cut: &Cut, pages: PageSource, workers: Workers, prng: &mut Prng) -> (Sto
 }
 
 /// The live keys at a revision in the order of the index, each with its version and its record.
-fn listed(store: &mut Store, revision: Revision) -> Vec<(Vec<u8>, Version, String)> {
+fn listed(store: &mut Store, revision: Revision) -> Vec<(Vec<u8>, KeyVersion, String)> {
     let view = store.view();
     let live = view.index.look().live_from(From { key: b"", is_after: false }, revision);
     let describe = |key: &[u8]| {
         let version = view.get(key, revision).expect("the index finds its keys");
-        (key.to_vec(), Version { addr: Addr(0), ..version }, format!("{:?}", store.log.record(version.addr)))
+        (key.to_vec(), KeyVersion { addr: RecordAddress(0), ..version }, format!("{:?}", store.log.record(version.addr)))
     };
     let live = live.filter(|entry| entry.at(revision).is_some_and(|version| version.is_live()));
     live.map(|entry| describe(entry.key())).collect()
@@ -99,7 +99,7 @@ fn churn(store: &mut Store, keys: &[Vec<u8>], prng: &mut Prng) {
     if prng.chance(2, 3) {
         store.compact(store.revision() - prng.below(200) as Revision);
     }
-    let mut work = Work::new(prng.below(2_500) as u32);
+    let mut work = WorkBudget::new(prng.below(2_500) as u32);
     _ = store.clean(store.compact_revision(), false, &mut work);
 }
 
@@ -151,7 +151,7 @@ fn a_start_needs_no_more_than_was_counted_however_far_cleaning_had_come() {
     store.compact(up_to);
     let mut is_done = false;
     while !is_done {
-        is_done = store.clean(up_to, false, &mut Work::new(200)) == Step::Done(());
+        is_done = store.clean(up_to, false, &mut WorkBudget::new(200)) == SliceStep::Done(());
         let (loaded, _) = load(&store.cut(), PageSource::HEAP, Workers::ALONE, &mut Prng::new(1));
         assert!(loaded.key_bytes() <= store.key_bytes() + store.bytes_freed_in_pass());
         assert!(!is_done || loaded.known_keys() == 10);
@@ -170,14 +170,14 @@ fn no_entry_is_left_when_a_load_fails_or_its_store_goes() {
     drop(loaded);
     assert_eq!(counted::mapped(), 0);
 
-    let mut loader = Loader::new(1, counted::PAGES, cut.marks);
+    let mut loader = StoreLoader::new(1, counted::PAGES, cut.marks);
     let [.., first, second, third] = &cut.segments[..] else { panic!("there are many") };
     let scanned = [(0, second), (1, first)].map(|(nth, segment)| {
         loader.scan(nth, segment.file, None).finish(Arc::clone(&segment.image)).expect("it is whole")
     });
     let out_of_order = Err(SegmentCorruption::Order { offset: HEADER_BYTES });
     assert_eq!(scanned.map(|segment| loader.add(segment)), [Ok(()), out_of_order]);
-    let mut short = Appender::new(third.image.len(), PageSource::HEAP);
+    let mut short = BufAppender::new(third.image.len(), PageSource::HEAP);
     short.append(&[&third.image.bytes()[..third.image.len() - 1]]);
     let failed = loader.scan(2, third.file, None).finish(Arc::clone(short.buffer())).map(drop);
     assert!(

@@ -2,34 +2,34 @@
 
 use ::loom::thread;
 
-use super::super::versions::{Chain, Entry, EntryRef, Garbage};
-use super::super::{Addr, Version};
+use super::super::versions::{ChunkChain, KeyEntry, EntryRef, UnlinkedMemory};
+use super::super::{RecordAddress, KeyVersion};
 use etchd_stdx::append::PageSource;
-use etchd_stdx::mesh::{Publisher, Reader, published};
-use etchd_stdx::pool::Pool;
+use etchd_stdx::mesh::{Publisher, EpochReader, published};
+use etchd_stdx::pool::MemoryPool;
 use etchd_stdx::sync::check;
 use etchd_stdx::types::Revision;
 
-const fn live(main: Revision) -> Version {
-    Version { main, create: main, version: main * 10, lease: main * 100, addr: Addr(main as u64) }
+const fn live(main: Revision) -> KeyVersion {
+    KeyVersion { main, create: main, version: main * 10, lease: main * 100, addr: RecordAddress(main as u64) }
 }
 
-const fn tombstone(main: Revision) -> Version {
-    Version { create: 0, version: 0, lease: 0, ..live(main) }
+const fn tombstone(main: Revision) -> KeyVersion {
+    KeyVersion { create: 0, version: 0, lease: 0, ..live(main) }
 }
 
-fn heap() -> Pool {
-    Pool::new(PageSource::HEAP)
+fn heap() -> MemoryPool {
+    MemoryPool::new(PageSource::HEAP)
 }
 
 /// An entry as the store owns it, with the epochs that guard unlinked chunks. The published value is the newest
 /// revision that readers may request.
 struct Stage {
     entry: EntryRef,
-    publisher: Publisher<Revision, Garbage>,
+    publisher: Publisher<Revision, UnlinkedMemory>,
 }
 
-fn stage(versions: &[Version]) -> (Stage, EntryRef, Reader<Revision>) {
+fn stage(versions: &[KeyVersion]) -> (Stage, EntryRef, EpochReader<Revision>) {
     let entry = EntryRef::alloc(b"k", versions[0], &heap());
     versions[1..].iter().for_each(|version| _ = entry.entry().append(*version, &heap()));
     let newest = entry.entry().newest().main;
@@ -39,25 +39,25 @@ fn stage(versions: &[Version]) -> (Stage, EntryRef, Reader<Revision>) {
 
 impl Stage {
     fn cut(&mut self, up_to: Revision, former: Revision) -> bool {
-        let mut cut: Vec<Chain> = Vec::new();
+        let mut cut: Vec<ChunkChain> = Vec::new();
         let kept = self.entry.entry().cut(up_to, former, &mut cut, &heap()).kept;
         for chain in cut {
-            self.publisher.retire(Garbage::Chunks { _chain: chain });
+            self.publisher.retire(UnlinkedMemory::Chunks { _chain: chain });
         }
         self.publisher.collect();
         kept
     }
 
-    fn end(mut self, reader: Reader<Revision>) {
+    fn end(mut self, reader: EpochReader<Revision>) {
         drop(reader);
         self.publisher.collect();
-        drop(Garbage::Entry { entry: self.entry });
+        drop(UnlinkedMemory::Entry { entry: self.entry });
     }
 }
 
-fn assert_at(entry: Entry<'_>, revision: Revision, expected: Option<Version>) {
-    let got = entry.at(revision).filter(Version::is_live);
-    assert_eq!(got, expected.filter(Version::is_live), "at {revision}");
+fn assert_at(entry: KeyEntry<'_>, revision: Revision, expected: Option<KeyVersion>) {
+    let got = entry.at(revision).filter(KeyVersion::is_live);
+    assert_eq!(got, expected.filter(KeyVersion::is_live), "at {revision}");
 }
 
 /// Appends during a read: the reader finds the complete version of its revision while newer ones are added, to the
@@ -109,7 +109,7 @@ fn a_reader_sees_its_revision_while_the_list_grows_a_chunk() {
 #[test]
 fn a_cut_takes_nothing_from_readers_above_its_bound() {
     // The first version is stored inline in the entry. The chunks are [2, 3, 4, 5] and [6].
-    const LISTS: [&[Version]; 5] = [
+    const LISTS: [&[KeyVersion]; 5] = [
         &[live(1), live(2), live(3), live(4), live(5), live(6)],
         // The tombstone is the newest version at `up_to`, so older versions must not become visible.
         &[live(1), tombstone(2), live(4), live(5)],
@@ -142,12 +142,12 @@ fn a_cut_takes_nothing_from_readers_above_its_bound() {
 /// the new one, it also sees the record there.
 #[test]
 fn an_address_swings_as_a_whole() {
-    use etchd_stdx::append::{Appender, Directory, PageSource};
+    use etchd_stdx::append::{BufAppender, SlotDirectory, PageSource};
     use std::sync::Arc;
     check(3, || {
         let (stage, entry, mut reader) = stage(&[live(1)]);
-        let directory: Arc<Directory<_>> = Arc::default();
-        let mut first = Appender::new(1, PageSource::HEAP);
+        let directory: Arc<SlotDirectory<_>> = Arc::default();
+        let mut first = BufAppender::new(1, PageSource::HEAP);
         first.append(&[b"r"]);
         directory.set(1, Arc::clone(first.buffer()));
         let thread = {
@@ -161,10 +161,10 @@ fn an_address_swings_as_a_whole() {
                 reader
             })
         };
-        let mut second = Appender::new(1, PageSource::HEAP);
+        let mut second = BufAppender::new(1, PageSource::HEAP);
         directory.set(2, Arc::clone(second.buffer()));
         second.append(&[b"r"]);
-        assert_eq!(stage.entry.entry().swing(1, Addr(1), Addr(2)), (true, 1));
+        assert_eq!(stage.entry.entry().swing(1, RecordAddress(1), RecordAddress(2)), (true, 1));
         let reader = thread.join().expect("the reader ends");
         stage.end(reader);
     });

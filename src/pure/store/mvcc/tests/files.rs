@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::*;
-use etchd_stdx::append::Appender;
+use etchd_stdx::append::BufAppender;
 use etchd_stdx::fetch::cold::Cache;
 
 /// Moves all segments to files, with a cold page cache.
@@ -17,12 +17,12 @@ fn move_to_files(store: &mut Store, cache: &Arc<Cache>) {
 }
 
 /// Runs an operation as an event loop does. Returns its result, and the number of its fetches.
-fn fetching<T>(mut step: impl FnMut(&mut Work) -> Step<T>) -> (T, usize) {
+fn fetching<T>(mut step: impl FnMut(&mut WorkBudget) -> SliceStep<T>) -> (T, usize) {
     for fetches in 0.. {
-        let mut work = Work::fetching(5);
+        let mut work = WorkBudget::fetching(5);
         while !work.must_fetch() {
-            work = Work::fetching(5);
-            if let Step::Done(result) = step(&mut work) {
+            work = WorkBudget::fetching(5);
+            if let SliceStep::Done(result) = step(&mut work) {
                 return (result, fetches);
             }
         }
@@ -54,7 +54,7 @@ fn walks_give_the_same_results_and_touch_only_what_they_have_fetched() {
 
             cache.clear();
             let query =
-                RangeQuery { reads: Reads::Values, ..random_query(&mut world.prng, compact.max(0), high) };
+                RangeQuery { reads: RecordAccess::Values, ..random_query(&mut world.prng, compact.max(0), high) };
             let mut walk = RangeWalk::new(query.clone());
             let (found, for_range) = fetching(|work| walk.step(&view, work));
             assert_range(&found, &world.model.range(&query), &query);
@@ -81,7 +81,7 @@ fn keys_counts_orders_by_numbers_and_deletes_read_no_record() {
         RangeQuery { sort_target: SortTarget::Mod, sort_order: SortOrder::Descend, ..all.clone() };
     let view = store.view();
 
-    let keys = run_range(&view, &RangeQuery { reads: Reads::Keys, ..by_change.clone() }, 10).records;
+    let keys = run_range(&view, &RangeQuery { reads: RecordAccess::Keys, ..by_change.clone() }, 10).records;
     let keys: Vec<_> = keys.iter().map(|key| (key.key(), key.main(), key.create(), key.version())).collect();
     assert_eq!(keys, [(&b"a"[..], 5, 3, 2), (b"b", 4, 4, 1), (b"c", 2, 2, 1)]);
     let unread = run_range(&view, &by_change, 10).records;
@@ -104,7 +104,7 @@ fn a_flipped_bit_anywhere_in_a_record_is_found_when_it_is_read() {
     let whole = store.cut().segments[0].image.bytes().to_vec();
     let (offset, cache) = (crate::revfile::HEADER_BYTES, Arc::<Cache>::default());
     for at in offset..whole.len() {
-        let mut appender = Appender::new(whole.len(), PageSource::HEAP);
+        let mut appender = BufAppender::new(whole.len(), PageSource::HEAP);
         appender.append(&[&whole[..at], &[whole[at] ^ 4], &whole[at + 1..]]);
         let image = Arc::clone(appender.buffer());
         drop(appender);
@@ -132,7 +132,7 @@ fn an_address_keeps_any_place() {
         (7, 1, 1 << 21),
     ];
     for (number, offset, length) in places {
-        let addr = Addr::new(number, offset, length);
+        let addr = RecordAddress::new(number, offset, length);
         assert_eq!((addr.number(), addr.offset()), (number, offset));
     }
     let (mut store, cache) = (Store::new(1), Arc::default());
@@ -151,7 +151,7 @@ fn a_whole_record_of_another_file_is_not_served() {
     });
     let (offset, cache) = (crate::revfile::HEADER_BYTES, Arc::<Cache>::default());
     for (content, place) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
-        let mut appender = Appender::new(images[content].len(), PageSource::HEAP);
+        let mut appender = BufAppender::new(images[content].len(), PageSource::HEAP);
         appender.append(&[images[content].bytes()]);
         let image = Arc::clone(appender.buffer());
         drop(appender);
@@ -169,7 +169,7 @@ fn a_segment_whose_copy_does_not_fit_stays_as_it_is() {
         (0..5).for_each(|_| put(&mut store, "key", "value"));
         store.compact(store.revision());
         store.set_copy_bytes_max(space);
-        assert_eq!(store.clean(store.revision(), true, &mut Work::new(1_000)), Step::Done(()));
+        assert_eq!(store.clean(store.revision(), true, &mut WorkBudget::new(1_000)), SliceStep::Done(()));
         assert_eq!(store.bytes().total == store.bytes().retained, is_rewritten);
     }
 }

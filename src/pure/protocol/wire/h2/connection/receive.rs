@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use super::super::account::MemoryPurpose;
-use super::super::error::{Bound, Code, Fault};
+use super::super::error::{ClientLimit, H2ErrorCode, H2Error};
 use super::super::frame::{self, FrameHead, HEAD_BYTES, PREFACE, WINDOW_MAX, flag, kind};
-use super::super::head::{HeaderValidator, Part};
-use super::super::streams::{Finish, State, Stream, StreamId, Streams};
-use super::{Connection, DRAIN_PING, Phase, Received};
+use super::super::head::{HeaderValidator, BlockKind};
+use super::super::streams::{FinishKind, StreamState, H2Stream, StreamId, StreamTable};
+use super::{H2Connection, DRAIN_PING, ConnectionPhase, H2Event};
 use crate::wire::hpack::FieldSink;
 use etchd_stdx::limits::account::UNFINISHED_BYTES_FREE;
 use etchd_stdx::limits::http2::{
     CONTINUATION_FRAMES_MAX, CONTROL_REPLIES_MAX, FRAME_BYTES_MAX, HANDSHAKE_SECONDS, HEADER_BLOCK_BYTES_MAX,
     STREAM_WINDOW_BYTES,
 };
-use etchd_stdx::slab::Key;
+use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 
 /// Tokens that one useful frame refunds to the budget for frames without effect.
@@ -22,7 +22,7 @@ const FRAMES_WITHOUT_EFFECT_EARNED: u32 = 2;
 
 /// The position of the reader within the input.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Reading {
+pub(super) enum ReadPosition {
     Preface {
         matched: usize,
     },
@@ -36,7 +36,7 @@ pub(super) enum Reading {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DataPart {
     /// The stream; `None` if the bytes are skipped.
-    key: Option<Key>,
+    key: Option<SlabKey>,
     /// Bytes that are left, including the padding. The length of the padding is read first.
     left: usize,
     pad_length_due: bool,
@@ -46,7 +46,7 @@ pub(super) struct DataPart {
 
 /// A header block that continues in a CONTINUATION frame.
 #[derive(Debug)]
-pub(super) struct Block {
+pub(super) struct HeaderBlock {
     stream: u32,
     end: bool,
     bytes: Vec<u8>,
@@ -55,20 +55,20 @@ pub(super) struct Block {
 }
 
 /// The result of one step of the reader.
-pub(super) enum Step<'a, T> {
+pub(super) enum ReadStep<'a, T> {
     /// The input is exhausted.
     Starved,
     Done,
-    Give(Received<'a, T>),
+    Give(H2Event<'a, T>),
 }
 
-impl<T: Default> Connection<T> {
+impl<T: Default> H2Connection<T> {
     pub(super) fn read_preface(
         &mut self,
         now: Monotonic,
         matched: usize,
         input: &mut &[u8],
-    ) -> Result<Step<'static, T>, Fault> {
+    ) -> Result<ReadStep<'static, T>, H2Error> {
         if matched == 0 {
             self.handshake_until = now + Duration::from_secs(HANDSHAKE_SECONDS);
         }
@@ -76,17 +76,17 @@ impl<T: Default> Connection<T> {
         let count = expected.len().min(input.len());
         if input[..count] != expected[..count] {
             if matched == 0 && frame::looks_like_tls(input) {
-                self.bounds.note(Bound::Tls);
+                self.bounds.note(ClientLimit::Tls);
             }
-            return Err(Fault::protocol("not the HTTP/2 preface"));
+            return Err(H2Error::protocol("not the HTTP/2 preface"));
         }
         *input = &input[count..];
         if matched + count < PREFACE.len() {
-            self.reading = Reading::Preface { matched: matched + count };
-            return Ok(Step::Starved);
+            self.reading = ReadPosition::Preface { matched: matched + count };
+            return Ok(ReadStep::Starved);
         }
-        self.reading = Reading::Head;
-        Ok(Step::Done)
+        self.reading = ReadPosition::Head;
+        Ok(ReadStep::Done)
     }
 
     pub(super) fn read_head<'a>(
@@ -94,7 +94,7 @@ impl<T: Default> Connection<T> {
         now: Monotonic,
         input: &mut &'a [u8],
         sink: &mut impl FieldSink,
-    ) -> Result<Step<'a, T>, Fault> {
+    ) -> Result<ReadStep<'a, T>, H2Error> {
         let head = if self.partial.is_empty()
             && let Some((bytes, rest)) = input.split_first_chunk::<HEAD_BYTES>()
         {
@@ -102,7 +102,7 @@ impl<T: Default> Connection<T> {
             FrameHead::parse(bytes)
         } else {
             if !self.gather(now, HEAD_BYTES, input) {
-                return Ok(Step::Starved);
+                return Ok(ReadStep::Starved);
             }
             let bytes = *self.partial.first_chunk().expect("gathered a whole head");
             self.partial.clear();
@@ -110,24 +110,24 @@ impl<T: Default> Connection<T> {
         };
         self.counters.frames_received += 1;
         self.check_order(head)?;
-        self.reading = Reading::Payload(head);
+        self.reading = ReadPosition::Payload(head);
         if head.kind != kind::DATA {
             return self.read_payload(now, head, input, sink);
         }
         let part = self.begin_data(now, head)?;
-        self.reading = Reading::Data(part);
-        Ok(Step::Done)
+        self.reading = ReadPosition::Data(part);
+        Ok(ReadStep::Done)
     }
 
-    /// Fast path: reads the whole body of the stream that [`Received::Head`] has just reported, if it is one
+    /// Fast path: reads the whole body of the stream that [`H2Event::Head`] has just reported, if it is one
     /// unpadded DATA frame at the front of `input` and `accept` returns `Some` for it. Otherwise it changes
     /// nothing, and the frames take the normal path.
     ///
-    /// The bytes of the body have to be returned with `credit`, like those of [`Received::Data`].
+    /// The bytes of the body have to be returned with `credit`, like those of [`H2Event::Data`].
     #[inline]
     pub fn read_whole_body<'a, R>(
         &mut self,
-        key: Key,
+        key: SlabKey,
         input: &mut &'a [u8],
         accept: impl FnOnce(&'a [u8]) -> Option<R>,
     ) -> Option<R> {
@@ -138,13 +138,13 @@ impl<T: Default> Connection<T> {
         let length = head.length as usize;
         let fits = (1..=FRAME_BYTES_MAX).contains(&length)
             && i64::from(head.length) <= self.receive_window.min(i64::from(stream.receive_window));
-        if !is_body || !fits || stream.state != State::Open || stream.body_left.is_some() {
+        if !is_body || !fits || stream.state != StreamState::Open || stream.body_left.is_some() {
             return None;
         }
         let (body, rest) = rest.split_at_checked(length)?;
         let accepted = accept(body)?;
         *input = rest;
-        stream.state = State::HalfClosed;
+        stream.state = StreamState::HalfClosed;
         self.receive_window -= i64::from(head.length);
         self.cheap_frames.earn(FRAMES_WITHOUT_EFFECT_EARNED);
         self.counters.frames_received += 1;
@@ -153,21 +153,21 @@ impl<T: Default> Connection<T> {
     }
 
     /// Checks whether a frame is allowed at this point, regardless of its payload.
-    fn check_order(&mut self, head: FrameHead) -> Result<(), Fault> {
+    fn check_order(&mut self, head: FrameHead) -> Result<(), H2Error> {
         if head.length as usize > FRAME_BYTES_MAX {
-            return Err(Fault::Connection(Code::FrameSize, "frame above MAX_FRAME_SIZE"));
+            return Err(H2Error::Connection(H2ErrorCode::FrameSize, "frame above MAX_FRAME_SIZE"));
         }
         // Section 3.4: the first frame has to be SETTINGS.
         if !self.settings_seen && (head.kind != kind::SETTINGS || head.has(flag::ACK)) {
-            return Err(Fault::protocol("first frame is not SETTINGS"));
+            return Err(H2Error::protocol("first frame is not SETTINGS"));
         }
         self.settings_seen = true;
         // Section 6.10: no other frame may interrupt a header block.
         match &self.block {
             Some(block) if head.kind != kind::CONTINUATION || head.stream != block.stream => {
-                Err(Fault::protocol("header block interrupted"))
+                Err(H2Error::protocol("header block interrupted"))
             }
-            None if head.kind == kind::CONTINUATION => Err(Fault::protocol("CONTINUATION without HEADERS")),
+            None if head.kind == kind::CONTINUATION => Err(H2Error::protocol("CONTINUATION without HEADERS")),
             Some(_) | None => Ok(()),
         }
     }
@@ -190,18 +190,18 @@ impl<T: Default> Connection<T> {
         head: FrameHead,
         input: &mut &[u8],
         sink: &mut impl FieldSink,
-    ) -> Result<Step<'static, T>, Fault> {
+    ) -> Result<ReadStep<'static, T>, H2Error> {
         let length = head.length as usize;
         if self.partial.is_empty() && input.len() >= length {
             let (payload, rest) = input.split_at(length);
             *input = rest;
-            self.reading = Reading::Head;
+            self.reading = ReadPosition::Head;
             return self.frame(now, head, payload, sink);
         }
         if !self.gather(now, length, input) {
-            return Ok(Step::Starved);
+            return Ok(ReadStep::Starved);
         }
-        self.reading = Reading::Head;
+        self.reading = ReadPosition::Head;
         let payload = std::mem::take(&mut self.partial);
         let step = self.frame(now, head, &payload, sink);
         // Keep the buffer only if it is of ordinary size.
@@ -219,7 +219,7 @@ impl<T: Default> Connection<T> {
         head: FrameHead,
         payload: &[u8],
         sink: &mut impl FieldSink,
-    ) -> Result<Step<'static, T>, Fault> {
+    ) -> Result<ReadStep<'static, T>, H2Error> {
         match head.kind {
             kind::HEADERS => return self.headers(now, head, payload, sink),
             kind::CONTINUATION => return self.continuation(now, head, payload, sink),
@@ -230,27 +230,27 @@ impl<T: Default> Connection<T> {
             kind::PRIORITY => self.priority(now, head, payload)?,
             kind::GOAWAY => {
                 if head.stream != 0 {
-                    return Err(Fault::protocol("GOAWAY on a stream"));
+                    return Err(H2Error::protocol("GOAWAY on a stream"));
                 }
                 if payload.len() < 8 {
-                    return Err(Fault::Connection(Code::FrameSize, "GOAWAY of a wrong length"));
+                    return Err(H2Error::Connection(H2ErrorCode::FrameSize, "GOAWAY of a wrong length"));
                 }
                 self.charge_cheap(now)?;
             }
-            kind::PUSH_PROMISE => return Err(Fault::protocol("PUSH_PROMISE from a client")),
+            kind::PUSH_PROMISE => return Err(H2Error::protocol("PUSH_PROMISE from a client")),
             // Section 4.1: frames of unknown types have to be ignored.
             _ => self.charge_cheap(now)?,
         }
-        Ok(Step::Done)
+        Ok(ReadStep::Done)
     }
 
-    fn begin_data(&mut self, now: Monotonic, head: FrameHead) -> Result<DataPart, Fault> {
+    fn begin_data(&mut self, now: Monotonic, head: FrameHead) -> Result<DataPart, H2Error> {
         let length = head.length as usize;
         if head.stream == 0 {
-            return Err(Fault::protocol("DATA on stream 0"));
+            return Err(H2Error::protocol("DATA on stream 0"));
         }
         if head.has(flag::PADDED) && length == 0 {
-            return Err(Fault::Connection(Code::FrameSize, "padded DATA without a length"));
+            return Err(H2Error::Connection(H2ErrorCode::FrameSize, "padded DATA without a length"));
         }
         let end = head.has(flag::END_STREAM);
         if length == 0 && !end {
@@ -260,7 +260,7 @@ impl<T: Default> Connection<T> {
         // Section 6.9: padding consumes window, and so do frames for closed streams.
         self.receive_window -= i64::from(head.length);
         if self.receive_window < 0 {
-            return Err(Fault::Connection(Code::FlowControl, "connection window exceeded"));
+            return Err(H2Error::Connection(H2ErrorCode::FlowControl, "connection window exceeded"));
         }
         let part =
             DataPart { key: None, left: length, pad_length_due: head.has(flag::PADDED), padding: 0, end };
@@ -271,32 +271,32 @@ impl<T: Default> Connection<T> {
             Ok(None) | Err(_) => self.credit(i64::from(head.length)),
         }
         // Set the reader's state before returning an error: the bytes must be skipped even after a stream error.
-        self.reading = Reading::Data(part);
+        self.reading = ReadPosition::Data(part);
         Ok(DataPart { key: key?, ..part })
     }
 
     /// Finds the stream of a DATA frame; `None` if the frame has to be skipped.
-    fn data_target(&mut self, now: Monotonic, head: FrameHead) -> Result<Option<Key>, Fault> {
+    fn data_target(&mut self, now: Monotonic, head: FrameHead) -> Result<Option<SlabKey>, H2Error> {
         let Some(key) = self.streams.find(head.stream) else {
             self.absent(now, head.stream, "DATA")?;
             return match self.streams.finish_of(head.stream) {
-                Some(Finish::Early) => Ok(None),
+                Some(FinishKind::Early) => Ok(None),
                 _ if self.is_beyond_drain(head.stream) => Ok(None),
                 // The stream is no longer remembered. We may have ended it early, for example at a deadline, while
                 // its request was still in flight.
                 None => Ok(None),
-                Some(Finish::Complete | Finish::ByPeer) => {
-                    Err(Fault::Stream(head.stream, Code::StreamClosed))
+                Some(FinishKind::Complete | FinishKind::ByPeer) => {
+                    Err(H2Error::Stream(head.stream, H2ErrorCode::StreamClosed))
                 }
             };
         };
         let stream = self.streams.get_mut(key).expect("found alive");
-        if stream.state == State::HalfClosed {
-            return Err(Fault::Stream(head.stream, Code::StreamClosed));
+        if stream.state == StreamState::HalfClosed {
+            return Err(H2Error::Stream(head.stream, H2ErrorCode::StreamClosed));
         }
         stream.receive_window -= i32::try_from(head.length).expect("frames are short");
         if stream.receive_window < 0 {
-            return Err(Fault::Stream(head.stream, Code::FlowControl));
+            return Err(H2Error::Stream(head.stream, H2ErrorCode::FlowControl));
         }
         Ok(Some(key))
     }
@@ -305,15 +305,15 @@ impl<T: Default> Connection<T> {
         &mut self,
         mut part: DataPart,
         input: &mut &'a [u8],
-    ) -> Result<Step<'a, T>, Fault> {
+    ) -> Result<ReadStep<'a, T>, H2Error> {
         if part.pad_length_due {
-            let Some((&padding, rest)) = input.split_first() else { return Ok(Step::Starved) };
+            let Some((&padding, rest)) = input.split_first() else { return Ok(ReadStep::Starved) };
             *input = rest;
             part.left -= 1;
             part.pad_length_due = false;
             part.padding = usize::from(padding);
             if part.padding > part.left {
-                return Err(Fault::protocol("padding longer than the frame"));
+                return Err(H2Error::protocol("padding longer than the frame"));
             }
             if let Some(key) = part.key {
                 self.credit(1 + i64::from(padding));
@@ -322,8 +322,8 @@ impl<T: Default> Connection<T> {
         }
         let data = part.left - part.padding;
         if part.left > 0 && input.is_empty() {
-            self.reading = Reading::Data(part);
-            return Ok(Step::Starved);
+            self.reading = ReadPosition::Data(part);
+            return Ok(ReadStep::Starved);
         }
         let (bytes, rest) = input.split_at(data.min(input.len()));
         *input = rest;
@@ -335,18 +335,18 @@ impl<T: Default> Connection<T> {
             part.padding -= skipped;
         }
         let complete = part.left == 0;
-        self.reading = if complete { Reading::Head } else { Reading::Data(part) };
+        self.reading = if complete { ReadPosition::Head } else { ReadPosition::Data(part) };
         match part.key {
             Some(key) if !bytes.is_empty() || complete => self.data(key, bytes, complete && part.end),
-            Some(_) | None => Ok(Step::Done),
+            Some(_) | None => Ok(ReadStep::Done),
         }
     }
 
-    fn data<'a>(&mut self, key: Key, bytes: &'a [u8], end: bool) -> Result<Step<'a, T>, Fault> {
+    fn data<'a>(&mut self, key: SlabKey, bytes: &'a [u8], end: bool) -> Result<ReadStep<'a, T>, H2Error> {
         let Some(stream) = self.streams.get_mut(key) else {
             // Our response finished the stream while this frame was being read.
             self.credit(bytes.len() as i64);
-            return Ok(Step::Done);
+            return Ok(ReadStep::Done);
         };
         // Section 8.1.1: the body must be as long as content-length says.
         if let Some(left) = stream.body_left.as_deref_mut() {
@@ -356,14 +356,14 @@ impl<T: Default> Connection<T> {
                 Some(after) => *left = after,
                 None => {
                     self.credit(bytes.len() as i64);
-                    return Err(Fault::Stream(id, Code::Protocol));
+                    return Err(H2Error::Stream(id, H2ErrorCode::Protocol));
                 }
             }
         }
         if end {
-            stream.state = State::HalfClosed;
+            stream.state = StreamState::HalfClosed;
         }
-        Ok(Step::Give(Received::Data { key, bytes, end }))
+        Ok(ReadStep::Give(H2Event::Data { key, bytes, end }))
     }
 
     fn headers(
@@ -372,10 +372,10 @@ impl<T: Default> Connection<T> {
         head: FrameHead,
         payload: &[u8],
         sink: &mut impl FieldSink,
-    ) -> Result<Step<'static, T>, Fault> {
+    ) -> Result<ReadStep<'static, T>, H2Error> {
         // Section 5.1.1: clients use odd stream ids.
         if head.stream.is_multiple_of(2) {
-            return Err(Fault::protocol("HEADERS on an even stream"));
+            return Err(H2Error::protocol("HEADERS on an even stream"));
         }
         let fragment = frame::without_padding(head, payload)?;
         let end = head.has(flag::END_STREAM);
@@ -383,16 +383,16 @@ impl<T: Default> Connection<T> {
             return self.block_complete(now, head.stream, end, fragment, sink);
         }
         let bytes = fragment.to_vec();
-        self.keep_block(Block { stream: head.stream, end, bytes, continuations: 0, begun_at: now });
-        Ok(Step::Done)
+        self.keep_block(HeaderBlock { stream: head.stream, end, bytes, continuations: 0, begun_at: now });
+        Ok(ReadStep::Done)
     }
 
-    fn keep_block(&mut self, block: Block) {
+    fn keep_block(&mut self, block: HeaderBlock) {
         self.account.charge(MemoryPurpose::Messages, block.bytes.capacity());
         self.block = Some(block);
     }
 
-    pub(super) fn take_block(&mut self) -> Option<Block> {
+    pub(super) fn take_block(&mut self) -> Option<HeaderBlock> {
         let block = self.block.take()?;
         self.account.release(MemoryPurpose::Messages, block.bytes.capacity());
         Some(block)
@@ -404,12 +404,12 @@ impl<T: Default> Connection<T> {
         head: FrameHead,
         payload: &[u8],
         sink: &mut impl FieldSink,
-    ) -> Result<Step<'static, T>, Fault> {
+    ) -> Result<ReadStep<'static, T>, H2Error> {
         let mut block = self.take_block().expect("checked with the frame's head");
         block.continuations += 1;
         let bytes = block.bytes.len() + payload.len();
         if block.continuations > CONTINUATION_FRAMES_MAX || bytes > HEADER_BLOCK_BYTES_MAX {
-            return Err(Fault::Bound(Bound::HeaderBlock, "header block too long"));
+            return Err(H2Error::Bound(ClientLimit::HeaderBlock, "header block too long"));
         }
         block.bytes.extend_from_slice(payload);
         if head.has(flag::END_HEADERS) {
@@ -421,10 +421,10 @@ impl<T: Default> Connection<T> {
         if let Some(bound) = self.pressure.rejects(kept, kept)
             && kept > UNFINISHED_BYTES_FREE
         {
-            return Err(Fault::Bound(bound, "no memory for the header block"));
+            return Err(H2Error::Bound(bound, "no memory for the header block"));
         }
         self.keep_block(block);
-        Ok(Step::Done)
+        Ok(ReadStep::Done)
     }
 
     /// Decodes a header block, which begins or ends a request.
@@ -435,36 +435,36 @@ impl<T: Default> Connection<T> {
         end: bool,
         block: &[u8],
         sink: &mut S,
-    ) -> Result<Step<'static, T>, Fault> {
+    ) -> Result<ReadStep<'static, T>, H2Error> {
         let live = if id > self.stream_last { None } else { self.streams.find(id) };
         let part = match live {
-            Some(_) => Part::Trailers,
-            None if id > self.stream_last && !self.is_beyond_drain(id) => Part::Head,
-            None => Part::Ignored,
+            Some(_) => BlockKind::Trailers,
+            None if id > self.stream_last && !self.is_beyond_drain(id) => BlockKind::Head,
+            None => BlockKind::Ignored,
         };
-        let outlined = if part == Part::Head { self.decoder.outline(block, S::VARYING) } else { None };
+        let outlined = if part == BlockKind::Head { self.decoder.outline(block, S::VARYING) } else { None };
         if let Some(outlined) = outlined
             && sink.repeat(self.decoder.last_outline(), self.decoder.varying_value(outlined))
         {
-            self.decoder.pass_over(outlined, &HeaderValidator::new(sink, Part::Ignored));
+            self.decoder.pass_over(outlined, &HeaderValidator::new(sink, BlockKind::Ignored));
             return self.open(id, end, Ok(None));
         }
         // The blocks of rejected streams are decoded, too, to keep the HPACK table in sync.
         let mut validator = HeaderValidator::new(sink, part);
         let decoded = self.decoder.decode(block, &mut validator);
-        let verdict = match decoded.map_err(|_| Fault::Connection(Code::Compression, "header block"))? {
-            true => validator.finish().map_err(|_| Fault::Stream(id, Code::Protocol)),
+        let verdict = match decoded.map_err(|_| H2Error::Connection(H2ErrorCode::Compression, "header block"))? {
+            true => validator.finish().map_err(|_| H2Error::Stream(id, H2ErrorCode::Protocol)),
             false => {
-                self.bounds.note(Bound::HeaderList);
+                self.bounds.note(ClientLimit::HeaderList);
                 // grpc-go uses the same error code.
-                Err(Fault::Stream(id, Code::FrameSize))
+                Err(H2Error::Stream(id, H2ErrorCode::FrameSize))
             }
         };
         if outlined.is_some() && matches!(verdict, Ok(None)) {
             sink.remember(self.decoder.last_outline());
         }
         match (part, live) {
-            (Part::Head, _) => self.open(id, end, verdict),
+            (BlockKind::Head, _) => self.open(id, end, verdict),
             (_, Some(key)) => self.trailers(id, key, end, verdict),
             (_, None) => self.late_headers(now, id),
         }
@@ -474,67 +474,67 @@ impl<T: Default> Connection<T> {
         &mut self,
         id: u32,
         end: bool,
-        verdict: Result<Option<u64>, Fault>,
-    ) -> Result<Step<'static, T>, Fault> {
+        verdict: Result<Option<u64>, H2Error>,
+    ) -> Result<ReadStep<'static, T>, H2Error> {
         self.stream_last = id;
         let body_left = verdict?;
         if end && body_left.is_some_and(|length| length > 0) {
-            return Err(Fault::Stream(id, Code::Protocol));
+            return Err(H2Error::Stream(id, H2ErrorCode::Protocol));
         }
         if self.streams.len() >= self.streams_max as usize || self.pressure.is_shard_full {
             self.counters.streams_refused += 1;
-            self.bounds.note(if self.pressure.is_shard_full { Bound::Memory } else { Bound::Streams });
-            frame::write_reset(&mut self.output, id, Code::RefusedStream);
+            self.bounds.note(if self.pressure.is_shard_full { ClientLimit::Memory } else { ClientLimit::Streams });
+            frame::write_reset(&mut self.output, id, H2ErrorCode::RefusedStream);
             self.remember_early(id);
-            return Ok(Step::Done);
+            return Ok(ReadStep::Done);
         }
         self.cheap_frames.earn(FRAMES_WITHOUT_EFFECT_EARNED);
-        let mut stream = Stream::new(id, STREAM_WINDOW_BYTES, self.peer.initial_window);
+        let mut stream = H2Stream::new(id, STREAM_WINDOW_BYTES, self.peer.initial_window);
         stream.body_left = body_left.map(Box::new);
-        stream.state = if end { State::HalfClosed } else { State::Open };
+        stream.state = if end { StreamState::HalfClosed } else { StreamState::Open };
         let key = self.streams.insert(stream);
-        self.account.charge(MemoryPurpose::Streams, Streams::<T>::BYTES_EACH);
+        self.account.charge(MemoryPurpose::Streams, StreamTable::<T>::BYTES_EACH);
         self.counters.streams_opened += 1;
-        Ok(Step::Give(Received::Head { stream: StreamId(id), key, end }))
+        Ok(ReadStep::Give(H2Event::Head { stream: StreamId(id), key, end }))
     }
 
     /// Handles a second header block on a stream: the trailers, which end the request (section 8.1).
     fn trailers(
         &mut self,
         id: u32,
-        key: Key,
+        key: SlabKey,
         end: bool,
-        verdict: Result<Option<u64>, Fault>,
-    ) -> Result<Step<'static, T>, Fault> {
+        verdict: Result<Option<u64>, H2Error>,
+    ) -> Result<ReadStep<'static, T>, H2Error> {
         let stream = self.streams.get_mut(key).expect("found alive");
-        if stream.state == State::HalfClosed {
-            return Err(Fault::Stream(id, Code::StreamClosed));
+        if stream.state == StreamState::HalfClosed {
+            return Err(H2Error::Stream(id, H2ErrorCode::StreamClosed));
         }
         verdict?;
         if !end || stream.body_left.as_ref().is_some_and(|left| **left > 0) {
-            return Err(Fault::Stream(id, Code::Protocol));
+            return Err(H2Error::Stream(id, H2ErrorCode::Protocol));
         }
-        stream.state = State::HalfClosed;
-        Ok(Step::Give(Received::End { key }))
+        stream.state = StreamState::HalfClosed;
+        Ok(ReadStep::Give(H2Event::End { key }))
     }
 
     /// Handles HEADERS on a stream that is closed, or that a GOAWAY has excluded.
-    fn late_headers(&mut self, now: Monotonic, id: u32) -> Result<Step<'static, T>, Fault> {
+    fn late_headers(&mut self, now: Monotonic, id: u32) -> Result<ReadStep<'static, T>, H2Error> {
         if self.is_beyond_drain(id) {
             self.stream_last = self.stream_last.max(id);
             self.charge_cheap(now)?;
-            return Ok(Step::Done);
+            return Ok(ReadStep::Done);
         }
         match self.streams.finish_of(id) {
-            Some(Finish::Early) => {
+            Some(FinishKind::Early) => {
                 self.charge_late(now)?;
-                Ok(Step::Done)
+                Ok(ReadStep::Done)
             }
-            Some(Finish::Complete | Finish::ByPeer) => {
-                Err(Fault::Connection(Code::StreamClosed, "HEADERS on a closed stream"))
+            Some(FinishKind::Complete | FinishKind::ByPeer) => {
+                Err(H2Error::Connection(H2ErrorCode::StreamClosed, "HEADERS on a closed stream"))
             }
             // Section 5.1.1: stream ids must increase.
-            None => Err(Fault::protocol("stream id not above the last one")),
+            None => Err(H2Error::protocol("stream id not above the last one")),
         }
     }
 
@@ -543,53 +543,53 @@ impl<T: Default> Connection<T> {
         now: Monotonic,
         head: FrameHead,
         payload: &[u8],
-    ) -> Result<Step<'static, T>, Fault> {
+    ) -> Result<ReadStep<'static, T>, H2Error> {
         if payload.len() != 4 {
-            return Err(Fault::Connection(Code::FrameSize, "RST_STREAM of a wrong length"));
+            return Err(H2Error::Connection(H2ErrorCode::FrameSize, "RST_STREAM of a wrong length"));
         }
         let Some(key) = self.streams.find(head.stream) else {
             self.absent(now, head.stream, "RST_STREAM")?;
-            return Ok(Step::Done);
+            return Ok(ReadStep::Done);
         };
         self.counters.resets_received += 1;
         // A client that has read the response so far has paid for the stream, as with a complete response.
-        let is_paid = self.streams.get(key).is_some_and(Stream::is_response_taken);
+        let is_paid = self.streams.get(key).is_some_and(H2Stream::is_response_taken);
         if !is_paid && !self.waits.has_waited(head.stream) && !self.resets.take(now) {
-            return Err(Fault::Bound(Bound::Resets, "too many resets"));
+            return Err(H2Error::Bound(ClientLimit::Resets, "too many resets"));
         }
-        let stream = self.remove(key, Finish::ByPeer).expect("found alive");
-        Ok(Step::Give(Received::Gone { stream: StreamId(stream.id), app: stream.app }))
+        let stream = self.remove(key, FinishKind::ByPeer).expect("found alive");
+        Ok(ReadStep::Give(H2Event::Gone { stream: StreamId(stream.id), app: stream.app }))
     }
 
     /// Handles a frame for a stream that is not live. It is an error if the stream was never opened. Otherwise it
     /// counts as a frame without effect, unless it may have been in flight when we ended the stream.
-    fn absent(&mut self, now: Monotonic, id: u32, what: &'static str) -> Result<(), Fault> {
+    fn absent(&mut self, now: Monotonic, id: u32, what: &'static str) -> Result<(), H2Error> {
         self.check_not_idle(id, what)?;
         self.charge_late(now)
     }
 
-    fn check_not_idle(&self, id: u32, what: &'static str) -> Result<(), Fault> {
+    fn check_not_idle(&self, id: u32, what: &'static str) -> Result<(), H2Error> {
         if id == 0 || id.is_multiple_of(2) || id > self.stream_last && !self.is_beyond_drain(id) {
-            return Err(Fault::protocol(what));
+            return Err(H2Error::protocol(what));
         }
         Ok(())
     }
 
-    fn window_update(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), Fault> {
+    fn window_update(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
         let bytes: [u8; 4] = payload
             .try_into()
-            .map_err(|_| Fault::Connection(Code::FrameSize, "WINDOW_UPDATE of a wrong length"))?;
+            .map_err(|_| H2Error::Connection(H2ErrorCode::FrameSize, "WINDOW_UPDATE of a wrong length"))?;
         let increment = i64::from(u32::from_be_bytes(bytes) & 0x7fff_ffff);
         if head.stream == 0 {
             if increment == 0 {
-                return Err(Fault::protocol("WINDOW_UPDATE of 0"));
+                return Err(H2Error::protocol("WINDOW_UPDATE of 0"));
             }
             if (self.send_window > 0 || self.queued_bytes == 0) && !self.returns.admit() {
                 self.charge_cheap(now)?;
             }
             self.send_window += increment;
             if self.send_window > WINDOW_MAX {
-                return Err(Fault::Connection(Code::FlowControl, "connection window above 2^31-1"));
+                return Err(H2Error::Connection(H2ErrorCode::FlowControl, "connection window above 2^31-1"));
             }
             return Ok(());
         }
@@ -599,20 +599,20 @@ impl<T: Default> Connection<T> {
         };
         let stream = self.streams.get_mut(key).expect("found alive");
         if increment == 0 {
-            return Err(Fault::Stream(head.stream, Code::Protocol));
+            return Err(H2Error::Stream(head.stream, H2ErrorCode::Protocol));
         }
         // An update that unblocks queued data is not a frame without effect. Even one-byte windows are legitimate.
         let idle = stream.send_window > 0 || stream.queue_bytes() == 0;
         if !stream.move_send_window(increment) {
-            return Err(Fault::Stream(head.stream, Code::FlowControl));
+            return Err(H2Error::Stream(head.stream, H2ErrorCode::FlowControl));
         }
         self.make_ready(key);
         if idle && !self.returns.admit() { self.charge_cheap(now) } else { Ok(()) }
     }
 
-    fn settings(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), Fault> {
+    fn settings(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
         if head.stream != 0 {
-            return Err(Fault::protocol("SETTINGS on a stream"));
+            return Err(H2Error::protocol("SETTINGS on a stream"));
         }
         if head.has(flag::ACK) {
             if std::mem::replace(&mut self.settings_acked, true) {
@@ -620,11 +620,11 @@ impl<T: Default> Connection<T> {
             }
             return match payload {
                 [] => Ok(()),
-                _ => Err(Fault::Connection(Code::FrameSize, "SETTINGS ack with a payload")),
+                _ => Err(H2Error::Connection(H2ErrorCode::FrameSize, "SETTINGS ack with a payload")),
             };
         }
         if !self.settings_frames.take(now) {
-            return Err(Fault::Bound(Bound::Settings, "too many SETTINGS"));
+            return Err(H2Error::Bound(ClientLimit::Settings, "too many SETTINGS"));
         }
         let before = i64::from(self.peer.initial_window);
         self.peer.update(payload)?;
@@ -637,26 +637,26 @@ impl<T: Default> Connection<T> {
     }
 
     /// Section 6.9.2: a new initial window changes the windows of all streams.
-    fn move_send_windows(&mut self, change: i64) -> Result<(), Fault> {
+    fn move_send_windows(&mut self, change: i64) -> Result<(), H2Error> {
         for key in self.streams.keys() {
             let stream = self.streams.get_mut(key).expect("listed alive");
             if !stream.move_send_window(change) {
-                return Err(Fault::Connection(Code::FlowControl, "stream window above 2^31-1"));
+                return Err(H2Error::Connection(H2ErrorCode::FlowControl, "stream window above 2^31-1"));
             }
             self.make_ready(key);
         }
         Ok(())
     }
 
-    fn ping(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), Fault> {
+    fn ping(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
         if head.stream != 0 {
-            return Err(Fault::protocol("PING on a stream"));
+            return Err(H2Error::protocol("PING on a stream"));
         }
         let payload: [u8; 8] =
-            payload.try_into().map_err(|_| Fault::Connection(Code::FrameSize, "PING of a wrong length"))?;
+            payload.try_into().map_err(|_| H2Error::Connection(H2ErrorCode::FrameSize, "PING of a wrong length"))?;
         self.charge_cheap(now)?;
         if head.has(flag::ACK) {
-            if payload == DRAIN_PING && matches!(self.phase, Phase::Warned { .. }) {
+            if payload == DRAIN_PING && matches!(self.phase, ConnectionPhase::Warned { .. }) {
                 self.drain();
             }
             return Ok(());
@@ -667,65 +667,65 @@ impl<T: Default> Connection<T> {
         if let Some(policy) = &self.config.ping_policy
             && !self.ping_guard.admit(now, policy)
         {
-            return Err(Fault::Bound(Bound::Pings, "too_many_pings"));
+            return Err(H2Error::Bound(ClientLimit::Pings, "too_many_pings"));
         }
         Ok(())
     }
 
     /// Handles a PRIORITY frame. It is ignored (section 5.3.2), but has to be well-formed (section 6.3).
-    fn priority(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), Fault> {
+    fn priority(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
         if head.stream == 0 {
-            return Err(Fault::protocol("PRIORITY on stream 0"));
+            return Err(H2Error::protocol("PRIORITY on stream 0"));
         }
         self.charge_cheap(now)?;
         if payload.len() != 5 {
-            return Err(Fault::Stream(head.stream, Code::FrameSize));
+            return Err(H2Error::Stream(head.stream, H2ErrorCode::FrameSize));
         }
         Ok(())
     }
 
     /// Charges for a frame on a closed stream.
-    fn charge_late(&mut self, now: Monotonic) -> Result<(), Fault> {
+    fn charge_late(&mut self, now: Monotonic) -> Result<(), H2Error> {
         if self.late_frames.admit() { Ok(()) } else { self.charge_cheap(now) }
     }
 
-    fn charge_cheap(&mut self, now: Monotonic) -> Result<(), Fault> {
+    fn charge_cheap(&mut self, now: Monotonic) -> Result<(), H2Error> {
         if self.cheap_frames.take(now) {
             return Ok(());
         }
-        Err(Fault::Bound(Bound::CheapFrames, "too many frames without effect"))
+        Err(H2Error::Bound(ClientLimit::CheapFrames, "too many frames without effect"))
     }
 
-    fn count_reply(&mut self) -> Result<(), Fault> {
+    fn count_reply(&mut self) -> Result<(), H2Error> {
         self.control_replies += 1;
         if self.control_replies > CONTROL_REPLIES_MAX {
-            return Err(Fault::Bound(Bound::ControlReplies, "client is not reading control frames"));
+            return Err(H2Error::Bound(ClientLimit::ControlReplies, "client is not reading control frames"));
         }
         Ok(())
     }
 
     /// Responds to a peer's error with RST_STREAM or GOAWAY.
-    pub(super) fn punish(&mut self, now: Monotonic, fault: Fault) -> Option<Received<'static, T>> {
+    pub(super) fn punish(&mut self, now: Monotonic, fault: H2Error) -> Option<H2Event<'static, T>> {
         let (id, code) = match fault {
-            Fault::Connection(code, text) => {
-                self.bounds.note(if code == Code::Compression { Bound::Hpack } else { Bound::Protocol });
+            H2Error::Connection(code, text) => {
+                self.bounds.note(if code == H2ErrorCode::Compression { ClientLimit::Hpack } else { ClientLimit::Protocol });
                 self.close(code, text);
                 return None;
             }
-            Fault::Bound(bound, text) => {
+            H2Error::Bound(bound, text) => {
                 self.close_for(bound, text);
                 return None;
             }
-            Fault::Stream(id, code) => (id, code),
+            H2Error::Stream(id, code) => (id, code),
         };
         // A stream error costs as much as a reset by the client, because both make us drop work.
         if !self.resets.take(now) {
-            self.close_for(Bound::Resets, "too many stream errors");
+            self.close_for(ClientLimit::Resets, "too many stream errors");
             return None;
         }
         self.counters.resets_sent += 1;
         frame::write_reset(&mut self.output, id, code);
-        if let Err(Fault::Bound(bound, text)) = self.count_reply() {
+        if let Err(H2Error::Bound(bound, text)) = self.count_reply() {
             self.close_for(bound, text);
         }
         let Some(key) = self.streams.find(id) else {
@@ -734,7 +734,7 @@ impl<T: Default> Connection<T> {
             }
             return None;
         };
-        let stream = self.remove(key, Finish::Early).expect("found alive");
-        Some(Received::Gone { stream: StreamId(id), app: stream.app })
+        let stream = self.remove(key, FinishKind::Early).expect("found alive");
+        Some(H2Event::Gone { stream: StreamId(id), app: stream.app })
     }
 }

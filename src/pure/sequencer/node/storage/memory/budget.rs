@@ -12,7 +12,7 @@ use etchd_stdx::limits::raft::LOG_BYTES_KEPT;
 
 /// The memory use that the member can account for.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Usage {
+pub(super) struct AccountedUsage {
     /// Keys and their version lists.
     pub keys: u64,
     pub leases_and_auth: u64,
@@ -33,12 +33,12 @@ pub(super) struct Usage {
     pub replay_backlog: u64,
     pub is_starting: bool,
     pub is_single_member: bool,
-    pub previous: Option<Previous>,
+    pub previous: Option<PreviousBudget>,
 }
 
-/// [`Budget::data`] and [`Budget::overhead`] of the previous measurement.
+/// [`MemoryBudget::data`] and [`MemoryBudget::overhead`] of the previous measurement.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Previous {
+pub(super) struct PreviousBudget {
     pub data: u64,
     pub overhead: u64,
     pub age: Duration,
@@ -65,7 +65,7 @@ pub(super) struct WriteKind {
 
 /// How much memory each consumer may use until the next measurement.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Budget {
+pub(crate) struct MemoryBudget {
     /// The measurement, with only permanent memory counted as used.
     pub permanent: MemoryUse,
     /// The permanent memory that the store, the leases, the users and the roles account for.
@@ -98,9 +98,9 @@ pub(crate) struct Budget {
     pub(super) admission: AdmissionMode,
 }
 
-impl Budget {
+impl MemoryBudget {
     /// Divides the memory that a measurement has found unused.
-    pub(super) fn new(memory: MemoryUse, usage: Usage) -> Budget {
+    pub(super) fn new(memory: MemoryUse, usage: AccountedUsage) -> MemoryBudget {
         let margin = memory.margin();
         let evictable = if memory.budget.is_some() { usage.records_in_memory } else { 0 };
         let reclaimable = usage.queued + evictable;
@@ -140,7 +140,7 @@ impl Budget {
         let reserved_max = ESTIMATED_REQUESTS_SHARE.of(headroom);
         let is_ample =
             reserved_max > 0 && usage.keys <= ESTIMATED_KEYS_SHARE.of(headroom.saturating_sub(margin));
-        Budget {
+        MemoryBudget {
             permanent,
             data,
             overhead,
@@ -222,15 +222,15 @@ mod tests {
         MemoryUse::within(256 * MIB, mib * MIB, Some(256 * MIB))
     }
 
-    fn keys(mib: u64) -> Usage {
-        Usage { keys: mib * MIB, ..Usage::default() }
+    fn keys(mib: u64) -> AccountedUsage {
+        AccountedUsage { keys: mib * MIB, ..AccountedUsage::default() }
     }
 
     #[test]
     fn each_input_moves_the_limits_that_depend_on_it() {
         let (base, more) = (keys(80), 32 * MIB);
-        let records = Usage { records: more, records_in_memory: more, ..base };
-        let previous = Some(Previous { data: 80 * MIB, overhead: 16 * MIB, age: Duration::from_secs(2) });
+        let records = AccountedUsage { records: more, records_in_memory: more, ..base };
+        let previous = Some(PreviousBudget { data: 80 * MIB, overhead: 16 * MIB, age: Duration::from_secs(2) });
         let soft = MemoryUse { hard_limit: 512 * MIB, ..using(96) };
         // MiB of: headroom, apply, transient, receive, backlog, log, in flight.
         let cases = [
@@ -240,20 +240,20 @@ mod tests {
             (using(256), keys(0), [64, 0, 0, 0, 2, 4, 4]),
             (using(128), records, [160, 124, 124, 126, 72, 52, 40]),
             (MemoryUse { budget: None, ..using(128) }, records, [128, 124, 124, 126, 56, 52, 32]),
-            (using(128), Usage { queued: more, ..base }, [160, 124, 124, 126, 72, 68, 40]),
-            (using(128), Usage { previous, ..base }, [152, 124, 124, 126, 56, 52, 32]),
-            (using(96), Usage { startup_extra: more, ..base }, [128, 124, 156, 158, 56, 52, 32]),
-            (using(96), Usage { lease_expiry: more, ..base }, [128, 156, 156, 158, 56, 52, 32]),
-            (using(96), Usage { cleaner_copy: more, ..base }, [160, 124, 124, 126, 56, 52, 32]),
-            (using(96), Usage { blocked_entry: more, ..base }, [160, 156, 156, 158, 56, 52, 32]),
-            (using(96), Usage { replay_backlog: 73 * MIB, ..base }, [160, 0, 156, 158, 72, 68, 40]),
+            (using(128), AccountedUsage { queued: more, ..base }, [160, 124, 124, 126, 72, 68, 40]),
+            (using(128), AccountedUsage { previous, ..base }, [152, 124, 124, 126, 56, 52, 32]),
+            (using(96), AccountedUsage { startup_extra: more, ..base }, [128, 124, 156, 158, 56, 52, 32]),
+            (using(96), AccountedUsage { lease_expiry: more, ..base }, [128, 156, 156, 158, 56, 52, 32]),
+            (using(96), AccountedUsage { cleaner_copy: more, ..base }, [160, 124, 124, 126, 56, 52, 32]),
+            (using(96), AccountedUsage { blocked_entry: more, ..base }, [160, 156, 156, 158, 56, 52, 32]),
+            (using(96), AccountedUsage { replay_backlog: 73 * MIB, ..base }, [160, 0, 156, 158, 72, 68, 40]),
             (soft, base, [160, 156, 412, 414, 72, 68, 40]),
-            (soft, Usage { is_starting: true, ..base }, [160, 412, 412, 414, 72, 68, 40]),
-            (soft, Usage { is_single_member: true, ..base }, [160, 412, 412, 414, 72, 68, 40]),
+            (soft, AccountedUsage { is_starting: true, ..base }, [160, 412, 412, 414, 72, 68, 40]),
+            (soft, AccountedUsage { is_single_member: true, ..base }, [160, 412, 412, 414, 72, 68, 40]),
         ];
         for (memory, usage, expected) in cases {
-            let budget = Budget::new(memory, usage);
-            let Budget { headroom, apply_max, transient_max, receive_max, backlog_max, .. } = budget;
+            let budget = MemoryBudget::new(memory, usage);
+            let MemoryBudget { headroom, apply_max, transient_max, receive_max, backlog_max, .. } = budget;
             let (log, in_flight) = (budget.log_max(false), budget.in_flight_max);
             let found = [headroom, apply_max, transient_max, receive_max, backlog_max, log, in_flight];
             assert_eq!(found, expected.map(|mib| mib * MIB), "{memory:?} {usage:?}");
@@ -267,11 +267,11 @@ mod tests {
             [(224, 0, [12, 16, 28]), (224, 8, [4, 8, 28]), (236, 0, [0, 4, 16]), (240, 0, [0, 0, 12])];
         let put = WriteKind { adds_data: true, is_local: false, is_store_compacted: true };
         for (mib, leases, expected) in cases {
-            let usage = Usage { lease_expiry: leases * MIB, ..keys(mib) };
-            let budget = Budget::new(using(mib), usage);
+            let usage = AccountedUsage { lease_expiry: leases * MIB, ..keys(mib) };
+            let budget = MemoryBudget::new(using(mib), usage);
             let found = [budget.write_max(0, put), budget.append_max, budget.apply_max];
             assert_eq!(found, expected.map(|mib| mib * MIB), "{mib} {leases}");
-            let starting = Budget::new(using(mib), Usage { is_starting: true, ..usage });
+            let starting = MemoryBudget::new(using(mib), AccountedUsage { is_starting: true, ..usage });
             assert_eq!([starting.append_max, starting.apply_max], [found[0], found[2]], "{mib} {leases}");
         }
     }
@@ -286,7 +286,7 @@ mod tests {
             (20, false, false, [0, 0]),
             (20, false, true, [2, 4]),
         ];
-        let budget = Budget::new(using(224), keys(208));
+        let budget = MemoryBudget::new(using(224), keys(208));
         for (spent, adds_data, is_store_compacted, expected) in cases {
             let kinds = [true, false].map(|is_local| WriteKind { adds_data, is_local, is_store_compacted });
             assert_eq!(kinds.map(|kind| budget.write_max(spent * MIB, kind) / MIB), expected, "{kinds:?}");
@@ -304,7 +304,7 @@ mod tests {
             (225, AdmissionMode::Exact, true, true),
         ];
         for case @ (mib, ..) in cases {
-            let budget = Budget::new(using(mib), keys(mib));
+            let budget = MemoryBudget::new(using(mib), keys(mib));
             assert_eq!((mib, budget.admission, budget.is_short(false), budget.is_short(true)), case);
         }
     }
@@ -312,7 +312,7 @@ mod tests {
     #[test]
     fn larger_data_leaves_more_memory_to_the_page_cache() {
         for (records, in_memory) in [(0, 112), (192, 64), (1_000, 32)] {
-            let budget = Budget::new(using(0), Usage { records: records * MIB, ..keys(0) });
+            let budget = MemoryBudget::new(using(0), AccountedUsage { records: records * MIB, ..keys(0) });
             assert_eq!(budget.records_max, in_memory * MIB, "{records}");
         }
     }

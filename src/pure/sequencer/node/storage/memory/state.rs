@@ -2,7 +2,7 @@
 
 /// The state of the memory policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum MemoryState {
     #[default]
     Normal,
     /// Writes are too far ahead of the checkpoints, or the next entry waits for a checkpoint to free memory.
@@ -19,7 +19,7 @@ pub(super) enum State {
 
 /// How a write is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Write {
+pub(crate) enum WritePolicy {
     /// It is accepted if it fits.
     Taken,
     /// It waits for a checkpoint. An entry is dropped, and its leader sends it again.
@@ -29,7 +29,7 @@ pub(crate) enum Write {
 
 /// What the cleaner does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cleaning {
+pub(crate) enum CleaningPolicy {
     Usual,
     /// It removes all dead records after each compaction.
     Thorough,
@@ -39,25 +39,25 @@ pub(crate) enum Cleaning {
 
 /// How writes and the cleaner behave in a state.
 #[derive(Clone, Copy)]
-pub(crate) struct Rules {
+pub(crate) struct StateRules {
     /// For a request of this member's client that adds data.
-    pub put: Write,
+    pub put: WritePolicy,
     /// For a leader's entry, and for the put of another member's client.
-    pub entry: Write,
-    pub cleaning: Cleaning,
+    pub entry: WritePolicy,
+    pub cleaning: CleaningPolicy,
 }
 
-impl State {
-    pub(super) fn rules(self) -> Rules {
-        use {Cleaning::*, Write::*};
+impl MemoryState {
+    pub(super) fn rules(self) -> StateRules {
+        use {CleaningPolicy::*, WritePolicy::*};
         let (put, entry, cleaning) = match self {
-            State::Normal => (Taken, Taken, Usual),
-            State::Holding => (Delayed, Delayed, Usual),
-            State::Crowded => (Delayed, Delayed, Paused),
-            State::Short => (Rejected, Taken, Thorough),
-            State::Jammed => (Rejected, Delayed, Paused),
-            State::Exhausted => (Rejected, Rejected, Thorough),
+            MemoryState::Normal => (Taken, Taken, Usual),
+            MemoryState::Holding => (Delayed, Delayed, Usual),
+            MemoryState::Crowded => (Delayed, Delayed, Paused),
+            MemoryState::Short => (Rejected, Taken, Thorough),
+            MemoryState::Jammed => (Rejected, Delayed, Paused),
+            MemoryState::Exhausted => (Rejected, Rejected, Thorough),
         };
-        Rules { put, entry, cleaning }
+        StateRules { put, entry, cleaning }
     }
 }
